@@ -16,16 +16,18 @@ from typing import Any
 
 import uvloop
 
+from pyswarm.agent_runtime.builder.cache import BuildCache
+from pyswarm.agent_runtime.builder.directories import BuildDirectories
 from pyswarm.agent_runtime.builder.servicer import BuilderService
 from pyswarm.agent_runtime.components import RuntimeComponents, assemble
-from pyswarm.agent_runtime.disk.collector import ImageGcMonitor
+from pyswarm.agent_runtime.disk.collector import DiskCollector, measure_disk
+from pyswarm.agent_runtime.disk.images import NodeImages
 from pyswarm.agent_runtime.image.exchange_service import ExchangeService
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.service import RuntimeService
 from pyswarm.agent_runtime.shutdown import stop_all_containers
-from pyswarm.agent_runtime.volume.kept.calls import expire_periodically
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.free_memory import trim_heap_when_idle
@@ -101,10 +103,18 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         parts = await assemble(paths, config, open_images, tasks)
         inventory, cgroups = parts.inventory, parts.cgroups
         await parts.protection.enforce(parts.spawner.pid)
-        image_gc = ImageGcMonitor(paths, parts.images, inventory, config.images_remove_above_percent, SYSTEM_CLOCK)
+        cache = BuildCache(parts.images.writer, BuildDirectories(paths.runtime / "build", SYSTEM_CLOCK), SYSTEM_CLOCK)
+        collector = DiskCollector(
+            NodeImages(parts.images, inventory, paths.kept_images_file, SYSTEM_CLOCK),
+            cache,
+            parts.kept_files,
+            measure=partial(measure_disk, paths.runtime),
+            mark_percent=config.images_remove_above_percent,
+            clock=SYSTEM_CLOCK,
+        )
         exchange = ExchangeService(parts.images.exchange, serves=config.images_peers)
-        service = RuntimeService(parts, image_gc, tasks)
-        builder = BuilderService(parts, tasks)
+        service = RuntimeService(parts, collector, tasks)
+        builder = BuilderService(parts, cache, collector.make_room, tasks)
         services: list[AddServicer] = [
             partial(add_RuntimeServicer_to_server, service),
             partial(add_BuilderServicer_to_server, builder),
@@ -117,8 +127,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
         gc.collect()
         gc.freeze()
         heap_trimmer = tasks.create_task(trim_heap_when_idle(), name="memory")
-        monitors = [tasks.create_task(image_gc.run(), name="image-gc")]
-        monitors.append(tasks.create_task(expire_periodically(parts.kept_files), name="kept-files"))
+        monitors = [tasks.create_task(collector.run(), name="disk-collector")]
         monitors.append(tasks.create_task(parts.protection.run(lambda: parts.spawner.pid), name="protection"))
         if parts.pool_mounts.has_pool():
             parts.pool_mounts.pool.start_monitors()

@@ -14,12 +14,13 @@ from pyswarm.agent_runtime.container.exec.calls import ProcessCalls
 from pyswarm.agent_runtime.container.logs.records import log_records
 from pyswarm.agent_runtime.container.mounts.written_files import written_files
 from pyswarm.agent_runtime.container.stats.collector import StatsCollector
-from pyswarm.agent_runtime.disk.collector import ImageGcMonitor
+from pyswarm.agent_runtime.disk.collector import DiskCollector
 from pyswarm.agent_runtime.disk.usage import Disk
 from pyswarm.agent_runtime.image.in_use import ImageInUse, used_by
 from pyswarm.agent_runtime.kernel.cgroups.custom import missing_features
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.progress import stream_progress
+from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.kept import calls as kept_calls
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -35,7 +36,7 @@ from pyswarm.proto.version import VERSION
 class RuntimeService(rpc.RuntimeServicer):
     """Images and containers of this node; `tasks` owns the pulls in progress."""
 
-    def __init__(self, parts: RuntimeComponents, image_gc: ImageGcMonitor, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, parts: RuntimeComponents, collector: DiskCollector, tasks: asyncio.TaskGroup) -> None:
         self._parts = parts
         self._inventory = parts.inventory
         self._images = parts.images
@@ -49,7 +50,7 @@ class RuntimeService(rpc.RuntimeServicer):
         self._statistics = StatsCollector(parts.inventory, parts.cgroups, SYSTEM_CLOCK)
         self._volumes = NodeVolumes(parts.volumes, Plugins(str(parts.paths.volumes)), parts.inventory, parts.host)
         self._disk = Disk(parts.images, parts.inventory, self._volumes)
-        self._image_gc = image_gc
+        self._collector = collector
 
     async def GetVersion(self, request: pb.GetVersionRequest, context: Any) -> pb.RuntimeVersion:
         return pb.RuntimeVersion(
@@ -74,7 +75,7 @@ class RuntimeService(rpc.RuntimeServicer):
                 login=request.login,
                 platform=request.platform,
             )
-            self._inventory.recently_used_images.add(pulled.id)
+            self._inventory.record_image_use(pulled.id)
             images = await self._images.detailed(pulled.id, with_sizes=False)
             self._emit_reference_event("pull", request.reference)
             return [pb.PullProgress(status="done", image=image) for image in images]
@@ -269,8 +270,12 @@ class RuntimeService(rpc.RuntimeServicer):
     async def GetDiskUsage(self, request: pb.GetDiskUsageRequest, context: Any) -> pb.DiskUsage:
         usage = await self._disk.usage(containers_only=request.containers_only, ids=request.ids)
         if request.with_leaving:
-            usage.leaving.CopyFrom(await self._image_gc.forecast())
+            usage.leaving.CopyFrom(await self._collector.forecast())
         return usage
+
+    async def CollectGarbage(self, request: pb.CollectGarbageRequest, context: Any) -> pb.CollectGarbageResponse:
+        with disk_errors("free disk space", self._parts.paths.runtime):
+            return await self._collector.prune()
 
     async def TopContainer(self, request: pb.ContainerId, context: Any) -> pb.TopContainerResponse:
         return await self._statistics.top(request.id)

@@ -57,6 +57,7 @@ class Reason(StrEnum):
     COMMAND_NOT_FOUND = "command-not-found"
     CONNECTION_REFUSED = "connection-refused"
     CONTAINER_PAUSED = "container-paused"
+    DISK_FULL = "disk-full"
     FIELDS_REFUSED = "fields-refused"
     HOST_NOT_FOUND = "host-not-found"
     IMAGE_NOT_FOUND = "image-not-found"

@@ -1,33 +1,33 @@
-"""Build cache: listing, pruning and garbage collection. `plan/eviction.py` decides what is removed."""
+"""Build cache: list, prune and remove its records, and describe them to the disk policy."""
 
 import asyncio
-import os
-from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from itertools import starmap
 
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.builder.directories import ID_LENGTH, BuildDirectories
-from pyswarm.agent_runtime.builder.plan.pruning import STEP, Record, select_for_gc, select_for_prune
+from pyswarm.agent_runtime.builder.plan.pruning import STEP, Record, select_for_prune
+from pyswarm.agent_runtime.disk.policy import Item, Kind
 from pyswarm.agent_runtime.image.manifest import chain_ids
 from pyswarm.agent_runtime.image.writer import ImageWriter
+from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.clock import Clock
 from pyswarm.proto.v1 import build_pb2 as pb
 
-_GC_INTERVAL_SECONDS = 600.0
-"""Minimum interval between two garbage collections."""
+_STALE_KEY_SECONDS = 7 * 86400.0
+"""Many keys can lead to one layer. A key that was last used this long before its layer's newest one is dropped."""
 
 
 class BuildCache:
     def __init__(self, writer: ImageWriter, directories: BuildDirectories, clock: Clock) -> None:
         self._writer = writer
-        self._directories = directories
+        self.directories = directories
         self._clock = clock
         self._removal_lock = asyncio.Lock()
-        self._collected_at: float | None = None
+        self._layer_bytes: dict[str, int] = {}
+        """The size of each layer that a step retains, as of the last listing."""
 
     async def list_records(self) -> pb.BuildCache:
         return _to_message((await self._records())[0])
@@ -47,28 +47,38 @@ class BuildCache:
             await self._remove(lambda records: select_for_prune(records, is_prunable, request.keep_bytes))
         )
 
-    async def collect(self) -> None:
-        """Remove what exceeds the cache's limits, unless a collection ran recently."""
-        if self._collected_at is None or self._clock.monotonic() - self._collected_at >= _GC_INTERVAL_SECONDS:
-            self._collected_at = self._clock.monotonic()
-            disk = os.statvfs(self._directories.scratches)
-            total, free = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
-            await self._remove(partial(select_for_gc, now=self._clock.now(), disk_bytes=total, free_bytes=free))
+    async def disk_items(self) -> tuple[list[Item], dict[str, int]]:
+        """Return the records and the layers of running builds, and the size of each of their parts."""
+        records, _ = await self._records()
+        stacks = {stack for held in self._writer.holds.active.values() for stack in held}
+        items = [Item(Kind.BUILD_CACHE, "", tuple(chain_ids(stack)), keep_reason="in use") for stack in stacks]
+        # A step is as recent as the steps above it, which would be useless without it.
+        used_at = {chain: r.used_at for r in sorted(records, key=lambda r: r.used_at) for chain in r.chains}
+        for record in records:
+            parts = record.chains or (record.id,)
+            last_used = used_at.get(parts[-1], record.used_at)
+            items.append(Item(Kind.BUILD_CACHE, record.id, parts, last_used, "in use" * record.is_in_use))
+        return items, {(record.chains or (record.id,))[-1]: record.size_bytes for record in records} | self._layer_bytes
+
+    async def remove_unused(self, used_at: Mapping[str, float]) -> set[str]:
+        """Remove the records with these ids unless they were used after those times. Return the removed ids."""
+        is_unused = partial(select_for_prune, is_prunable=lambda record: record.used_at <= used_at.get(record.id, -1))
+        return {record.id for record in await self._remove(is_unused)}
+
+    async def remove_leftovers(self) -> None:
+        """Remove unusable keys, and the layers of interrupted builds and of steps that were run again."""
+        if self.directories.scratches.exists():
+            await self._remove(lambda _: [])
 
     async def _remove(self, choose: Callable[[Sequence[Record]], list[Record]]) -> list[Record]:
-        async with self._removal_lock, AsyncExitStack() as cleanup:
+        async with self._removal_lock:
             records, keys = await self._records()
             to_remove = choose(records)
-            if directories := [record.id for record in to_remove if record.kind != STEP]:
-                scratch = await cleanup.enter_async_context(self._directories.scratch())
-                for name in directories:
-                    self._directories.discard(name, scratch)
-            for key in keys.get("", ()):
-                self._writer.holds.remove(key)
-            for record in to_remove:
-                for key in keys.get(record.id, ()):
+            discarded = [self.directories.discard(record.id) for record in to_remove if record.kind != STEP]
+            for name in ("", *(record.id for record in to_remove)):
+                for key in keys.get(name, ()):
                     self._writer.holds.remove(key)
-            # This also collects the layers of interrupted builds and of steps that were run again.
+            await run_to_completion(lambda: list(map(remove_partial, discarded)), takes_long=True)
             await self._writer.collect()
         return to_remove
 
@@ -79,34 +89,34 @@ class BuildCache:
         async with self._writer.gc_paused():
             records, keys = await run_to_completion(partial(self._read, shared), takes_long=True)
         stacks = {stack for held in self._writer.holds.active.values() for stack in held}
-        in_use = {_record_id(chain) for stack in stacks for chain in chain_ids(stack)} | self._directories.in_use.keys()
+        in_use = {_record_id(chain) for stack in stacks for chain in chain_ids(stack)} | self.directories.in_use.keys()
         return [replace(record, is_in_use=record.id in in_use) for record in records], keys
 
     def _read(self, shared: set[str]) -> tuple[list[Record], dict[str, list[str]]]:
         layers = self._writer.layers
         steps: dict[str, Record] = {}
         keys: dict[str, list[str]] = {}
-        stacks: dict[str, list[tuple[str, str]]] = {}
-        for key, step, used_at in self._writer.holds.all():
-            chains = chain_ids(step.stack) if step else []
+        sizes: dict[str, int] = {}
+        for key, step, used_at in sorted(self._writer.holds.all(), key=lambda entry: -entry[2]):
+            chains = tuple(chain_ids(step.stack)) if step else ()
             if step is None or not chains or not all(map(layers.has, chains)):
                 keys.setdefault("", []).append(key)
                 continue
             name = _record_id(chains[-1])
-            keys.setdefault(name, []).append(key)
-            stacks[name] = list(zip(chains, step.stack, strict=True))
-            if name not in steps or steps[name].used_at < used_at:
-                size, parent = layers.size(chains[-1], step.stack[-1]), _record_id("".join(chains[-2:-1]))
-                steps[name] = Record(
-                    name, STEP, step.description, size, step.created_at, used_at, parent, is_shared=chains[-1] in shared
-                )
+            if name not in steps:
+                sizes |= {c: layers.size(c, diff) for c, diff in zip(chains, step.stack, strict=True) if c not in sizes}
+                parent = _record_id("".join(chains[-2:-1]))
+                record = Record(name, STEP, step.description, sizes[chains[-1]], step.created_at, used_at, parent)
+                steps[name] = replace(record, is_shared=chains[-1] in shared, chains=chains)
+            keys.setdefault("" if steps[name].used_at - used_at > _STALE_KEY_SECONDS else name, []).append(key)
+        self._layer_bytes = sizes
         # Layers of a base image that has been removed are charged to the first step that retains them.
         counted = set(shared)
-        for name, stack in sorted(stacks.items(), key=lambda item: len(item[1])):
-            lower = [layer for layer in stack[:-1] if layer[0] not in counted and _record_id(layer[0]) not in steps]
-            counted.update(chain for chain, _ in lower)
-            steps[name] = replace(steps[name], size_bytes=steps[name].size_bytes + sum(starmap(layers.size, lower)))
-        return [*steps.values(), *self._directories.records()], keys
+        for record in sorted(steps.values(), key=lambda record: len(record.chains)):
+            lower = [chain for chain in record.chains[:-1] if chain not in counted and _record_id(chain) not in steps]
+            counted.update(lower)
+            steps[record.id] = replace(record, size_bytes=record.size_bytes + sum(sizes[chain] for chain in lower))
+        return [*steps.values(), *self.directories.records()], keys
 
 
 def _record_id(chain: str) -> str:

@@ -24,6 +24,7 @@ from pyswarm.agent_runtime.kernel.trees import remove_partial, tree_bytes
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.clock import Clock
 from pyswarm.common.keyed_locks import KeyedLocks
+from pyswarm.common.stored_paths import list_matching
 
 ID_LENGTH = 25
 
@@ -37,12 +38,14 @@ class _Metadata(msgspec.Struct, frozen=True):
 class BuildDirectories:
     def __init__(self, directory: Path, clock: Clock) -> None:
         self._cache_root, self.scratches = directory / "kept", directory / "scratch"
-        for path in (directory, self._cache_root, self.scratches):
-            path.mkdir(mode=0o700, exist_ok=True)
         self._clock = clock
         self._locks = KeyedLocks()
         self.in_use = Counter[str]()
         self._scope = ""
+
+    def prepare(self) -> None:
+        for path in (self.scratches.parent, self._cache_root, self.scratches):
+            path.mkdir(mode=0o700, exist_ok=True)
 
     def in_scope(self, scope: str) -> "BuildDirectories":
         """Return a view whose cache directories are separate from those of every other scope."""
@@ -84,7 +87,7 @@ class BuildDirectories:
 
     def records(self) -> Iterator[Record]:
         """Yield a record for each cache directory. Blocks, because it stats every file."""
-        for directory in sorted(self._cache_root.iterdir()):
+        for directory in sorted(list_matching(self._cache_root, "*")):
             try:
                 metadata = msgspec.json.decode((directory / "about").read_bytes(), type=_Metadata)
                 used_at = (directory / "about").stat().st_mtime
@@ -93,9 +96,9 @@ class BuildDirectories:
             size = tree_bytes(str(directory))
             yield Record(directory.name, metadata.kind, metadata.description, size, metadata.created_at, used_at)
 
-    def discard(self, name: str, scratch: Path) -> None:
-        """Remove a cache directory atomically. Its files are deleted with the scratch directory."""
-        (self._cache_root / name).rename(scratch / name)
+    def discard(self, name: str) -> Path:
+        """Remove a cache directory atomically, also on a full disk. The caller deletes the returned directory."""
+        return (self._cache_root / name).rename(self.scratches / os.urandom(8).hex())
 
 
 def fill(cache_directory: Path, files: Path) -> None:

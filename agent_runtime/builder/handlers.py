@@ -1,7 +1,7 @@
 """Implementation of the Builder RPCs. Each build is a task of the daemon, cancelled when its client disconnects."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import AsyncExitStack, aclosing, contextmanager
 from functools import partial
 from pathlib import Path
@@ -10,7 +10,6 @@ from typing import Any
 import grpc
 
 from pyswarm.agent_runtime.builder.build import Builder
-from pyswarm.agent_runtime.builder.cache import BuildCache
 from pyswarm.agent_runtime.builder.commit import Committer
 from pyswarm.agent_runtime.builder.directories import BuildDirectories
 from pyswarm.agent_runtime.builder.relayed import RelayedBuilds, memory_limit
@@ -21,7 +20,7 @@ from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.resource_probes import sample_disks
-from pyswarm.proto.errors import InvalidArgument, SwarmError
+from pyswarm.proto.errors import InvalidArgument, Reason, SwarmError
 from pyswarm.proto.v1 import build_pb2 as pb
 
 log = get_logger(__name__)
@@ -30,16 +29,23 @@ _SHUTDOWN_SECONDS = 10.0
 
 
 class BuildHandlers:
-    def __init__(self, directory: Path, parts: RuntimeComponents, tasks: asyncio.TaskGroup) -> None:
+    def __init__(
+        self,
+        directories: BuildDirectories,
+        parts: RuntimeComponents,
+        make_room: Callable[[], Awaitable[None]],
+        tasks: asyncio.TaskGroup,
+    ) -> None:
         store, settings = parts.images, parts.config
-        self._directory = directory
+        self._directory = directories.scratches.parent
+        self._make_room = make_room
         with _disk_errors("the builder's directory", self._directory):
-            directories = BuildDirectories(directory, SYSTEM_CLOCK)
-        self.cache = BuildCache(store.writer, directories, SYSTEM_CLOCK)
+            directories.prepare()
         relayed = RelayedBuilds(
             memory_limit(settings),
             timeout_seconds=settings.builds_timeout_seconds,
             sample_disks=partial(sample_disks, parts.paths, try_writing=False),
+            make_room=make_room,
         )
         web = HttpTransport(store.registry_settings)
         self._builder = Builder(store, web, parts, directories, relayed)
@@ -90,15 +96,10 @@ class BuildHandlers:
             except Exception as error:  # noqa: BLE001 - handed to the caller
                 outcome = error
                 await cleanup.aclose()
+                if isinstance(error, SwarmError) and error.reason == Reason.DISK_FULL:
+                    await self._make_room()  # for the client's next attempt
             if not session.is_closed:
-                self._spawn(self._collect())
                 await session.outputs.put(outcome)
-
-    async def _collect(self) -> None:
-        try:
-            await self.cache.collect()
-        except (SwarmError, OSError) as error:
-            log.error("build cache garbage collection failed", error=error)
 
     async def changes(self, container_id: str) -> pb.FileChanges:
         with _disk_errors("the list of changes", self._directory):

@@ -7,7 +7,7 @@ service's, and it is the first to be killed when all containers together reach t
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -19,8 +19,8 @@ from pyswarm.common.node.capacity import allocatable, cap_to_enclosing_cgroup, m
 from pyswarm.common.node.resource_pressure import DiskSample, disk_conditions
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.values.human import binary_size
-from pyswarm.proto.errors import PermissionDenied, ResourceExhausted
-from pyswarm.proto.model.conditions import DISK_FULL, INODES_EXHAUSTED
+from pyswarm.proto.errors import PermissionDenied, Reason, ResourceExhausted
+from pyswarm.proto.model.conditions import DISK_FULL, INODES_EXHAUSTED, NodeCondition
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
@@ -34,6 +34,7 @@ CPU_SHARES: Final = 64
 WAITING_BUILDS_MAX: Final = 32
 WAIT_SECONDS_MAX: Final = 3600.0
 DISK_CHECK_SECONDS: Final = 0.25
+MAKE_ROOM_SECONDS: Final = 3.0
 
 _MEMORY_FLOOR_BYTES: Final = 512 << 20
 
@@ -92,15 +93,21 @@ def out_of_memory_remedy(limit_bytes: int, node_memory_bytes: int) -> str:
 class RelayedBuilds:
     """Queues relayed builds in order of arrival, and stops those that take too long or fill the disk.
 
-    `sample_disks` may block.
+    `sample_disks` may block. `make_room` removes what can be made again.
     """
 
     def __init__(
-        self, memory_bytes: int, *, timeout_seconds: float, sample_disks: Callable[[], Sequence[DiskSample]]
+        self,
+        memory_bytes: int,
+        *,
+        timeout_seconds: float,
+        sample_disks: Callable[[], Sequence[DiskSample]],
+        make_room: Callable[[], Awaitable[None]],
     ) -> None:
         self.memory_bytes = memory_bytes
         self._timeout_seconds = timeout_seconds
         self._sample_disks = sample_disks
+        self._make_room = make_room
         self._lock = asyncio.Lock()
         self._waiting = 0
 
@@ -130,15 +137,22 @@ class RelayedBuilds:
     async def _watch_disks(self) -> None:
         """Raise at the level at which the node's conditions clear, so that a build ends before it causes one."""
         while True:
-            disks = await asyncio.to_thread(self._sample_disks)
-            conditions = disk_conditions(disks, active=(DISK_FULL, INODES_EXHAUSTED))
-            if (condition := next(conditions, None)) is not None:
+            if await self._disk_condition() is None:
+                await asyncio.sleep(DISK_CHECK_SECONDS)
+                continue
+            with suppress(TimeoutError):  # a slow registry must not delay the stop, since the build keeps writing
+                await asyncio.wait_for(self._make_room(), MAKE_ROOM_SECONDS)
+            if (condition := await self._disk_condition()) is not None:
                 log.warning("stopping a relayed build", reason=condition.message)
                 raise ResourceExhausted(
                     f"the build was stopped to protect the services on its node: {condition.message}",
                     remedy=f"Make the build write less, or ask an admin to free space. {condition.remedy}",
+                    reason=Reason.DISK_FULL,
                 )
-            await asyncio.sleep(DISK_CHECK_SECONDS)
+
+    async def _disk_condition(self) -> NodeCondition | None:
+        disks = await asyncio.to_thread(self._sample_disks)
+        return next(disk_conditions(disks, active=(DISK_FULL, INODES_EXHAUSTED)), None)
 
     async def _take_turn(self, session: BuildSession, turn: AsyncExitStack, time_limit: asyncio.Timeout) -> None:
         time_limit.reschedule(None)

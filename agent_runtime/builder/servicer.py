@@ -4,12 +4,13 @@ It also cleans up after builds and commits that a killed daemon left behind, wit
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from pyswarm.agent_runtime.builder.cache import BuildCache
 from pyswarm.agent_runtime.builder.markers import BUILD_LABEL, PAUSED
 from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.kernel.trees import remove_tree
@@ -28,12 +29,19 @@ log = get_logger(__name__)
 class BuilderService(build_pb2_grpc.BuilderServicer):
     """Serves the Builder RPCs. Builds run in the task group `tasks`."""
 
-    def __init__(self, parts: RuntimeComponents, tasks: asyncio.TaskGroup) -> None:
-        self._directory = directory = parts.paths.runtime / "build"
+    def __init__(
+        self,
+        parts: RuntimeComponents,
+        cache: BuildCache,
+        make_room: Callable[[], Awaitable[None]],
+        tasks: asyncio.TaskGroup,
+    ) -> None:
+        self._cache = cache
+        self._make_room = make_room
         self._parts = parts
         self._tasks = tasks
         containers = [entry.record.id for entry in parts.inventory if BUILD_LABEL in entry.record.config.labels]
-        self._cleanup_task = tasks.create_task(self._clean_up(containers, list(directory.glob("scratch/*"))))
+        self._cleanup_task = tasks.create_task(self._clean_up(containers, list(cache.directories.scratches.glob("*"))))
 
     async def _clean_up(self, containers: list[str], scratches: list[Path]) -> None:
         try:
@@ -53,7 +61,7 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
     def _handlers(self) -> "BuildHandlers":
         from pyswarm.agent_runtime.builder.handlers import BuildHandlers
 
-        return BuildHandlers(self._directory, self._parts, self._tasks)
+        return BuildHandlers(self._cache.directories, self._parts, self._make_room, self._tasks)
 
     async def close(self) -> None:
         """Stop running builds while their containers can still be removed."""
@@ -65,10 +73,10 @@ class BuilderService(build_pb2_grpc.BuilderServicer):
         return self._handlers.build(aiter(request_iterator))
 
     async def ListBuildCache(self, request: pb.ListBuildCacheRequest, context: Any) -> pb.BuildCache:
-        return await self._handlers.cache.list_records() if self._directory.exists() else pb.BuildCache()
+        return await self._cache.list_records()
 
     async def PruneBuildCache(self, request: pb.PruneBuildCacheRequest, context: Any) -> pb.BuildCache:
-        return await self._handlers.cache.prune(request) if self._directory.exists() else pb.BuildCache()
+        return await self._cache.prune(request)
 
     async def ListChanges(self, request: runtime_pb2.ContainerId, context: Any) -> pb.FileChanges:
         return await self._handlers.changes(request.id)

@@ -125,7 +125,7 @@ class Containers:
         await self.seeder.seed(config.mounts)
         mounted_images = {mount.source: await self._mounted(mount.source) for mount in config.mounts if mount.is_image}
         image = await self.images.resolve(config.image)
-        self.inventory.recently_used_images.add(image.id)
+        self.inventory.record_image_use(image.id)
         created = Created(
             created_at=self.clock.now(),
             image_id=image.id,
@@ -153,7 +153,7 @@ class Containers:
 
     async def _mounted(self, reference: str) -> MountedImage:
         image = await self.images.resolve(reference)
-        self.inventory.recently_used_images.add(image.id)
+        self.inventory.record_image_use(image.id)
         return MountedImage(image.id, tuple(map(str, image.layers)))
 
     def _existing(self, container_id: str, config: pb.ContainerConfig) -> Entry | None:

@@ -24,8 +24,9 @@ class Inventory:
         self._entries: dict[str, Entry] = {}
         self._watchers = Watchers()
         self.events = Events(clock)
-        self.recently_used_images: set[str] = set()
-        """IDs of the images that were pulled or used for a new container since the image GC monitor's last check."""
+        self._clock = clock
+        self.image_used_at: dict[str, float] = {}
+        """When each image was last pulled or used for a container, by its ID. Garbage collection prunes this."""
         self.seed_layers: dict[str, tuple[str, ...]] = {}
         """The layers that are being copied into new volumes, by volume name."""
 
@@ -34,6 +35,9 @@ class Inventory:
 
     def __len__(self) -> int:
         return len(self._entries)
+
+    def record_image_use(self, image_id: str) -> None:
+        self.image_used_at[image_id] = self._clock.now()
 
     def find(self, container_id: str) -> Entry | None:
         return self._entries.get(container_id)

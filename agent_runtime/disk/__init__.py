@@ -1,1 +1,1 @@
-"""Image garbage collection: the eviction policy, the collector, and the monitor of free disk space."""
+"""A node's disk: what uses it (`usage.py`), and the one policy and collector that free it."""

@@ -15,7 +15,7 @@ from pyswarm.agent_runtime.kernel.trees import remove_partial
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.rules.node_faults import node_condition_of
-from pyswarm.proto.errors import DISK_FULL_REMEDY, Internal, ResourceExhausted
+from pyswarm.proto.errors import DISK_FULL_REMEDY, Internal, Reason, ResourceExhausted
 from pyswarm.proto.errors import WrongDigest as WrongDigest
 
 
@@ -102,7 +102,9 @@ def disk_error(error: OSError, subject: str, directory: Path | None = None) -> R
     failure: ResourceExhausted | Internal
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         location = f" on the disk of {directory}" if directory is not None else ""
-        failure = ResourceExhausted(f"no space left for {subject}{location}", remedy=DISK_FULL_REMEDY)
+        failure = ResourceExhausted(
+            f"no space left for {subject}{location}", remedy=DISK_FULL_REMEDY, reason=Reason.DISK_FULL
+        )
     else:
         failure = Internal(f"{subject} could not be written: {error}")
     # Set this explicitly: a pull re-raises the error from a task group, which replaces its `__cause__`.

@@ -5,7 +5,7 @@ garbage collection may remove (fewer without it). So the file is not synced, and
 fatal. It is synced only while it marks an image as private.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
 import msgspec
@@ -77,10 +77,10 @@ class Origins:
     def set_is_copy(self, image: str, *, is_copy: bool, is_private: bool = False) -> None:
         self._set(image, replace(self.of(image), is_copy=is_copy, is_private=is_private))
 
-    def used(self, images: Iterable[str], now: float) -> None:
-        stale = [image for image in images if abs(now - self.of(image).used_at) >= _USED_AT_RESOLUTION_SECONDS]
+    def used(self, times: Mapping[str, float]) -> None:
+        stale = {i: at for i, at in times.items() if abs(at - self.of(i).used_at) >= _USED_AT_RESOLUTION_SECONDS}
         if stale:
-            self._origins |= {image: replace(self.of(image), used_at=now) for image in stale}
+            self._origins |= {image: replace(self.of(image), used_at=at) for image, at in stale.items()}
             self._write()
 
     def forget(self, image: str) -> None:

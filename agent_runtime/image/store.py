@@ -37,6 +37,7 @@ from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
     InvalidReference,
+    Reason,
     ResourceExhausted,
 )
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -68,6 +69,8 @@ class ImageStore:
         self._gc_pauses = 0
         self._gc_lock = asyncio.Lock()
         self._has_garbage = False
+        self.ran_out_of_space = asyncio.Event()
+        """Set when an image could not be added because the disk was full."""
         self._in_use: Callable[[], Iterable[str]] = list
         holds = LayerHolds(directory / "steps")
         self.writer = ImageWriter(
@@ -318,6 +321,10 @@ class ImageStore:
             self._gc_pauses += 1
         try:
             yield
+        except ResourceExhausted as error:
+            if error.reason == Reason.DISK_FULL:
+                self.ran_out_of_space.set()
+            raise
         finally:
             self._gc_pauses -= 1
             await self._collect()

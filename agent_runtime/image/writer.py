@@ -115,7 +115,7 @@ class ImageWriter:
         references = self.catalogue.references
         references.assign_names(() if for_cluster else names, digest, for_task=for_cluster, is_private=for_cluster)
         if for_cluster:
-            references.origins.used([digest], SYSTEM_CLOCK.now())
+            references.origins.tagged(digest, SYSTEM_CLOCK.now())
 
     def _blob(self, diff_id: str, blob: Descriptor | None) -> tuple[str, int, str]:
         if blob is None:

@@ -10,18 +10,18 @@ from pathlib import Path
 from pyswarm.common.atomic_file import Sync, atomic_write
 
 
-def read_kept_images(file: Path) -> dict[str, str]:
+def read_kept_images(file: Path) -> dict[str, str] | None:
     """Return the reason for each image, keyed by its digest, or by its reference if it has no digest.
 
-    A damaged or missing file counts as empty: the managers send the list again.
+    Return None if the file is missing or damaged: it is then unknown what the cluster needs.
     """
     try:
         stored = json.loads(file.read_text())
     except (FileNotFoundError, ValueError):
-        return {}
-    return {str(image): str(reason) for image, reason in stored.items()} if isinstance(stored, dict) else {}
+        return None
+    return {str(image): str(reason) for image, reason in stored.items()} if isinstance(stored, dict) else None
 
 
-def write_kept_images(file: Path, reasons: Mapping[str, str]) -> None:
-    """Replace the file atomically. No fsync: tasks would wait for it, and each session resends the whole list."""
-    atomic_write(file, json.dumps(dict(reasons), sort_keys=True), sync=Sync.NONE)
+def write_kept_images(file: Path, reasons: Mapping[str, str], *, sync: Sync = Sync.NONE) -> None:
+    """Replace the file atomically. By default without fsync: tasks would wait for it, and each session resends it."""
+    atomic_write(file, json.dumps(dict(reasons), sort_keys=True), sync=sync)

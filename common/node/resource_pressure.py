@@ -32,6 +32,10 @@ SHARE_MIN: Final = 0.05
 
 CLEAR_FACTOR: Final = 2
 
+RESERVE_BYTES_MAX: Final = 2048 * MIB
+RESERVE_SHARE: Final = 0.1
+RESERVE_CLEAR_FACTOR: Final = 1.5
+
 
 class Usage(Struct, frozen=True):
     """A `total` of 0 means that there is no limit."""
@@ -56,6 +60,16 @@ class LimitSample(Struct, frozen=True):
 
     scope: str
     usage: Usage
+
+
+def reserve_bytes(total_bytes: int) -> int:
+    """Return the free space below which a node is short of space, and takes no spare copies of images."""
+    return min(RESERVE_BYTES_MAX, int(total_bytes * RESERVE_SHARE))
+
+
+def build_floor_bytes(total_bytes: int) -> int:
+    """Return the free space below which relayed builds are stopped, and at which DiskFull clears."""
+    return int(min(DISK_BYTES_MIN, total_bytes * SHARE_MIN) * CLEAR_FACTOR)
 
 
 def disk_conditions(disks: Iterable[DiskSample], active: Container[str] = ()) -> Iterator[NodeCondition]:

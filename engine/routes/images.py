@@ -90,7 +90,7 @@ async def prune(request: Request) -> Response:
     node, filters = request.node, request.filters(*IMAGE_FILTERS)
     images = await all_images(node)
     used = {c.image_id for c in (await node.runtime.ListContainers(pb.ListContainersRequest())).containers}
-    kept = read_kept_images(node.paths.kept_images_file)
+    kept = read_kept_images(node.paths.kept_images_file) or {}
     removals = []
     for image in select_images(images, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
         with suppress(NotFound, FailedPrecondition):  # removed meanwhile, or a container now uses it

@@ -1,4 +1,4 @@
-"""Kill an image store at every step it takes on disk: `python killed_images.py OPERATION FOLDER SOURCE`.
+"""Kill an image store at every step it takes on disk: `python -m lib.killed_images OPERATION FOLDER SOURCE`.
 
 SOURCE is a reference or an archive; for a push it is an archive whose image is named after a registry.
 
@@ -16,7 +16,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
-from pyswarm.agent_runtime.disk.images import ImageCollector
+from lib.disk_collector import collector_of
+
+from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.disk.policy import DiskUsage
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.clock import SystemClock
@@ -79,10 +81,7 @@ async def _run(operation: str, folder: Path, source: str, killer: _Killer) -> No
         async for chunk in store.save(loaded.references):
             killer.step(chunk)
     elif operation == "clear":
-        clearing = ImageCollector(
-            store, pinned_file=folder / "none", used_at={}, in_use=set, on_removed=killer.step, clock=_Tomorrow()
-        )
-        await clearing.free_space(DiskUsage(99, 1), 85)
+        await collector_of(store, folder, Inventory(_Tomorrow()), lambda: DiskUsage(99, 1), _Tomorrow()).collect()
     else:
         (image,) = await store.images()
         await store.remove(image.id, force=False, in_use=lambda _: False)

@@ -4,8 +4,10 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
+from pyswarm.common.atomic_file import Sync
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.kept_images import read_kept_images, write_kept_images
+from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import layers_pb2 as pb
 
@@ -21,7 +23,7 @@ class AssignedImages:
 
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._written = read_kept_images(file)
+        self._written = read_kept_images(file) or {}
         self.images: dict[str, pb.AssignedImage] = {}
         self.awaited: set[str] = set()
         """Images that this node was instructed to fetch and has not finished fetching."""
@@ -51,8 +53,10 @@ class AssignedImages:
         self.changed.set()
         pinned = {id: assignment.why for id, assignment in images.items() if assignment.why}
         if pinned != self._written:
+            # After a power failure, a stale list would let garbage collection remove what may be the only copy.
+            has_new_hold = any(why == FOR_THE_CLUSTER != self._written.get(id) for id, why in pinned.items())
             try:
-                write_kept_images(self._file, pinned)
+                write_kept_images(self._file, pinned, sync=Sync.FULL if has_new_hold else Sync.NONE)
                 self._written = pinned
             except OSError as error:
                 log.warning("failed to write the list of pinned images", file=self._file, reason=error)

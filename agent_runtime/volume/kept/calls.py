@@ -1,4 +1,4 @@
-"""Serve the runtime's calls about kept files, and expire them."""
+"""Serve the runtime's calls about kept files."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -14,15 +14,11 @@ from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.kept.records import KeptSet
 from pyswarm.agent_runtime.volume.kept.store import KeptFiles
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.log import get_logger
 from pyswarm.common.rules.kept_files import alerting_sets
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSets
 
-log = get_logger(__name__)
-
-_EXPIRY_INTERVAL_SECONDS: Final = 600.0
 _CHUNK_BYTES: Final = 1 << 18
 
 
@@ -47,16 +43,6 @@ async def remove_set(store: KeptFiles, request: pb.KeptFilesRequest) -> None:
     await _check_exists(store, request)
     with disk_errors(f"remove the kept files {request.id}", store.root):
         await run_to_completion(partial(store.remove, request.id), takes_long=True)
-
-
-async def expire_periodically(store: KeptFiles) -> None:
-    """Run until cancelled."""
-    while True:
-        await asyncio.sleep(_EXPIRY_INTERVAL_SECONDS)
-        try:
-            await run_to_completion(store.collect_garbage, takes_long=True)
-        except OSError as error:
-            log.warning("failed to delete expired kept files", path=store.root, error=error)
 
 
 async def _all(store: KeptFiles) -> list[KeptSet]:

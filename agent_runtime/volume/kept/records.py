@@ -1,4 +1,4 @@
-"""Describe a set of kept files, and decide which sets a node deletes (pure)."""
+"""Describe a set of kept files, and decide which sets are spare (pure)."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -73,13 +73,20 @@ class KeptSet(Struct, frozen=True, kw_only=True):
         )
 
 
-def sets_to_evict(sets: Sequence[KeptSet], *, disk_bytes: int, free_bytes: int) -> list[KeptSet]:
-    """Return the sets to delete early, so that a crash loop cannot fill the disk.
+def sets_over_quota(sets: Sequence[KeptSet], *, disk_bytes: int) -> list[KeptSet]:
+    """Return the spare sets to delete at once, so that a crash loop cannot take more than a tenth of the disk."""
+    return _evict(sets, disk_bytes * _DISK_SHARE)
 
-    Only private copies are evicted, since only they are made without a deploy. Each mount keeps its newest set and that
-    of its longest run. The other, spare sets share a tenth of the disk, and at most half of the space that would be
-    free without them. The mount that uses the most loses its shortest run first, so a crash loop displaces neither what
-    was written before it began nor the files of other services.
+
+def spare_sets(sets: Sequence[KeptSet]) -> list[KeptSet]:
+    """Return the sets that may be deleted early, in the order in which they go."""
+    return _evict(sets, 0)
+
+
+def _evict(sets: Sequence[KeptSet], budget_bytes: float) -> list[KeptSet]:
+    """Only private copies are evicted, since only they are made without a deploy. Each mount keeps its newest set and
+    that of its longest run; the others are spare. The mount that uses the most loses its shortest run first, so a crash
+    loop displaces neither what was written before it began nor the files of other services.
     """
     by_mount: defaultdict[tuple[str, str, str], list[KeptSet]] = defaultdict(list)
     for kept in sorted(sets, key=lambda kept: kept.kept_at):
@@ -87,7 +94,6 @@ def sets_to_evict(sets: Sequence[KeptSet], *, disk_bytes: int, free_bytes: int) 
             by_mount[kept.mount].append(kept)
     spares = [_spare_sets(group) for group in by_mount.values()]
     used_bytes = sum(map(_disk_bytes, spares))
-    budget_bytes = min(disk_bytes * _DISK_SHARE, (free_bytes + used_bytes) / 2)
     evicted = []
     while used_bytes > budget_bytes or sum(map(len, spares)) > SPARE_SETS_MAX:
         evicted.append(max(spares, key=_disk_bytes if used_bytes > budget_bytes else len).pop())

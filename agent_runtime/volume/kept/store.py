@@ -26,7 +26,7 @@ from pyswarm.agent_runtime.kernel.copying import copy_attributes, copy_entry
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor, directory_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2, syncfs
 from pyswarm.agent_runtime.kernel.trees import remove_partial, tree_bytes
-from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason, KeptSet, sets_to_evict
+from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason, KeptSet, sets_over_quota
 from pyswarm.common.atomic_file import Sync, atomic_write, sync_directory
 from pyswarm.common.log import get_logger
 from pyswarm.common.specs.image_mounts import WRITTEN_PATHS_MAX
@@ -82,7 +82,7 @@ class KeptFiles:
                 self._records[latest.id] = renewed
             else:
                 self._publish(directory, kept)
-                self.collect_garbage()
+                self._enforce_quota()
 
     def discard_of(self, task_id: str, target: str) -> None:
         """Delete what was kept of a task's private copy, because a volume has those files now. Raises OSError."""
@@ -93,18 +93,12 @@ class KeptFiles:
                 if kept.origin.reason is KeptReason.DISCARDED and (kept.origin.task_id, kept.origin.target) == mount:
                     self.remove(kept.id)
 
-    def collect_garbage(self) -> None:
-        """Delete the sets that have expired, and those that exceed the limits. Raises OSError."""
-        with self._lock:
-            for kept in self.all():
-                if kept.expires_at <= self._now():
-                    self.remove(kept.id)
-            if sets := self.all():
-                disk = os.statvfs(self.root)
-                disk_bytes, free_bytes = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
-                for kept in sets_to_evict(sets, disk_bytes=disk_bytes, free_bytes=free_bytes):
-                    log.warning("deleting kept files early to bound their disk use", id=kept.id, mount=kept.mount)
-                    self.remove(kept.id)
+    def _enforce_quota(self) -> None:
+        """Expiry and a full disk are left to the disk policy (`disk/policy.py`)."""
+        disk = os.statvfs(self.root)
+        for kept in sets_over_quota(self.all(), disk_bytes=disk.f_blocks * disk.f_frsize):
+            log.warning("deleting kept files early to bound their disk use", id=kept.id, mount=kept.mount)
+            self.remove(kept.id)
 
     def all(self) -> list[KeptSet]:
         """Return every set, oldest first. Does not wait for other calls. Raises OSError."""

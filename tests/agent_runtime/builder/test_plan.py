@@ -11,7 +11,7 @@ from lib.complexity.growth import GROWTH_MAX, growth
 from lib.examples import examples
 
 from pyswarm.agent_runtime.builder.plan.cache_keys import key_of
-from pyswarm.agent_runtime.builder.plan.pruning import STEP, Record, select_for_gc, select_for_prune
+from pyswarm.agent_runtime.builder.plan.pruning import STEP, Record, select_for_prune
 from pyswarm.agent_runtime.builder.plan.stages import plan
 from pyswarm.agent_runtime.builder.plan.steps import BaseImageRef, Options, Plan, Step
 from pyswarm.common.dockerfile.flags import Platform
@@ -180,21 +180,6 @@ def test_any_dockerfile_ends_in_a_plan_or_a_message(lines: list[tuple[str, list[
 
 def record(name: str, gigabytes: float, days: float, kind: str = STEP, **more: Any) -> Record:
     return Record(name, kind, "", int(gigabytes * GB), 0, (100 - days) * DAY, **more)
-
-
-def evicted(records: list[Record], free: int = 500) -> list[str]:
-    return sorted(each.id for each in select_for_gc(records, now=100 * DAY, disk_bytes=1000 * GB, free_bytes=free * GB))
-
-
-def test_the_cache_is_collected_by_age_size_and_free_disk_space() -> None:
-    assert evicted([record("context", 0.4, 3, "source.local"), record("step", 50, 59)]) == []
-    assert evicted([record("old", 0.4, 3, "source.local"), record("new", 0.4, 1, "exec.cachemount")]) == ["old"]
-    assert evicted([record("old", 0, 61), record("above", 0, 1, parent="old"), record("other", 0, 1)]) == [
-        "above",
-        "old",
-    ]
-    assert evicted([record("a", 60, 3, is_in_use=True), record("b", 60, 2), record("c", 30, 1)]) == ["b"]
-    assert evicted([record("a", 9, 3), record("b", 9, 2), record("image's", 90, 9, is_shared=True)], free=0) == ["a"]
 
 
 def _many_stages(size: int) -> Any:

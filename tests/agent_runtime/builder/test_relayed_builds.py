@@ -57,8 +57,12 @@ def test_a_relayed_build_cannot_use_the_host_network(fields: dict[str, Any]) -> 
         confined(pb.BuildRequest(**fields), 0)
 
 
+async def free_nothing() -> None:
+    pass
+
+
 async def test_a_build_ends_at_its_time_limit_which_excludes_its_wait() -> None:
-    builds = RelayedBuilds(0, timeout_seconds=0.05, sample_disks=list)
+    builds = RelayedBuilds(0, timeout_seconds=0.05, sample_disks=list, make_room=free_nothing)
     turns = []
 
     async def hang() -> None:
@@ -75,15 +79,35 @@ async def test_a_build_ends_at_its_time_limit_which_excludes_its_wait() -> None:
 
 async def test_a_build_is_stopped_before_the_node_reports_a_full_disk() -> None:
     disks = [DiskSample(path="/data", space=Usage(5000 * MIB, 10_000 * MIB))]
-    builds = RelayedBuilds(0, timeout_seconds=TIMEOUT_SECONDS, sample_disks=lambda: disks)
+    builds = RelayedBuilds(0, timeout_seconds=TIMEOUT_SECONDS, sample_disks=lambda: disks, make_room=free_nothing)
 
     async def fill_disk() -> None:
         async with builds.supervised(BuildSession(SYSTEM_CLOCK)):
             disks[0] = DiskSample(path="/data", space=Usage(150 * MIB, 10_000 * MIB))
             await asyncio.Event().wait()
 
-    with pytest.raises(ResourceExhausted, match="/data is full"):
+    with pytest.raises(ResourceExhausted, match="/data is full") as raised:
         await fill_disk()
+    assert raised.value.reason == "disk-full"
+
+
+async def test_a_build_goes_on_if_space_can_be_freed() -> None:
+    disks, has_room = [DiskSample(path="/data", space=Usage(150 * MIB, 10_000 * MIB))], asyncio.Event()
+
+    def sample() -> list[DiskSample]:
+        if disks[0].space.free > 150 * MIB:
+            samples.append(disks[0])
+            if len(samples) == 2:
+                loop.call_soon_threadsafe(has_room.set)
+        return disks
+
+    async def make_room() -> None:
+        disks[0] = DiskSample(path="/data", space=Usage(5000 * MIB, 10_000 * MIB))
+
+    samples, loop = [], asyncio.get_running_loop()
+    builds = RelayedBuilds(0, timeout_seconds=TIMEOUT_SECONDS, sample_disks=sample, make_room=make_room)
+    async with builds.supervised(BuildSession(SYSTEM_CLOCK)):
+        await has_room.wait()
 
 
 @on_node

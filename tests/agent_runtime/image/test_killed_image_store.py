@@ -39,7 +39,9 @@ async def kill_at_each_step(operation: str, folder: Path, source: str) -> list[P
     """Return the folders of the stores, each left by a daemon that got at least as far as the one before."""
     folder.mkdir()
     process = await asyncio.create_subprocess_exec(
-        sys.executable, killed_images.__file__, operation, str(folder), source, stdout=asyncio.subprocess.PIPE
+        *(sys.executable, "-m", killed_images.__name__, operation, str(folder), source),
+        cwd=Path(killed_images.__file__).parents[1],
+        stdout=asyncio.subprocess.PIPE,
     )
     output, _ = await process.communicate()
     assert process.returncode == 0

@@ -2,14 +2,14 @@
 
 from lib.shapes.parts import NOW, Work, shape
 
-from pyswarm.agent_runtime.disk.policy import Candidate, eviction_order, select_evictions
+from pyswarm.agent_runtime.disk.policy import DiskSnapshot, DiskUsage, Item, Kind, Pressure, plan_removals
 
 
-@shape(eviction_order, "many images on one base, every third of them needed")
+@shape(plan_removals, "many images on one base, every third of them needed")
 def _(size: int) -> Work:
     images = [
-        Candidate(f"i{n}", ("base", f"l{n}"), ("web",), (f"web@{n}",), n % 97, "" if n % 3 else "a task")
-        for n in range(size)
+        Item(Kind.PULLED_IMAGE, f"i{n}", ("base", f"l{n}"), n % 97, "" if n % 3 else "a task") for n in range(size)
     ]
-    sizes = {chain: 1 for image in images for chain in image.chains}
-    return lambda: select_evictions(eviction_order(images, sizes, now=NOW), size)
+    sizes = {chain: 1 for image in images for chain in image.parts}
+    snapshot = DiskSnapshot(items=images, part_bytes=sizes, disk=DiskUsage(10 * size, 0), mark_percent=85, now=NOW)
+    return lambda: plan_removals(snapshot, Pressure.NEAR_RESERVE)

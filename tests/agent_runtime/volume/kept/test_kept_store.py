@@ -98,14 +98,6 @@ def test_a_copy_that_was_carried_over_is_not_kept_later(store: KeptFiles, tmp_pa
     assert store.all() == []
 
 
-def test_sets_expire_after_thirty_days(store: KeptFiles, folder: Path) -> None:
-    kept_id = save(store, folder, "a")
-    KeptFiles(store.root, lambda: 999.0 + 30 * 86400).collect_garbage()
-    assert os.listdir(store.root) == [kept_id]
-    KeptFiles(store.root, lambda: 1000.0 + 30 * 86400).collect_garbage()
-    assert os.listdir(store.root) == []
-
-
 def test_a_crash_loop_leaves_a_bounded_number_of_sets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records, "SPARE_SETS_MAX", 1)
     store = KeptFiles(tmp_path / "kept", count().__next__)
@@ -123,7 +115,5 @@ def test_the_largest_user_of_a_full_disk_loses_only_its_spare_sets() -> None:
     sets += [a_set(at, "other", 0.5) for at in range(3)]
     sets += [a_set(at, "merge", 9, KeptReason.CONFLICT) for at in range(3)]
 
-    def evicted(free_gib: int) -> list[str]:
-        return [each.id for each in records.sets_to_evict(sets, disk_bytes=100 * 2**30, free_bytes=free_gib * 2**30)]
-
-    assert (evicted(20), evicted(0)) == (["loop3"], ["loop3", "loop2"])
+    assert [each.id for each in records.sets_over_quota(sets, disk_bytes=100 * 2**30)] == ["loop3"]
+    assert [each.id for each in records.spare_sets(sets)] == ["loop3", "loop2", "loop1", "other1"]
