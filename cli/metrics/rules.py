@@ -12,6 +12,7 @@ ALERTS: Final = tuple(rule for rule in RULES.values() if rule.expression)
 _VALUE_FIELDS: Final = {
     "value": "{{ $value }}",
     "duration": "{{ $value | humanizeDuration }}",
+    "expiry": "{{ if lt $value 0.0 }}has expired{{ else }}expires in {{ $value | humanizeDuration }}{{ end }}",
     "percentage": "{{ $value | humanizePercentage }}",
 }
 

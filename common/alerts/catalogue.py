@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Final, Literal, NamedTuple
 
 from pyswarm.common.printable import escape_line
+from pyswarm.common.values.human import utc_time
 from pyswarm.common.values.routes import EXPIRING_DAYS
 from pyswarm.proto.model.alerts import CAUSE_SEPARATOR, Alert
 from pyswarm.proto.model.health import FAILURE_WINDOW_SECONDS, FAILURES_MAX
@@ -39,7 +40,8 @@ _URL_CREDENTIALS: Final = re.compile(r"://[^/\s]{1,1000}@")
 class AlertRule(NamedTuple):
     """`summary` and `command` are format strings.
 
-    Their fields are the labels of the expression, and its value as `{value}`, `{duration}` or `{percentage}`.
+    Their fields are the labels of the expression, and its value as `{value}`, `{duration}`, `{percentage}` or, for the
+    seconds that a certificate has left, `{expiry}`.
     """
 
     name: str
@@ -56,6 +58,8 @@ class AlertRule(NamedTuple):
 
     Often shorter than `duration`, because the managers know when most problems began and what causes them.
     """
+    resolution: str = ""
+    """What the managers send at the end, with the subject as `{name}`. It must also hold if that was removed."""
 
 
 class Subject(NamedTuple):
@@ -107,6 +111,7 @@ _RULES: Final = (
         "The managers have no leader. Tasks keep running, but nothing is deployed or rescheduled.",
         "pyswarm raft status",
         hold_seconds=60,
+        resolution="The managers have a leader again.",
     ),
     AlertRule(
         "PyswarmManagerDown",
@@ -116,6 +121,7 @@ _RULES: Final = (
         "Manager {node} does not respond.",
         "pyswarm raft status",
         hold_seconds=120,
+        resolution="Manager {name} is no longer unreachable.",
     ),
     AlertRule(
         "PyswarmLeaderChangesOften",
@@ -126,6 +132,7 @@ _RULES: Final = (
         "The leader has changed more than 3 times in 15 minutes.",
         "pyswarm raft status",
         hold_seconds=0,
+        resolution="The leader no longer changes often.",
     ),
     AlertRule(
         "PyswarmSlowFsync",
@@ -135,6 +142,7 @@ _RULES: Final = (
         "Journal writes on manager {node} take {duration} (p99): its disk is slow, or it is short of CPU.",
         "pyswarm node stats",
         hold_seconds=600,
+        resolution="Journal writes on manager {name} are no longer slow.",
     ),
     AlertRule(
         "PyswarmFeatureFailing",
@@ -144,6 +152,7 @@ _RULES: Final = (
         "The feature {feature} keeps failing on manager {node}.",
         "pyswarm doctor",
         hold_seconds=120,  # a failure that does not recur is forgotten sooner
+        resolution="The managers no longer fail to handle {name}.",
     ),
     AlertRule(
         "PyswarmNodeDown",
@@ -153,8 +162,18 @@ _RULES: Final = (
         "Node {node} is not ready.",
         _WHY_NODE,
         hold_seconds=60,
+        resolution="Node {name} is no longer down.",
     ),
-    AlertRule("PyswarmNodeImpaired", "warning", "", "", "Node {node} is impaired.", _WHY_NODE, hold_seconds=120),
+    AlertRule(
+        "PyswarmNodeImpaired",
+        "warning",
+        "",
+        "",
+        "Node {node} is impaired.",
+        _WHY_NODE,
+        hold_seconds=120,
+        resolution="An impairment of node {name} has ended.",
+    ),
     AlertRule(
         "PyswarmDiskAlmostFull",
         "warning",
@@ -164,6 +183,7 @@ _RULES: Final = (
         "The disk of node {node} is {percentage} full.",
         "pyswarm system df",
         hold_seconds=300,
+        resolution="The disk of node {name} is no longer almost full.",
     ),
     AlertRule(
         "PyswarmDaemonMemoryHigh",
@@ -173,6 +193,7 @@ _RULES: Final = (
         "{daemon} on node {node} uses more memory than the node reserves for its system.",
         _DAEMON_STATS,
         hold_seconds=900,  # a large pull or snapshot is over sooner
+        resolution="A daemon on node {name} no longer uses too much memory.",
     ),
     AlertRule(
         "PyswarmDaemonOpenFilesHigh",
@@ -182,6 +203,7 @@ _RULES: Final = (
         "{daemon} on node {node} is running out of file descriptors.",
         _DAEMON_STATS,
         hold_seconds=300,
+        resolution="A daemon on node {name} is no longer short of file descriptors.",
     ),
     AlertRule(
         "PyswarmReplicasMissing",
@@ -191,6 +213,7 @@ _RULES: Final = (
         "Service {service} lacks {value} of its replicas.",
         _WHY_SERVICE,
         hold_seconds=300,
+        resolution="Service {name} no longer lacks replicas.",
     ),
     AlertRule(
         "PyswarmPortNotServed",
@@ -200,6 +223,7 @@ _RULES: Final = (
         "Service {service} has tasks that run but do not serve a routed or published port.",
         _WHY_SERVICE,
         hold_seconds=300,
+        resolution="Service {name} no longer has an unserved port.",
     ),
     AlertRule(
         "PyswarmTasksFailing",
@@ -209,6 +233,7 @@ _RULES: Final = (
         "More than 3 tasks of service {service} have failed in 15 minutes.",
         _WHY_SERVICE,
         hold_seconds=0,
+        resolution="The tasks of service {name} have stopped failing.",
     ),
     AlertRule(
         "PyswarmOutOfMemory",
@@ -218,6 +243,7 @@ _RULES: Final = (
         "Processes of service {service} were killed for lack of memory more than once in 15 minutes.",
         "pyswarm service stats {service}",
         hold_seconds=60,  # a crash loop, if it is one, is detected meanwhile
+        resolution="Service {name} no longer runs out of memory.",
     ),
     AlertRule(
         "PyswarmUpdatePaused",
@@ -227,6 +253,7 @@ _RULES: Final = (
         "The update of service {service} is paused.",
         _WHY_SERVICE,
         hold_seconds=600,
+        resolution="The update of service {name} is no longer paused.",
     ),
     AlertRule(
         "PyswarmUpdateRolledBack",
@@ -236,6 +263,8 @@ _RULES: Final = (
         "The update of service {service} failed and was rolled back.",
         _WHY_SERVICE,
         hold_seconds=0,
+        resolution="The rollback of service {name} is no longer reported. "
+        "Unless it was updated since, it runs its previous version.",
     ),
     AlertRule(
         "PyswarmCronRunFailed",
@@ -245,6 +274,7 @@ _RULES: Final = (
         "The last run of the scheduled job {service} has failed.",
         _WHY_SERVICE,
         hold_seconds=0,
+        resolution="The scheduled job {name} is no longer failing.",
     ),
     AlertRule(
         "PyswarmCronRunOverdue",
@@ -254,6 +284,7 @@ _RULES: Final = (
         "A run of the scheduled job {service} takes much longer than expected, and may hang.",
         _WHY_SERVICE,
         hold_seconds=0,
+        resolution="The scheduled job {name} no longer has an overdue run.",
     ),
     AlertRule(
         "PyswarmContainerRestarting",
@@ -263,6 +294,7 @@ _RULES: Final = (
         "Container {container} on node {node} keeps restarting.",
         "pyswarm container logs {container}",
         hold_seconds=60,
+        resolution="Container {name} has stopped restarting.",
     ),
     AlertRule(
         "PyswarmAutoscalerAtMaximum",
@@ -272,6 +304,7 @@ _RULES: Final = (
         "Service {service} has the most replicas that its autoscaling allows.",
         _WHY_SERVICE,
         hold_seconds=1800,
+        resolution="Service {name} is no longer at its autoscaling maximum.",
     ),
     AlertRule(
         "PyswarmNodeCertificateExpiring",
@@ -281,18 +314,20 @@ _RULES: Final = (
         "< on (job, instance) group_left () "
         f"clamp_max({RENEWAL_RATIO} * pyswarm_certificate_lifetime_seconds, {EXPIRY_DAYS} * 86400)",
         "5m",
-        "Node {node} has not renewed its certificate, which has {duration} left.",
+        "The certificate of node {node} {expiry}. The node has not renewed it.",
         _WHY_NODE,
         hold_seconds=300,
+        resolution="The certificate of node {name} no longer needs renewal.",
     ),
     AlertRule(
         "PyswarmRootCAExpiring",
         "critical",
         f"pyswarm_root_ca_expiry_timestamp_seconds - time() < {EXPIRY_DAYS} * 86400",
         "",
-        "The root CA expires in {duration}. A cluster whose CA has expired must be created again.",
+        "The root CA {expiry}. A cluster whose CA has expired must be created again.",
         "pyswarm ca --rotate",
         hold_seconds=0,
+        resolution="The root CA is no longer about to expire.",
     ),
     AlertRule(
         "PyswarmExternalCADown",
@@ -302,6 +337,7 @@ _RULES: Final = (
         "The external CA {url} does not work. Nodes need one to join and to renew their certificates.",
         "pyswarm info",
         hold_seconds=300,
+        resolution="The external CA {name} no longer fails.",
     ),
     AlertRule(
         "PyswarmVolumeBackupFailed",
@@ -311,6 +347,7 @@ _RULES: Final = (
         "The backup of volume {volume} on {node}, or the check of its repository, has failed.",
         _HISTORY,
         hold_seconds=30,
+        resolution="The backup of volume {name} no longer fails.",
     ),
     AlertRule(
         "PyswarmVolumeBackupOverdue",
@@ -320,6 +357,7 @@ _RULES: Final = (
         "The backup of volume {volume} on {node} is overdue.",
         _HISTORY,
         hold_seconds=300,
+        resolution="The backup of volume {name} is no longer overdue.",
     ),
     AlertRule(
         "PyswarmVolumeDataLost",
@@ -329,6 +367,7 @@ _RULES: Final = (
         "The data of volume {volume} on {node} cannot be used.",
         "pyswarm volume ls --nodes",
         hold_seconds=60,
+        resolution="Volume {name} is no longer reported as unusable. Check that it has the data that you expect.",
     ),
     AlertRule(
         "PyswarmVolumeUnavailable",
@@ -338,6 +377,7 @@ _RULES: Final = (
         "Cluster volume {volume} on {node} cannot be used. It does not fail over automatically.",
         _CLUSTER_VOLUMES,
         hold_seconds=60,
+        resolution="Cluster volume {name} is no longer unavailable.",
     ),
     AlertRule(
         "PyswarmVolumeStandbyOverdue",
@@ -347,6 +387,7 @@ _RULES: Final = (
         "The standby of volume {volume} is missing or late, so a failover would lose more than planned.",
         _CLUSTER_VOLUMES,
         hold_seconds=300,
+        resolution="The standby of volume {name} is no longer missing or late.",
     ),
     AlertRule(
         "PyswarmVolumeAlmostFull",
@@ -356,6 +397,7 @@ _RULES: Final = (
         "Volume {volume} uses {percentage} of its limit.",
         _CLUSTER_VOLUMES,
         hold_seconds=300,
+        resolution="Volume {name} is no longer almost full.",
     ),
     AlertRule(
         "PyswarmVolumePoolAlmostFull",
@@ -365,6 +407,7 @@ _RULES: Final = (
         "The pool of volume {volume}, or of its standby, is low on space. Writes fail when it is full.",
         "pyswarm volume ls --pools",
         hold_seconds=60,
+        resolution="The pool of volume {name} is no longer low on space.",
     ),
     AlertRule(
         "PyswarmVolumeSnapshotOverdue",
@@ -374,6 +417,7 @@ _RULES: Final = (
         "The scheduled snapshot of volume {volume} has failed or is late.",
         _CLUSTER_VOLUMES,
         hold_seconds=900,
+        resolution="The scheduled snapshot of volume {name} is no longer overdue.",
     ),
     AlertRule(
         "PyswarmVolumePoolFailed",
@@ -383,6 +427,7 @@ _RULES: Final = (
         "A node reports an error of the storage of volume {volume}.",
         _CLUSTER_VOLUMES,
         hold_seconds=300,
+        resolution="The storage of volume {name} no longer has an error.",
     ),
     AlertRule(
         "PyswarmVolumeDiverged",
@@ -392,6 +437,7 @@ _RULES: Final = (
         "A retained copy of volume {volume} may have writes that the volume lacks.",
         _CLUSTER_VOLUMES,
         hold_seconds=1800,
+        resolution="Volume {name} no longer has a retained copy with other writes.",
     ),
     AlertRule(
         "PyswarmClusterBackupFailed",
@@ -401,6 +447,7 @@ _RULES: Final = (
         "The backup of the cluster's state to {target} has failed.",
         "pyswarm volume target ls",
         hold_seconds=30,
+        resolution="The backup of the cluster's state to {name} no longer fails.",
     ),
     AlertRule(
         "PyswarmBackupTargetPaused",
@@ -410,6 +457,7 @@ _RULES: Final = (
         "Backup target {target} is paused, as after a restore of the cluster. Nothing is backed up to it.",
         "pyswarm volume target ls",
         hold_seconds=1800,
+        resolution="Backup target {name} is no longer paused.",
     ),
     AlertRule(
         "PyswarmProxyDown",
@@ -419,6 +467,7 @@ _RULES: Final = (
         "No proxy serves the routes.",
         "pyswarm route ls",
         hold_seconds=120,
+        resolution="The proxy is no longer down.",
     ),
     AlertRule(
         "PyswarmProxyOutdated",
@@ -428,6 +477,7 @@ _RULES: Final = (
         "The proxy on node {node} has not loaded the current routes, and still serves older ones.",
         "pyswarm route ls",
         hold_seconds=120,
+        resolution="The proxy on node {name} no longer serves outdated routes.",
     ),
     AlertRule(
         "PyswarmRouteDown",
@@ -437,6 +487,7 @@ _RULES: Final = (
         "{protocol}://{host}{path} is down.",
         _WHY_SERVICE,
         hold_seconds=60,
+        resolution="The routes of service {name} are no longer down.",
     ),
     AlertRule(
         "PyswarmRouteErrors",
@@ -447,6 +498,7 @@ _RULES: Final = (
         "More than 5% of the requests for {host}{path} get a status of 500 or above.",
         "pyswarm route logs {service} --since 15m",
         hold_seconds=300,
+        resolution="The rate of errors for {name} is no longer high.",
     ),
     AlertRule(
         "PyswarmRouteCertificateFailed",
@@ -456,6 +508,7 @@ _RULES: Final = (
         "The certificate of {host} cannot be obtained, renewed or used.",
         "pyswarm route ls",
         hold_seconds=1800,
+        resolution="The certificate of {name} no longer has an error.",
     ),
     AlertRule(
         "PyswarmRouteCertificateExpiring",
@@ -464,9 +517,10 @@ _RULES: Final = (
         f"({_ROUTE_EXPIRY} - time() < {EXPIRING_DAYS} * 86400"
         f' unless pyswarm_route_certificate_failed{{source!="secret"}} == 0) or {_ROUTE_EXPIRY} - time() < 0',
         "5m",
-        "The certificate of {host} expires soon or has expired, and is not being renewed.",
+        "The certificate of {host} {expiry}. It is not being renewed.",
         "pyswarm route ls",
         hold_seconds=300,
+        resolution="The certificate of {name} no longer needs attention.",
     ),
     AlertRule(
         "PyswarmFilesKept",
@@ -476,6 +530,7 @@ _RULES: Final = (
         "Files were set aside on node {node}: {what}.",
         "pyswarm volume kept ls --filter service={service}",
         hold_seconds=30,  # a private copy that becomes a volume is kept for a moment
+        resolution="No files of service {name} are set aside any more.",
     ),
     AlertRule(
         "PyswarmRebootStopped",
@@ -485,6 +540,7 @@ _RULES: Final = (
         "The rolling reboot stopped at node {node}.",
         "pyswarm node reboot --status",
         hold_seconds=0,
+        resolution="The rolling reboot is no longer stopped by a failure.",
     ),
     AlertRule(
         "PyswarmRebootOverdue",
@@ -494,6 +550,7 @@ _RULES: Final = (
         "Node {node} has needed a reboot for more than 8 days.",
         "pyswarm node reboot --dry-run {node_id}",
         hold_seconds=8 * 86400,  # a weekly window has had its chance
+        resolution="The reboot of node {name} is no longer overdue.",
     ),
     AlertRule(
         "PyswarmFloatingAddressFailed",
@@ -503,6 +560,7 @@ _RULES: Final = (
         "The floating address {address} may not reach the cluster.",
         "pyswarm info",
         hold_seconds=30,
+        resolution="The floating address no longer has a problem.",
     ),
     AlertRule(
         "PyswarmDetectionIncomplete",
@@ -512,6 +570,7 @@ _RULES: Final = (
         "The leader cannot read {source}, so some alerts can neither begin nor end.",
         "pyswarm doctor",
         hold_seconds=600,
+        resolution="The leader can read {name} again.",
     ),
 )
 
@@ -526,13 +585,13 @@ def is_due(alert: Alert, *, now: float) -> bool:
 
 def new_alert(rule_name: str, subject: Subject, *, cause: str = "", since: float = 0.0, **fields: str) -> Alert:
     """Fill in a rule's summary and command from `fields`, and append the cause to the summary."""
-    rule, cause = RULES[rule_name], _one_line(cause)
-    summary = rule.summary.format_map({name: _one_line(text) for name, text in fields.items()})
+    rule, cause = RULES[rule_name], one_line(cause)
+    summary = rule.summary.format_map({name: one_line(text) for name, text in fields.items()})
     return Alert(
         rule=rule.name,
         subject_kind=subject.kind,
         subject_id=subject.id,
-        subject_name=_one_line(subject.name),
+        subject_name=one_line(subject.name),
         stack=subject.stack,
         severity=rule.severity,
         summary=summary + CAUSE_SEPARATOR + cause if cause else summary,
@@ -541,7 +600,13 @@ def new_alert(rule_name: str, subject: Subject, *, cause: str = "", since: float
     )
 
 
-def _one_line(text: str) -> str:
+def expiry_text(expires_at: float, *, now: float) -> str:
+    """Return the `{expiry}` of a summary. It is a date, because a message may be read days later."""
+    return f"{'expires' if now < expires_at else 'expired'} on {utc_time(expires_at, with_seconds=False)}"
+
+
+def one_line(text: str) -> str:
+    """Return text that may leave the cluster: bounded, printable, and without the credentials in URLs."""
     text = _URL_CREDENTIALS.sub("://", text)
     line = escape_line(" ".join(text.strip().replace(".\n", ". ").replace("\n", ". ").split()))
     return line if len(line) <= TEXT_LENGTH_MAX else f"{line[:TEXT_LENGTH_MAX]}..."

@@ -8,6 +8,9 @@ from pyswarm.proto.model.strict import Struct
 SEVERITIES: Final = ("warning", "critical")
 """In ascending order."""
 
+CLUSTER_NAME_LABEL: Final = "pyswarm.name"
+"""The label of the cluster with its name in notifications."""
+
 
 class Destination(Struct, frozen=True, omit_defaults=True, gc=False, tag="destination"):
     """A mailbox, chat or webhook that receives notifications, or a monitor that expects heartbeats. Its id is its name.

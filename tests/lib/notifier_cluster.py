@@ -1,6 +1,7 @@
 """The leader's notification loop with a real store, on a virtual clock. The test supplies problems and receivers."""
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import NamedTuple
@@ -73,8 +74,9 @@ class NotifierCluster:
 
     def labels(self, name: str, destination: str = "mail") -> list[str]:
         """Return what the destination was told of a subject, such as ["WARNING", "RESOLVED"]."""
-        lines = (line.partition(": ") for body in self.bodies(destination) for line in body.splitlines())
-        return [label for label, _, summary in lines if summary.startswith(f"<{name}>")]
+        # A resolution quotes the alert's summary on its second line.
+        pattern = rf"^([A-Z ]+): (?:.*\nThe alert was: )?<{re.escape(name)}>"
+        return [label for body in self.bodies(destination) for label in re.findall(pattern, body, re.MULTILINE)]
 
     async def replace_leader(self) -> None:
         await self.kill_leader()

@@ -17,6 +17,9 @@ from pyswarm.cli.view.cluster.membership import how_to_unlock
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.floating_address import parse_floating_address
 from pyswarm.common.specs.constraint import parse_constraint
+from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
+from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.notifications import CLUSTER_NAME_LABEL
 
 
 @click.command(cls=Command, help="Update the cluster's settings.")
@@ -45,6 +48,7 @@ from pyswarm.common.specs.constraint import parse_constraint
     metavar="CONSTRAINT",
     help='Limit the routing mesh to the nodes that meet all of these constraints ("": all nodes)',
 )
+@click.option("--name", metavar="NAME", help='The name of the cluster in notifications ("": that of its first manager)')
 @click.option(
     "--remove-down-nodes-after", type=DURATION, help="Remove workers that have been down for this long (0: never)"
 )
@@ -69,6 +73,7 @@ def update(
     external_ca: Sequence[str],
     floating_address: str | None,
     mesh_nodes: Sequence[str],
+    name: str | None,
     remove_down_nodes_after: float | None,
     task_history_limit: int | None,
     worker_reads: bool | None,
@@ -82,14 +87,16 @@ def update(
         "task_history_retention_limit": task_history_limit,
         "hidden_from_workers": None if worker_reads is None else not worker_reads,
     }
-    changes = {name: value for name, value in options.items() if value is not None}
-    if not changes and not external_ca and floating_address is None:
+    changes = {field: value for field, value in options.items() if value is not None}
+    if not changes and not external_ca and name is None and floating_address is None:
         click.echo(context.get_help())
         return
     if floating_address:
         parse_floating_address(floating_address)
-    if changes or external_ca:
-        key = run(_update(settings, changes, external_ca))
+    if name and not (is_object_name(name) and len(name) <= NAME_CHARACTERS_MAX):
+        raise InvalidArgument(f"invalid cluster name {name!r}", remedy=NAME_REMEDY)
+    if changes or external_ca or name is not None:
+        key = run(_update(settings, changes, external_ca, name))
         click.echo("Swarm updated.")
         if key is not None:
             click.echo(f"\n{how_to_unlock(key)}")
@@ -112,11 +119,16 @@ async def _update_floating_address(settings: Settings, address: str) -> None:
     click.echo(f"Node {escape_line(holder)} holds {address}." if address else "The cluster has no floating address.")
 
 
-async def _update(settings: Settings, changes: Mapping[str, object], external_ca: Sequence[str]) -> str | None:
+async def _update(
+    settings: Settings, changes: Mapping[str, object], external_ca: Sequence[str], name: str | None
+) -> str | None:
     """Write the changes. Return the unlock key if they enabled autolock."""
     async with connect(settings) as client:
         cluster = await client.cluster(with_tokens=False)
         spec = replace(cluster.spec, **changes)
+        if name is not None:
+            labels = {key: value for key, value in spec.labels.items() if key != CLUSTER_NAME_LABEL}
+            spec = replace(spec, labels=labels | ({CLUSTER_NAME_LABEL: name} if name else {}))
         if external_ca:
             # Imported late: reading certificates needs cryptography.
             from pyswarm.cli.client.external_ca import update_external_cas

@@ -4,12 +4,15 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
+from pyswarm.common.alerts.catalogue import RULES, TEXT_LENGTH_MAX, one_line
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.human import utc_time
 from pyswarm.manager.features.alerts.delivery_jobs import Message
+from pyswarm.manager.features.alerts.firing import alert_of
 from pyswarm.manager.features.alerts.outbox import Notice, NoticeKind
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.notifications import CLUSTER_NAME_LABEL
 
 BODY_CHARACTERS_MAX: Final = 1700
 """Discord, the strictest of the common services, accepts 2,000 with the title and the escapes."""
@@ -17,7 +20,8 @@ BODY_CHARACTERS_MAX: Final = 1700
 _SUMMARY_CHARACTERS_MAX: Final = 600
 _EXAMPLE_CHARACTERS_MAX: Final = 160
 _EXAMPLES_MAX: Final = 3
-_HEADLINE_CHARACTERS_MAX: Final = 80
+_HEADLINE_CHARACTERS_MAX: Final = 120
+_NAME_CHARACTERS_MAX: Final = 40
 
 _COUNT_LABELS: Final = {
     NoticeKind.FIRING: "firing",
@@ -30,11 +34,11 @@ _COUNT_LABELS: Final = {
 def compose(snapshot: Snapshot, notices: Sequence[Notice]) -> Message:
     """Return one message for all `notices`. Those that do not fit are only counted."""
     ordered = _by_importance(notices)
-    footer = f"Cluster {_cluster_description(snapshot)}"
+    footer = cluster_footer(snapshot)
     paragraphs: list[str] = []
     characters_left = BODY_CHARACTERS_MAX - len(footer) - 60  # for "And N more"
     for notice in ordered:
-        paragraph = _paragraph(notice)
+        paragraph = _paragraph(notice, characters_max=BODY_CHARACTERS_MAX if paragraphs else characters_left)
         if paragraphs and len(paragraph) + 2 > characters_left:
             break
         paragraphs.append(paragraph[:characters_left])
@@ -46,6 +50,13 @@ def compose(snapshot: Snapshot, notices: Sequence[Notice]) -> Message:
     if not any(notice.alerts for notice in notices):
         return Message(title, body, "resolved")
     return Message(title, body, "critical" if any(n.alerts and n.incident.is_critical for n in notices) else "warning")
+
+
+def cluster_footer(snapshot: Snapshot) -> str:
+    """Identify the cluster beyond doubt. `pyswarm info` shows its id."""
+    managers = ", ".join(sorted(escape_line(node_name(node)) for node in snapshot.managers()))
+    id = snapshot.cluster.id[:12] if snapshot.cluster is not None else "unknown"
+    return f"Cluster {_cluster_name(snapshot)} (id {id}), managed by {_shorten(managers, _EXAMPLE_CHARACTERS_MAX)}"
 
 
 def _by_importance(notices: Sequence[Notice]) -> list[Notice]:
@@ -70,25 +81,33 @@ def _headline(notices: Sequence[Notice]) -> str:
     return f"{headline} (and {rest})" if rest else headline
 
 
-def _paragraph(notice: Notice) -> str:
+def _paragraph(notice: Notice, *, characters_max: int) -> str:
     incident = notice.incident
     lines = [f"{_label(notice)}: {_shorten(_summary(notice), _SUMMARY_CHARACTERS_MAX)}"]
-    command, effect_commands = incident.command, []
+    command, remedy, critical_effects = incident.command, "", []
     if not notice.alerts:
+        reported = incident.summary if notice.kind is NoticeKind.MISSED else alert_of(incident).headline
+        lines.append(f"The alert was: {_shorten(reported, _SUMMARY_CHARACTERS_MAX)}")
         lines.append(f"{incident.rule}, from {_time(incident.since)} to {_time(incident.ended_at)}")
     else:
         lines.append(f"{incident.rule}, since {_time(incident.since)}")
         if incident.alert_count:
             lines += _examples("These are:", [firing.alert.summary for firing in notice.alerts])
         else:
-            command = notice.alerts[0].alert.command
+            command, remedy = notice.alerts[0].alert.command, notice.alerts[0].alert.remedy
             effects = sorted(notice.alerts[0].effects, key=lambda effect: (effect.severity != "critical", effect.key))
             lines += _examples("As a result:", [effect.summary for effect in effects])
-            effect_commands = [effect.command for effect in effects if effect.severity == "critical"]
+            critical_effects = [effect for effect in effects if effect.severity == "critical"]
     if notice.kind is not NoticeKind.RESOLVED:
         lines.append(f"Next: {command}")
-    if effect_commands:  # `why NODE` does not say how to fail a volume over
-        lines.append(f"Then: {effect_commands[0]}")
+    if critical_effects:  # `why NODE` does not say how to fail a volume over
+        lines.append(f"Then: {critical_effects[0].command}")
+        remedy = remedy or critical_effects[0].remedy
+    if remedy:
+        # A remedy is never cut, because its end may say what it costs.
+        line = f"Remedy: {one_line(remedy)}"
+        fits = len(remedy) < TEXT_LENGTH_MAX and len("\n".join([*lines, line])) <= characters_max
+        lines.append(line if fits else "Remedy: see pyswarm alerts")
     return "\n".join(lines)
 
 
@@ -99,10 +118,12 @@ def _label(notice: Notice) -> str:
 
 def _summary(notice: Notice) -> str:
     """Prefer the alert's current text: the stored one is not updated when a figure changes."""
-    if notice.alerts and not notice.incident.alert_count:
-        return notice.alerts[0].alert.summary
-    summary = notice.incident.summary
-    return summary.partition(" Cause: ")[0] if notice.kind is NoticeKind.RESOLVED else summary
+    incident = notice.incident
+    if notice.alerts:
+        return incident.summary if incident.alert_count else notice.alerts[0].alert.summary
+    if incident.alert_count or incident.rule not in RULES:  # a newer manager may have stored it
+        return f"{_alert_count(notice)} of the alerts of the rule {incident.rule} ended."
+    return RULES[incident.rule].resolution.format(name=incident.subject_name)
 
 
 def _alert_count(notice: Notice) -> int:
@@ -117,13 +138,10 @@ def _examples(heading: str, summaries: Sequence[str]) -> list[str]:
 
 
 def _cluster_name(snapshot: Snapshot) -> str:
-    """Clusters have no names, so use the start of the id that `pyswarm info` shows."""
-    return snapshot.cluster.id[:12] if snapshot.cluster is not None else "unknown"
-
-
-def _cluster_description(snapshot: Snapshot) -> str:
-    managers = ", ".join(sorted(escape_line(node_name(node)) for node in snapshot.managers()))
-    return f"{_cluster_name(snapshot)}, managed by {_shorten(managers, _EXAMPLE_CHARACTERS_MAX)}"
+    """Return what `pyswarm update --name` has set, or else the name of the manager that joined first."""
+    name = snapshot.cluster.spec.labels.get(CLUSTER_NAME_LABEL, "") if snapshot.cluster is not None else ""
+    first = min(snapshot.managers(), key=lambda node: (node.created_at, node.id), default=None)
+    return _shorten(escape_line(name or (node_name(first) if first else "unnamed")), _NAME_CHARACTERS_MAX)
 
 
 def _time(timestamp: float) -> str:

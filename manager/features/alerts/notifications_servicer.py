@@ -11,6 +11,7 @@ from pyswarm.manager.features.alerts.destinations import (
     remove_destination,
     resume_destination,
 )
+from pyswarm.manager.features.alerts.messages import cluster_footer
 from pyswarm.manager.features.alerts.silences import active_silences, end_silence, set_silence
 from pyswarm.proto.model.notifications import SEVERITIES, Destination, Silence
 from pyswarm.proto.v1 import notifications_pb2 as pb
@@ -48,6 +49,7 @@ class NotificationsServicer(StoreServicer, notifications_pb2_grpc.NotificationsS
         if destination.is_paused:
             return _without_url(destination)
         body = f"Destination {destination.id} works. This message was requested with pyswarm notify test."
+        body += f"\n\n{cluster_footer(self._store.view)}\nTo rename it: pyswarm update --name NAME"
         result = await deliver(destination, Message("pyswarm: test message", body, "info"))
         now = self._clock.now()
         await self._writer.update(

@@ -13,11 +13,11 @@ from pyswarm.common.alerts.catalogue import (
     RENEWAL_RATIO,
     SLOW_FSYNC_SECONDS,
     Subject,
+    expiry_text,
     new_alert,
 )
 from pyswarm.common.rules.floating_address import floating_problem
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.values.human import human_duration
 from pyswarm.manager.features.alerts.counter_window import CounterWindow
 from pyswarm.manager.features.alerts.predicates.findings import Findings, Unknown, node_down_key
 from pyswarm.manager.features.usage.summary import NodeSummary
@@ -49,9 +49,9 @@ def node_alerts(
 
         if not row.HasField("certificate_expires_at"):
             yield Unknown("PyswarmNodeCertificateExpiring", node.id)
-        elif (left_seconds := row.certificate_expires_at - now) < renewal_seconds:
-            since = row.certificate_expires_at - renewal_seconds
-            yield _node_alert("PyswarmNodeCertificateExpiring", node, since=since, duration=_duration(left_seconds))
+        elif now > (since := row.certificate_expires_at - renewal_seconds):
+            expiry = expiry_text(row.certificate_expires_at, now=now)
+            yield _node_alert("PyswarmNodeCertificateExpiring", node, since=since, expiry=expiry)
         yield None
 
 
@@ -108,9 +108,9 @@ def fsync_alerts(snapshot: Snapshot, writes: CounterWindow[tuple[str, bool]]) ->
 
 
 def root_ca_alerts(snapshot: Snapshot, metrics: metrics_pb2.ClusterMetrics, *, now: float) -> Findings:
-    if (left_seconds := metrics.root_ca_expires_at - now) < EXPIRY_SECONDS:
-        since = metrics.root_ca_expires_at - EXPIRY_SECONDS
-        alert = new_alert("PyswarmRootCAExpiring", CLUSTER, since=since, duration=_duration(left_seconds))
+    if now > (since := metrics.root_ca_expires_at - EXPIRY_SECONDS):
+        expiry = expiry_text(metrics.root_ca_expires_at, now=now)
+        alert = new_alert("PyswarmRootCAExpiring", CLUSTER, since=since, expiry=expiry)
         # Without flags, the command would replace an external CA with one that the managers generate.
         has_external_ca = snapshot.cluster is not None and snapshot.cluster.root_ca.external_cas
         yield replace(alert, command=f"{alert.command} --help") if has_external_ca else alert
@@ -128,7 +128,3 @@ def _node_alert(rule: str, node: Node, *, cause: str = "", since: float = 0.0, *
     subject = Subject("node", node.id, name)
     alert = new_alert(rule, subject, cause=cause, since=since, node=name, node_id=node.id, **fields)
     return replace(alert, caused_by=caused_by)
-
-
-def _duration(seconds: float) -> str:
-    return human_duration(seconds).lower() if seconds > 0 else "no time"

@@ -5,7 +5,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.alerts.catalogue import CLUSTER, ROUTE_ERROR_RATIO_MAX, ROUTE_ERRORS_MIN, Subject, new_alert
+from pyswarm.common.alerts.catalogue import (
+    CLUSTER,
+    ROUTE_ERROR_RATIO_MAX,
+    ROUTE_ERRORS_MIN,
+    Subject,
+    expiry_text,
+    new_alert,
+)
 from pyswarm.common.rules.slot_health import STARTING_SECONDS
 from pyswarm.common.values.routes import ANY_HOST, EXPIRING_DAYS, format_address
 from pyswarm.manager.core.tasks.managed_objects import proxy_service
@@ -75,12 +82,14 @@ def route_alerts(
         subject, left_seconds = Subject("certificate", host, host, service.stack), status.expires_at - now
         is_renewed = not status.error and status.source != "secret"
         is_expiring = status.expires_at > 0 and left_seconds < (0 if is_renewed else EXPIRING_DAYS * 86400)
-        expiring = new_alert("PyswarmRouteCertificateExpiring", subject, cause=status.error, host=host)
+        expiry = expiry_text(status.expires_at, now=now)
+        expiring = new_alert("PyswarmRouteCertificateExpiring", subject, cause=status.error, host=host, expiry=expiry)
         if is_expiring:
             rotation = f"Replace it: `pyswarm secret rotate {route.certificate} FILE`." if route.certificate else ""
             yield replace(expiring, remedy=status.remedy or rotation, caused_by=PROXY_DOWN_KEY)
         if status.error:
-            alert = new_alert("PyswarmRouteCertificateFailed", subject, cause=status.error, host=host)
+            cause = f"the current one {expiry}, and {status.error}" if status.expires_at else status.error
+            alert = new_alert("PyswarmRouteCertificateFailed", subject, cause=cause, host=host)
             yield replace(alert, remedy=status.remedy, caused_by=expiring.key if is_expiring else PROXY_DOWN_KEY)
 
 

@@ -6,12 +6,13 @@ from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import Subject, new_alert
 from pyswarm.common.docker_api.cluster_volume_json import UNUSABLE_STATES, ClusterVolumeInfo
+from pyswarm.common.values.human import utc_time
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.core.volumes.data_sources import local_data_problem
 from pyswarm.manager.features.alerts.predicates.findings import Findings, Unknown, node_down_key
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.status import cluster_status
-from pyswarm.manager.features.volumes.health import backup_health
+from pyswarm.manager.features.volumes.health import backup_health, last_success_at
 from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert
@@ -45,21 +46,27 @@ def volume_alerts(snapshot: Snapshot, pools: PoolReports, *, now: float) -> Find
         if target.is_paused:
             yield replace(paused, remedy=f"`pyswarm volume target resume {target.id}` resumes it.")
         if backup.error:
-            rule = "PyswarmClusterBackupFailed"
-            alert = new_alert(rule, subject, cause=backup.error, since=backup.attempted_at, target=target.id)
+            rule, cause = "PyswarmClusterBackupFailed", _with_last_success(backup.error, backup.succeeded_at)
+            alert = new_alert(rule, subject, cause=cause, since=backup.attempted_at, target=target.id)
             yield replace(alert, caused_by=paused.key)
 
 
 def _backup_alerts(snapshot: Snapshot, volume: ManagedVolume, now: float) -> Findings:
     health = backup_health(snapshot, volume, now=now)
+    cause = _with_last_success(health.message, last_success_at(volume))
     if health.state == "failed":
-        alert = _volume_alert("PyswarmVolumeBackupFailed", volume, cause=health.message)
+        alert = _volume_alert("PyswarmVolumeBackupFailed", volume, cause=cause)
         yield replace(alert, since=volume.status.attempted_at) if health.message == volume.status.error else alert
     elif health.state == "overdue":
-        yield _volume_alert("PyswarmVolumeBackupOverdue", volume, cause=health.message)
+        yield _volume_alert("PyswarmVolumeBackupOverdue", volume, cause=cause)
     elif health.state == "paused":
         yield Unknown("PyswarmVolumeBackupFailed", volume.id)
         yield Unknown("PyswarmVolumeBackupOverdue", volume.id)
+
+
+def _with_last_success(cause: str, succeeded_at: float) -> str:
+    last = utc_time(succeeded_at, with_seconds=False) if succeeded_at else "none"
+    return f"{cause.rstrip().removesuffix('.')}. Last successful backup: {last}."
 
 
 def _cluster_volume_alerts(info: ClusterVolumeInfo, pools: PoolReports) -> Findings:

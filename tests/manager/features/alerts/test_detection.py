@@ -237,7 +237,9 @@ async def test_a_failed_backup_is_an_incident_within_a_minute_and_names_its_erro
     status = BackupStatus(attempted_at=START, error="Fatal: rest:https://user:hunter2@store.test/ refused\nCheck it.")
     world.put(BackupTarget("s"), ManagedVolume("v", name="data", node_id="w1", policy=BackupPolicy("s"), status=status))
     assert await world.run(45) == {"VolumeBackupFailed"}
-    assert world.incidents[0].cause == "Fatal: rest:https://store.test/ refused. Check it."
+    assert (
+        world.incidents[0].cause == "Fatal: rest:https://store.test/ refused. Check it. Last successful backup: none."
+    )
     world.change("v", status=BackupStatus(world.now, world.now))
     assert await world.run(15) == set()
 

@@ -28,7 +28,7 @@ async def test_an_incident_gives_one_message_and_one_resolution_and_no_writes_in
         await elapse(60)
         (received,) = cluster.received
         assert received.time - alert.since <= 45
-        assert cluster.store.view.cluster.id[:12] in received.message.title
+        assert cluster.store.view.cluster.id[:12] in received.message.body
         assert "<web> is broken" in received.message.title
         assert "Next: pyswarm why web" in received.message.body
 
