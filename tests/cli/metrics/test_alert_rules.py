@@ -171,7 +171,7 @@ def test_annotations_and_expressions_name_existing_metrics_labels_and_commands()
         names = {name.removesuffix("_bucket") for name in re.findall(r"pyswarm_(\w+)", alert.expression)}
         labels = {label for name in names for label in METRICS[name].labels}
         fields = set(re.findall(r"\{(\w+)\}", alert.summary + alert.command))
-        assert fields <= labels | {"value", "duration", "percentage"}, alert.name
+        assert fields <= labels | {"value", "duration", "expiry", "percentage"}, alert.name
         program, *words = alert.command.partition("{")[0].split()
         command: click.Command | None = cli
         for word in words if program == "pyswarm" else ():
