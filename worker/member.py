@@ -206,7 +206,12 @@ class NativeMember:
                 group.create_task(self._reboots.run(self._member.send_description), name="reboots")
                 exits = report_exits(self._journal, self._reporter, self._paths.containers, self._monitor.conditions)
                 group.create_task(exits, name="report-exits")
-                hold = partial(hold_image, ensure_image=self._agent.images.ensure, pool=self._pool)
+                hold = partial(
+                    hold_image,
+                    ensure_image=self._agent.images.ensure,
+                    claim_room=self._layers.room_for_spare,
+                    pool=self._pool,
+                )
                 group.create_task(self._layers.run(hold), name="layers")
                 group.create_task(self._volume_jobs.run(), name="volume-jobs")
         finally:

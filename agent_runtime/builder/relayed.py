@@ -152,7 +152,8 @@ class RelayedBuilds:
 
     async def _disk_condition(self) -> NodeCondition | None:
         disks = await asyncio.to_thread(self._sample_disks)
-        return next(disk_conditions(disks, active=(DISK_FULL, INODES_EXHAUSTED)), None)
+        conditions = disk_conditions(disks, active=(DISK_FULL, INODES_EXHAUSTED))
+        return next((condition for condition in conditions if condition.severity), None)
 
     async def _take_turn(self, session: BuildSession, turn: AsyncExitStack, time_limit: asyncio.Timeout) -> None:
         time_limit.reschedule(None)

@@ -22,7 +22,14 @@ from pyswarm.cli.client.relay import MESSAGE_BYTES_MAX, OPEN_METHOD, OPEN_SECOND
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, PermissionDenied, Reason, Unavailable
+from pyswarm.proto.errors import (
+    FailedPrecondition,
+    InvalidArgument,
+    PermissionDenied,
+    Reason,
+    ResourceExhausted,
+    Unavailable,
+)
 from pyswarm.proto.model.logins import ANONYMOUS
 from pyswarm.proto.v1 import build_pb2, layers_pb2, runtime_pb2
 from pyswarm.proto.v1 import relay_pb2 as pb
@@ -57,14 +64,22 @@ class RemoteBuilder:
     ) -> RemoteBuildResult:
         """Return once services can use the image. Without a `stack`, the managers derive it from the first tag.
 
-        The node gets the user's logins only to `registries`.
+        The node gets the user's logins only to `registries`. A build that runs out of disk space is repeated once, on
+        another node if there is one.
         """
         build = pb.RemoteBuild(request=request, stack=stack, inputs_digest=inputs_digest)
-        async with await self._open(pb.RelayRequest(build=build)) as stream:
-            session = _BuildSession(self._settings, stream, on_output, registries)
-            async with sending(session.send_replies()):
-                result = await serve_build(session.start, request, offered, on_output)
-            return RemoteBuildResult(result, stream.stored_images(), stream.node_name)
+        while True:
+            async with await self._open(pb.RelayRequest(build=build)) as stream:
+                session = _BuildSession(self._settings, stream, on_output, registries)
+                try:
+                    async with sending(session.send_replies()):
+                        result = await serve_build(session.start, request, offered, on_output)
+                    return RemoteBuildResult(result, stream.stored_images(), stream.node_name)
+                except ResourceExhausted as error:
+                    if error.reason != Reason.DISK_FULL or build.full_node_id or not stream.node_id:
+                        raise
+                    build.full_node_id = stream.node_id
+                    on_output(build_pb2.BuildOutput(warning=f"{stream.node_name} ran out of disk space; trying again"))
 
     async def load(self, archive: BinaryIO) -> Sequence[layers_pb2.ClusterImageStatus]:
         """Store every named image of an archive, or none of them."""
@@ -195,7 +210,7 @@ class _NodeStream:
     """One call of Relay.Open for a build or load."""
 
     def __init__(self, channel: Any, request: pb.RelayRequest) -> None:
-        self.node_name = ""
+        self.node_id = self.node_name = ""
         self._request = request
         self._stored: Sequence[layers_pb2.ClusterImageStatus] | None = None
         self._inputs: deque[pb.RelayInput] = deque()
@@ -211,7 +226,8 @@ class _NodeStream:
     async def open(cls, channel: Any, request: pb.RelayRequest) -> AsyncIterator["_NodeStream"]:
         stream = cls(channel, request)
         try:
-            stream.node_name = (await stream._first_response()).task.node_name
+            task = (await stream._first_response()).task
+            stream.node_id, stream.node_name = task.node_id, task.node_name
             yield stream
         finally:
             stream._call.cancel()

@@ -12,6 +12,7 @@ from msgspec import Struct
 from pyswarm.proto.errors import DISK_FULL_REMEDY
 from pyswarm.proto.model.conditions import (
     DISK_FULL,
+    DISK_LOW,
     DISK_READ_ONLY,
     DISK_UNRESPONSIVE,
     INODES_EXHAUSTED,
@@ -89,6 +90,10 @@ def disk_conditions(disks: Iterable[DiskSample], active: Container[str] = ()) ->
         lacks_space = _is_low(disk.space, disk.bytes_min, is_active=DISK_FULL in active)
         if lacks_space or (disk.is_out_of_space and not lacks_inodes):
             yield NodeCondition(DISK_FULL, f"the file system of {disk.path} is full", DISK_FULL_REMEDY)
+        elif disk.bytes_min == DISK_BYTES_MIN:  # /run holds no images
+            factor = RESERVE_CLEAR_FACTOR if DISK_LOW in active or DISK_FULL in active else 1
+            if disk.space.free < reserve_bytes(disk.space.total) * factor:
+                yield NodeCondition(DISK_LOW, f"the file system of {disk.path} is short of space", DISK_FULL_REMEDY)
 
 
 def disk_unresponsive(directory: str) -> NodeCondition:

@@ -76,7 +76,7 @@ class NodeProbes:
             remedy = "Raise `TasksMax` of pyswarmd.service, or stop processes on that node."
             return (NodeCondition(PID_PRESSURE, "pyswarm-worker cannot start a thread", remedy),)
         findings = tuple(disk_conditions(disks, active))
-        if try_writing and not findings:
+        if try_writing and not any(finding.severity for finding in findings):
             self._next_write_test_at = now + WRITE_TEST_SECONDS
         return findings
 

@@ -1,18 +1,25 @@
 """A node's role in image distribution: serve images while peers may request them, and hold its assigned images."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
+from pyswarm.common.backoff import Backoff
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.log import get_logger
+from pyswarm.common.node.resource_pressure import reserve_bytes
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.retry import wait_for_event
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER
-from pyswarm.proto.errors import NotFound, SwarmError, Unreachable
+from pyswarm.proto.errors import DISK_FULL_REMEDY, NotFound, ResourceExhausted, SwarmError, Unreachable
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1.layers_pb2_grpc import ClusterImagesStub, add_LayersServicer_to_server
+from pyswarm.proto.v1.runtime_pb2 import GetImageConfigRequest
+from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
 from pyswarm.worker.image_peers.assigned_images import AssignedImages
 from pyswarm.worker.image_peers.fetcher import Fetcher
 from pyswarm.worker.image_peers.pull_status import PullStatus
@@ -22,6 +29,7 @@ from pyswarm.worker.peer_listener import PeerListener
 log = get_logger(__name__)
 
 RETRY_SECONDS = 5.0
+HOLD_BACKOFF = Backoff(first_seconds=RETRY_SECONDS, cap_seconds=300.0)
 CHECK_INTERVAL_SECONDS = 60.0
 """The maximum time that an image stays missing after a user removes it from a node that should hold it."""
 
@@ -37,6 +45,7 @@ class ImageDistribution:
         self._runtime = runtime
         self._listener = listener
         self._fetcher = Fetcher(runtime, paths.certificates)
+        self._incoming_bytes = 0
         if self.port:
             listener.register(self._add_servicer)
 
@@ -72,6 +81,22 @@ class ImageDistribution:
         await self._fetcher.fetch(
             assignment.reference, lambda: assignment, refuse_pull, PullStatus(assignment.reference)
         )
+
+    @asynccontextmanager
+    async def room_for_spare(self, assignment: pb.AssignedImage) -> AsyncIterator[None]:
+        """Claim disk space while a spare copy is fetched. Raises ResourceExhausted if it would use the reserve."""
+        size_bytes, disk = self._latest(assignment).size_bytes, shutil.disk_usage(self._paths.data_root)
+        lacks_room = disk.free - self._incoming_bytes - size_bytes < reserve_bytes(disk.used + disk.free)
+        if lacks_room and not assignment.is_confirmed:
+            try:  # an image that a task has fetched already needs no space
+                await RuntimeStub(self._runtime).GetImageConfig(GetImageConfigRequest(reference=assignment.reference))
+            except NotFound:
+                raise ResourceExhausted("a spare copy would use the disk's reserve", remedy=DISK_FULL_REMEDY) from None
+        self._incoming_bytes += size_bytes
+        try:
+            yield
+        finally:
+            self._incoming_bytes -= size_bytes
 
     def _latest(self, assignment: pb.AssignedImage) -> pb.AssignedImage:
         latest = self.assigned.images.get(assignment.id, assignment)
@@ -122,16 +147,24 @@ class ImageDistribution:
 
 
 async def hold_image(
-    assignment: pb.AssignedImage, *, ensure_image: Callable[[str], Awaitable[object]], pool: ManagerPool
+    assignment: pb.AssignedImage,
+    *,
+    ensure_image: Callable[[str], Awaitable[object]],
+    claim_room: Callable[[pb.AssignedImage], AbstractAsyncContextManager[None]],
+    pool: ManagerPool,
 ) -> None:
     """Keep an image on this node until cancelled, and correct the managers' record of whether it is here."""
+    failures = 0
     while True:
         try:
-            await ensure_image(assignment.reference)
+            async with claim_room(assignment):
+                await ensure_image(assignment.reference)
             is_present: bool | None = True
-        except SwarmError as error:
-            log.warning("failed to fetch a cluster image", image=assignment.reference, reason=error.message)
-            is_present = None if isinstance(error, Unreachable) else False  # a runtime restart loses no images
+        except (SwarmError, OSError) as error:
+            log.warning("failed to fetch a cluster image", image=assignment.reference, reason=error)
+            is_present = (
+                None if isinstance(error, Unreachable | OSError) else False
+            )  # a runtime restart loses no images
         is_reported = is_present in (None, assignment.is_confirmed)
         if not is_reported:
             request = pb.ConfirmClusterImageRequest(digest=assignment.id, has_it=bool(is_present))
@@ -141,4 +174,8 @@ async def hold_image(
                 log.warning(
                     "failed to report an image to the managers", image=assignment.reference, reason=error.message
                 )
-        await asyncio.sleep(CHECK_INTERVAL_SECONDS if is_present and is_reported else RETRY_SECONDS)
+        failures = 0 if is_present else failures + 1
+        if failures:
+            await asyncio.sleep(HOLD_BACKOFF.delay_seconds(failures - 1, SYSTEM_ENTROPY.uniform(0, 1)))
+        else:
+            await asyncio.sleep(CHECK_INTERVAL_SECONDS if is_reported else RETRY_SECONDS)

@@ -8,6 +8,7 @@ from typing import Final
 from pyswarm.common.rules.agent_features import REMOTE_BUILDS
 from pyswarm.manager.api.relay.targets import is_down
 from pyswarm.manager.core.scheduler.node_info import capacity_of
+from pyswarm.manager.core.tasks.conditions import is_short_of_space
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.conditions import Severity
@@ -21,12 +22,18 @@ PREFERRED_MEMORY_BYTES: Final = 512 * 1024 * 1024
 
 
 def choose_build_node(
-    snapshot: Snapshot, *, stack: str, architecture: str = "", memory_bytes: int = 0, not_serving: Container[str] = ()
+    snapshot: Snapshot,
+    *,
+    stack: str,
+    architecture: str = "",
+    memory_bytes: int = 0,
+    not_serving: Container[str] = (),
+    full_node_id: str = "",
 ) -> Node:
     """Return a healthy node, preferably the one with the stack's cache, or else a worker. Raises FailedPrecondition.
 
     Without an `architecture`, that of the stack's last build is preferred, and then the most common one. `not_serving`
-    are the nodes from which others cannot fetch images.
+    are the nodes from which others cannot fetch images. `full_node_id` is where this build has just run out of space.
     """
     obstacles = {node.id: _obstacle(node, architecture, not_serving) for node in snapshot.nodes()}
     nodes = [node for node in snapshot.nodes() if not obstacles[node.id]]
@@ -46,6 +53,7 @@ def choose_build_node(
             _architecture(node) != last.architecture,
             -architecture_counts[_architecture(node)],
             max((condition.severity for condition in node.status.conditions), default=Severity.NONE),
+            node.id == full_node_id,
             node.id != last.built_on,
             node.manager_status is not None,
             # Spreads stacks over the nodes, and sends a new stack's concurrent builds to the same one.
@@ -54,6 +62,7 @@ def choose_build_node(
 
     nodes.sort(key=rank)
     nodes = [node for node in nodes if _architecture(node) == _architecture(nodes[0])]
+    nodes = [node for node in nodes if node.id != full_node_id and not is_short_of_space(node)] or nodes
     wanted_bytes = max(memory_bytes, PREFERRED_MEMORY_BYTES)
     return next((node for node in nodes if _unreserved_memory(snapshot, node) >= wanted_bytes), nodes[0])
 

@@ -68,6 +68,7 @@ class RelayedImages(StoreServicer):
             architecture=parse_platform(build.request.platform, Platform("")).architecture,
             memory_bytes=build.request.limits.memory_bytes,
             not_serving=self._image_watch().not_serving,
+            full_node_id=build.full_node_id,
         )
         return node, stack
 

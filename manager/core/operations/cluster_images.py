@@ -3,7 +3,8 @@
 `keepers` are the nodes assigned to hold an image; `holders` are those of them that have confirmed it. An assigned node
 that is down gets a replacement at once, but stays assigned until enough others have the image, because it may have the
 only copy. A node that is up but does not fetch the image in time also gets a replacement, and keeps trying. The first
-three nodes that have the image remain assigned.
+three nodes that have the image remain assigned. A node that is short of space gets no spare copy, and gives up the one
+that it has once two others hold the image.
 """
 
 from collections.abc import Callable, Collection
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.common.values.image_reference import parse_reference, pinned
+from pyswarm.manager.core.tasks.conditions import is_short_of_space
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
@@ -24,12 +26,15 @@ from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.states import Availability
 
 IMAGE_REPLICAS: Final = 3
+_REPLICAS_WHEN_SHORT: Final = 2
 ASSIGNED_NODES_MAX: Final = 12
 """If this many nodes cannot fetch an image, the problem is with the nodes that serve it."""
 FETCH_SECONDS: Final = 30.0
 """How long assigned nodes have to fetch an image after its last change, plus a second for each megabyte."""
 UNTAGGED_RETENTION_SECONDS: Final = 600.0
 """A tag's previous image is retained at least this long: a service that uses it may be about to be written."""
+SUPERSEDED_RETENTION_SECONDS: Final = 60.0
+"""The same for the images before that one, so that a burst of deploys cannot fill the holders' disks."""
 _ARCHITECTURE_LENGTH_MAX: Final = 32
 
 
@@ -158,15 +163,18 @@ def reconcile_images(snapshot: Snapshot, serving: Collection[str], *, now: float
     """Assign holders to every image from the nodes in `serving`, and delete former images that no service needs."""
     images = list(snapshot.all(ClusterImage))
     used = _images_in_use(snapshot, with_rollbacks=True) if any(image.former_since for image in images) else {}
+    last_replaced_at = {image.name: image.former_since for image in sorted(images, key=lambda i: i.former_since)}
     choose = _node_chooser(snapshot, serving)
     changes: list[Change] = []
     recheck_times = []
     for image in images:
         if image.former_since and image.id not in used:
-            if now >= image.former_since + UNTAGGED_RETENTION_SECONDS:
+            is_previous = image.former_since == last_replaced_at[image.name]
+            seconds = UNTAGGED_RETENTION_SECONDS if is_previous else SUPERSEDED_RETENTION_SECONDS
+            if now >= image.former_since + seconds:
                 changes.append(Delete("image", image.id, image.version))
                 continue
-            recheck_times.append(image.former_since + UNTAGGED_RETENTION_SECONDS)
+            recheck_times.append(image.former_since + seconds)
         updated = _with_assigned_nodes(snapshot, image, choose)
         due = image.updated_at + FETCH_SECONDS + image.size_bytes / 1e6
         if updated == image and (missing := _missing_replicas(snapshot, image)):
@@ -187,8 +195,11 @@ def _with_assigned_nodes(
     snapshot: Snapshot, image: ClusterImage, choose: Callable[[Collection[str], int], list[str]]
 ) -> ClusterImage:
     assigned = [node_id for node_id in image.keepers if snapshot.node(node_id) is not None]
-    up = [node_id for node_id in assigned if is_up(snapshot.node(node_id))]
+    short = {node_id for node_id in assigned if is_short_of_space(snapshot.node(node_id))}
+    up = [node_id for node_id in assigned if is_up(snapshot.node(node_id)) and node_id not in short]
     up_holders = [node_id for node_id in up if node_id in image.holders]
+    if len(up_holders) >= _REPLICAS_WHEN_SHORT:
+        assigned = [node_id for node_id in assigned if node_id not in short]
     if len(up_holders) >= IMAGE_REPLICAS:
         assigned = up_holders[:IMAGE_REPLICAS]
     else:
@@ -212,7 +223,7 @@ def _node_chooser(snapshot: Snapshot, serving: Collection[str]) -> Callable[[Col
         nonlocal ranked, cursor
         if ranked is None:
             nodes = [node for node in map(snapshot.node, serving) if node is not None and is_up(node)]
-            nodes = [node for node in nodes if not node.description.runtime]
+            nodes = [node for node in nodes if not node.description.runtime and not is_short_of_space(node)]
             ranked = [node.id for node in nodes if node.spec.availability is not Availability.DRAIN]
             ranked.sort(key=lambda id: (len(snapshot.ids_by(ClusterImage, "node", id)), id))
         candidates = (ranked[(cursor + step) % len(ranked)] for step in range(min(len(ranked), len(excluded) + count)))

@@ -8,7 +8,15 @@ from collections.abc import Sequence
 from pyswarm.common.rules.slot_health import was_stopped_with_service
 from pyswarm.common.rules.state_reasons import stop_reason
 from pyswarm.manager.core.tasks.network_support import NetworkRequirement, network_requirement
-from pyswarm.proto.model.conditions import DNS_UNAVAILABLE, NETWORK_UNAVAILABLE, NodeCondition, Severity
+from pyswarm.proto.model.conditions import (
+    DISK_FULL,
+    DISK_LOW,
+    DNS_UNAVAILABLE,
+    INODES_EXHAUSTED,
+    NETWORK_UNAVAILABLE,
+    NodeCondition,
+    Severity,
+)
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.reasons import ReasonCode
@@ -19,6 +27,10 @@ def blocking_types(node: Node) -> tuple[str, ...]:
     """Return the types of the node's conditions that keep at least some tasks away."""
     conditions = node.status.conditions
     return tuple([condition.type for condition in conditions if condition.severity]) if conditions else ()
+
+
+def is_short_of_space(node: Node | None) -> bool:
+    return node is not None and any(c.type in (DISK_LOW, DISK_FULL, INODES_EXHAUSTED) for c in node.status.conditions)
 
 
 def worst_condition(node: Node, networks: Sequence[NetworkReference]) -> NodeCondition | None:

@@ -50,7 +50,18 @@ for each in disk_conditions(sample_disks(NodePaths(pathlib.Path(sys.argv[1])), t
 )
 def test_when_a_disk_is_full(free: int, total: int, is_active: bool, is_full: bool) -> None:
     conditions = disk_conditions([DiskSample(path="/data", space=Usage(free, total))], [DISK_FULL] * is_active)
-    assert [each.type for each in conditions] == [DISK_FULL] * is_full
+    assert [each.type for each in conditions if each.severity] == [DISK_FULL] * is_full
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "total_mib", "active", "is_low"),
+    [(70, 1000, (), True), (110, 1000, (), False), (140, 1000, ("DiskLow",), True), (2100, 10**6, (), False)],
+)
+def test_a_disk_below_its_reserve_is_short_of_space(
+    free_mib: int, total_mib: int, active: tuple[str, ...], is_low: bool
+) -> None:
+    conditions = disk_conditions([DiskSample(path="/data", space=Usage(free_mib * MIB, total_mib * MIB))], active)
+    assert [each.type for each in conditions] == ["DiskLow"] * is_low
 
 
 def test_a_write_that_lacks_space_outweighs_the_free_blocks() -> None:

@@ -154,6 +154,7 @@ class ImageWatch:
         sources = {id: id in holders or not tree.has_it(id) for id in source_ids}
         self._add_access(assignment, snapshot, session.node_id, sources)
         assignment.is_of_cluster = bool(cluster_images)
+        assignment.size_bytes = max((image.size_bytes for image in cluster_images), default=0)
         assignment.is_private = bool(cluster_images) and all(image.stack for image in cluster_images)
         self._fetching.add(session)
         self._has_fetching.set()

@@ -72,3 +72,9 @@ def test_the_architecture_is_the_requested_one_or_stays_the_same() -> None:
 def test_the_refusal_says_why_no_node_can_build(node: Node, options: dict[str, Any], cause: str) -> None:
     with pytest.raises(FailedPrecondition, match=f"no node can build or load images: {cause}"):
         chosen(node, **options)
+
+
+def test_a_node_that_lacks_disk_space_builds_only_if_no_other_can() -> None:
+    short = replace(WORKER, status=replace(WORKER.status, conditions=(NodeCondition("DiskLow"),)))
+    assert chosen(MANAGER, short, built_on(WORKER)) == chosen(MANAGER, WORKER, full_node_id="w1") == "m1"
+    assert chosen(short) == chosen(WORKER, full_node_id="w1") == "w1"

@@ -9,7 +9,8 @@ from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.formats import NotUpgradedYet, check_writable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
-from pyswarm.proto.model.objects import ClusterImage
+from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.objects import ClusterImage, Node
 from pyswarm.proto.model.states import NodeState
 
 OLD, NEW = "sha256:" + "a" * 64, "sha256:" + "b" * 64
@@ -100,3 +101,27 @@ def test_a_push_is_rejected_by_default_with_older_nodes_or_other_architectures()
         decide.check_all_nodes_support(snapshot, "amd64", older={"b"})
     with pytest.raises(FailedPrecondition, match="made for arm64"):
         decide.check_all_nodes_support(snapshot, "arm64", older=())
+
+
+def short_of_space(node_id: str, condition: str = "DiskLow") -> Node:
+    node = a_node(node_id)
+    return replace(node, status=replace(node.status, conditions=(NodeCondition(condition),)))
+
+
+@pytest.mark.parametrize("condition", ["DiskLow", "DiskFull"])
+@pytest.mark.parametrize(("holders", "keepers"), [("abc", "bcd"), ("ab", "abcd"), ("a", "abcd"), ("b", "bcd")], ids=str)
+def test_a_node_that_is_short_of_space_holds_only_a_copy_that_is_not_spare(
+    condition: str, holders: str, keepers: str
+) -> None:
+    snapshot = Snapshot.of(*NODES, short_of_space("a", condition), replace(KEPT, holders=tuple(holders)))
+    snapshot = after(snapshot, decide.reconcile_images(snapshot, ALL, now=0))
+    assert next(snapshot.all(ClusterImage)).keepers == tuple(keepers)
+    assert not decide.reconcile_images(snapshot, ALL, now=0).changes
+    assert "a" not in decide.images_named(after(snapshot, push(snapshot, NEW, "other")), "other")[0].keepers
+
+
+def test_of_a_burst_of_deploys_only_the_previous_image_stays_for_long() -> None:
+    former = [replace(KEPT, id=f"app:1@sha256:{n:064}", former_since=100.0 + n) for n in range(5)]
+    snapshot = Snapshot.of(*NODES, *former)
+    assert not decide.reconcile_images(snapshot, ALL, now=159).changes
+    assert list(after(snapshot, decide.reconcile_images(snapshot, ALL, now=200)).all(ClusterImage)) == former[-1:]
