@@ -1,0 +1,83 @@
+"""One wall clock for all hosts, their clients and the soak itself, which advances in steps."""
+
+import math
+import shutil
+import struct
+import time
+from pathlib import Path
+
+from lib.host_faults import FAKETIME_LIBRARY
+from lib.uml_kernel import library
+
+DAY_SECONDS = 86400
+
+_STEP = struct.Struct("qq")
+_TABLE_BYTES = 65536
+
+_RESTIC = """#!/bin/bash
+# Go reads the kernel's clock directly, so a backup needs to be told its time.
+arguments=()
+for argument in "$@"; do
+  arguments+=("$argument")
+  if [ "$argument" = backup ] && [[ "$*" != *--time=* ]]; then
+    arguments+=("--time=$(date -d "$(cat {offset_file}) seconds" '+%F %T')")
+  fi
+done
+exec {restic} "${{arguments[@]}}"
+"""
+
+
+class SteppedClock:
+    """Its files are in `folder`. `programs` must come first on the hosts' PATH."""
+
+    def __init__(self, folder: Path) -> None:
+        self.programs = folder / "bin"
+        self._folder = folder
+        self._offset_file = folder / "offset"
+        self._steps_file = folder / "steps"
+        self._steps = 0
+        self._offset_seconds = 0
+
+    def create(self) -> None:
+        self.programs.mkdir(parents=True)
+        self._offset_file.write_text("+0\n")
+        self._steps_file.write_bytes(bytes(_TABLE_BYTES))
+        library(Path(__file__).with_name("file_times.c"), self._folder)
+        library(Path(__file__).parents[1] / "monotonic_sleep.c", self._folder)
+        restic = self.programs / "restic"
+        restic.write_text(_RESTIC.format(offset_file=self._offset_file, restic=shutil.which("restic")))
+        restic.chmod(0o755)
+
+    def environment(self) -> dict[str, str]:
+        """Return the variables that put a new process on this clock."""
+        return {
+            "LD_PRELOAD": f"{self._folder}/file_times.so {self._folder}/monotonic_sleep.so {FAKETIME_LIBRARY}",
+            "SOAK_CLOCK_STEPS": str(self._steps_file),
+            "FAKETIME_TIMESTAMP_FILE": str(self._offset_file),
+            "FAKETIME_CACHE_DURATION": "0",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+            "FAKETIME_DONT_RESET": "1",
+            # file_times.c shifts the times of files instead.
+            "NO_FAKE_STAT": "1",
+            "FAKE_UTIME": "0",
+        }
+
+    @property
+    def day(self) -> float:
+        return self._offset_seconds / DAY_SECONDS
+
+    def advance(self, *, days: float) -> None:
+        """Return once every process sees the new time. The caller must be on this clock too."""
+        assert days > 1, "file_times.c tells faked times from real ones by that distance"
+        real_now = time.time() - self._offset_seconds
+        boundary = math.ceil(real_now + 0.05)
+        self._offset_seconds += round(days * DAY_SECONDS)
+        with self._steps_file.open("r+b") as table:
+            table.seek(self._steps * _STEP.size)
+            table.write(_STEP.pack(boundary, self._offset_seconds))
+        self._steps += 1
+        time.sleep(boundary - real_now)
+        temporary = self._offset_file.with_suffix(".new")
+        temporary.write_text(f"{self._offset_seconds:+d}\n")
+        temporary.rename(self._offset_file)
+        time.sleep(1.05)  # libfaketime reads the file once in each second

@@ -1,0 +1,67 @@
+"""Report a daemon's asyncio tasks, Python objects and store when it gets `SIGNAL`.
+
+The soak installs this file as the hosts' `sitecustomize`, so every Python process there imports it. It starts no
+thread, opens no file and collects no garbage, because each of those would change what is measured.
+"""
+
+import os
+import signal
+import sys
+
+SIGNAL = signal.SIGRTMIN + 7
+REPORTS_VARIABLE = "SOAK_REPORTS"
+"""Names the directory of the reports. Each is called after the pid that the process has on its host."""
+
+
+def _on_signal(*_: object) -> None:
+    import json  # not at the top: most processes never get the signal
+
+    try:
+        report = _report()
+    except Exception as error:  # noqa: BLE001 - it would be raised in whatever the daemon is doing; the sampler reports it
+        report = {"error": repr(error)}
+    path = f"{os.environ[REPORTS_VARIABLE]}/{os.getpid()}"
+    with open(f"{path}.new", "w") as file:
+        json.dump(report, file)
+    os.rename(f"{path}.new", path)
+
+
+def _report() -> dict[str, object]:
+    gauges = {"Python blocks": sys.getallocatedblocks()}
+    asyncio = sys.modules.get("asyncio")
+    loop = asyncio and asyncio._get_running_loop()
+    if not loop:
+        return {"gauges": gauges}
+    tasks = asyncio.all_tasks(loop)
+    coroutines: dict[str, int] = {}
+    for task in tasks:
+        name = getattr(task.get_coro(), "__qualname__", "?")
+        coroutines[name] = coroutines.get(name, 0) + 1
+    report: dict[str, object] = {"gauges": gauges | {"asyncio tasks": len(tasks)}, "coroutines": coroutines}
+    if module := sys.modules.get("pyswarm.manager.store.store"):
+        store = _find_instance(module.Store, list(tasks))
+        encode = sys.modules["msgspec"].msgpack.encode
+        sizes = {kind.name: [len(encode(each)) for each in store.view.all(kind.record)] for kind in module.KINDS}
+        report["store"] = {kind: {"objects": len(each), "bytes": sum(each)} for kind, each in sizes.items()}
+        report["history_events"] = store._history._events
+    return report
+
+
+def _find_instance(wanted: type, roots: list[object]) -> object:
+    """Search breadth first. `gc.get_objects` would miss what the daemon has frozen."""
+    import gc
+
+    visited = set(map(id, roots))
+    for candidate in roots:
+        if type(candidate) is wanted:
+            return candidate
+        if not isinstance(candidate, (type, type(sys), type(_report))):
+            for referent in gc.get_referents(candidate):
+                if id(referent) not in visited:
+                    visited.add(id(referent))
+                    roots.append(referent)
+    raise LookupError(f"no task refers to a {wanted.__name__}")
+
+
+if __name__ == "sitecustomize":
+    signal.signal(SIGNAL, _on_signal)

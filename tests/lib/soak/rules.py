@@ -1,0 +1,41 @@
+"""The noise of each gauge, and the bounds of what may still be filling when a run ends."""
+
+from fnmatch import fnmatchcase
+
+from lib.soak.verdict import Reading, Rule
+
+KIB, MIB = 1 << 10, 1 << 20
+
+
+def _records(subject: str, count: int, reason: str) -> tuple[tuple[str, str, Rule], ...]:
+    """Return the rules for a kind of small object of which the store keeps the newest `count`."""
+    return (
+        (subject, "objects", Rule(bound=count, reason=reason)),
+        (subject, "bytes", Rule(bound=count * KIB, reason=reason)),
+    )
+
+
+_RULES: tuple[tuple[str, str, Rule], ...] = (
+    ("pyswarm-manager", "memory", Rule(noise=2 * MIB, per_history_event=3 * KIB)),
+    ("pyswarm-manager", "Python blocks", Rule(noise=5000, per_history_event=30)),
+    ("*", "memory", Rule(noise=1 * MIB)),
+    ("*", "Python blocks", Rule(noise=2000)),
+    ("disk", "percent used", Rule(bound=90, reason="images are removed above 85%")),
+    *_records("store/home", 1000, "the volumes of removed services"),
+    *_records("store/folders", 1000, "the folders of removed services"),
+    *_records("store/owner", 5000, "the owners of unused volumes"),
+    *_records("store/removed_user", 1000, "removed users"),
+    ("runtime/removed-volumes", "entries", Rule(bound=1001, reason="the last 1,000 removals")),
+    ("worker/tasks", "bytes", Rule(bound=5 * MIB, reason="compacted at 4 MiB of garbage")),
+    ("worker/networks.log", "bytes", Rule(bound=512 * KIB, reason="compacted at 256 KiB of garbage")),
+    ("manager/raft", "bytes", Rule(bound=96 * MIB, reason="a snapshot after 10,000 entries or 64 MiB")),
+    ("log/audit", "bytes", Rule(bound=150 * 10**6, reason="15 files of 10 MB")),
+    ("log/*.log*", "bytes", Rule(bound=11 * MIB, reason="rotated at 10 MiB")),
+    ("*", "bytes", Rule(noise=4 * KIB)),
+)
+"""Patterns of the subject and the gauge. The first match applies, and without one every rise counts."""
+
+
+def rule_of(reading: Reading) -> Rule:
+    matches = (rule for subject, gauge, rule in _RULES if fnmatchcase(reading.subject, subject) and reading.gauge == gauge)
+    return next(matches, Rule())
