@@ -115,6 +115,7 @@ SINCE: Final[Mapping[str, int]] = {
     "TaskStatus.folders": 5,
     "Task.required_folders": 5,
     "WrittenFiles.is_kept": 5,
+    "ClusterImage.orphaned_since": 5,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.

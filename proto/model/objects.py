@@ -704,6 +704,8 @@ class ClusterImage(Struct, frozen=True, omit_defaults=True, gc=False, tag="image
     """The client's digest of what the image was built from, with which it can skip the next build."""
     built_on: str = ""
     """The node that built the image, and so has the build cache."""
+    orphaned_since: float = 0.0
+    """For an image that `up` built: since when neither its stack exists nor a service uses it, or 0."""
 
 
 serve_old_names(__name__)

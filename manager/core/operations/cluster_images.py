@@ -7,7 +7,8 @@ three nodes that have the image remain assigned. A node that is short of space g
 that it has once two others hold the image.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -35,6 +36,8 @@ UNTAGGED_RETENTION_SECONDS: Final = 600.0
 """A tag's previous image is retained at least this long: a service that uses it may be about to be written."""
 SUPERSEDED_RETENTION_SECONDS: Final = 60.0
 """The same for the images before that one, so that a burst of deploys cannot fill the holders' disks."""
+ORPHAN_RETENTION_SECONDS: Final = 30 * 86400.0
+"""How long the images that `up` built outlast their stack, so that an `up` after a `down` need not build them."""
 _ARCHITECTURE_LENGTH_MAX: Final = 32
 
 
@@ -100,6 +103,7 @@ def push_image(
         holders=_with_id(image.holders, node_id),
         pushed_at=now,
         former_since=0.0,
+        orphaned_since=0.0,
         architecture=architecture[:_ARCHITECTURE_LENGTH_MAX]
         if can_store(snapshot, "ClusterImage.architecture")
         else "",
@@ -160,9 +164,11 @@ def remove_images(snapshot: Snapshot, text: str, visible: Collection[ClusterImag
 
 
 def reconcile_images(snapshot: Snapshot, serving: Collection[str], *, now: float) -> Plan:
-    """Assign holders to every image from the nodes in `serving`, and delete former images that no service needs."""
+    """Assign holders to every image from the nodes in `serving`, and delete those that have expired."""
     images = list(snapshot.all(ClusterImage))
-    used = _images_in_use(snapshot, with_rollbacks=True) if any(image.former_since for image in images) else {}
+    can_expire = any(image.former_since or _is_built_for_removed_stack(snapshot, image) for image in images)
+    used = _images_in_use(snapshot, with_rollbacks=True) if can_expire else {}
+    used_tags = _tags_among(used)
     last_replaced_at = {image.name: image.former_since for image in sorted(images, key=lambda i: i.former_since)}
     choose = _node_chooser(snapshot, serving)
     changes: list[Change] = []
@@ -175,7 +181,15 @@ def reconcile_images(snapshot: Snapshot, serving: Collection[str], *, now: float
                 changes.append(Delete("image", image.id, image.version))
                 continue
             recheck_times.append(image.former_since + seconds)
-        updated = _with_assigned_nodes(snapshot, image, choose)
+        is_used = image.id in used or image.name in used_tags
+        is_orphan = not is_used and _is_built_for_removed_stack(snapshot, image)
+        orphaned_since = (image.orphaned_since or now) if is_orphan else 0.0
+        if is_orphan:
+            if now >= orphaned_since + ORPHAN_RETENTION_SECONDS:
+                changes.append(Delete("image", image.id, image.version))
+                continue
+            recheck_times.append(orphaned_since + ORPHAN_RETENTION_SECONDS)
+        updated = replace(_with_assigned_nodes(snapshot, image, choose), orphaned_since=orphaned_since)
         due = image.updated_at + FETCH_SECONDS + image.size_bytes / 1e6
         if updated == image and (missing := _missing_replicas(snapshot, image)):
             if now < due:
@@ -189,6 +203,21 @@ def reconcile_images(snapshot: Snapshot, serving: Collection[str], *, now: float
 
 def is_up(node: Node | None) -> bool:
     return not is_lost(node)
+
+
+def _is_built_for_removed_stack(snapshot: Snapshot, image: ClusterImage) -> bool:
+    """Only such an image can be made again: one that was loaded or pushed may be the only copy."""
+    is_built = bool(image.stack and image.inputs_digest)
+    return is_built and snapshot.stack(image.stack) is None and can_store(snapshot, "ClusterImage.orphaned_since")
+
+
+def _tags_among(references: Iterable[str]) -> set[str]:
+    """Return the references that have no digest, as NAME:TAG."""
+    tags = set()
+    for reference in references:
+        with suppress(InvalidReference):
+            tags.add(name_of(reference))
+    return tags
 
 
 def _with_assigned_nodes(

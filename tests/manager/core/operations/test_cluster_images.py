@@ -10,13 +10,17 @@ from pyswarm.manager.store.formats import NotUpgradedYet, check_writable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
 from pyswarm.proto.model.conditions import NodeCondition
-from pyswarm.proto.model.objects import ClusterImage, Node
+from pyswarm.proto.model.object_union import Object
+from pyswarm.proto.model.objects import ClusterImage, Node, Stack
 from pyswarm.proto.model.states import NodeState
 
 OLD, NEW = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 ALL = ("a", "b", "c", "d", "e")
 NODES = [a_node(id) for id in ALL]
 KEPT = ClusterImage(f"app:1@{OLD}", 1, name="app:1", digest=OLD, keepers=ALL[:3], holders=ALL[:3])
+BUILT = replace(KEPT, stack="app", inputs_digest="abc")
+CLUSTER = replace(a_cluster(), format=5)
+DAY = 86400.0
 
 
 def after(snapshot: Snapshot, plan: Plan) -> Snapshot:
@@ -84,6 +88,46 @@ def test_a_tags_previous_image_stays_while_a_rollback_needs_it() -> None:
         assert (
             after(snapshot, decide.reconcile_images(snapshot, ALL, now=1000)).find(ClusterImage, KEPT.id) is not None
         ) == stays
+
+
+def reconciled(snapshot: Snapshot, *days: float) -> Snapshot:
+    for day in days:
+        snapshot = after(snapshot, decide.reconcile_images(snapshot, ALL, now=day * DAY))
+    return snapshot
+
+
+def test_an_image_that_was_built_for_a_removed_stack_goes_30_days_after_the_stack() -> None:
+    snapshot = reconciled(Snapshot.of(CLUSTER, *NODES, BUILT), 100)
+    assert decide.reconcile_images(snapshot, ALL, now=101 * DAY).recheck_at == 130 * DAY
+    assert reconciled(snapshot, 129).count("image") == 1
+    assert reconciled(snapshot, 130).count("image") == 0
+
+
+@pytest.mark.parametrize(
+    "objects",
+    [
+        (BUILT, Stack("app")),
+        (BUILT, a_service(image=BUILT.id)),
+        (BUILT, a_service(image="docker.io/library/app:1")),
+        (replace(BUILT, inputs_digest=""),),
+    ],
+    ids=["its stack exists", "a service runs it", "a service names its tag", "it was loaded"],
+)
+def test_a_stacks_image_stays_if_it_is_needed_or_cannot_be_built_again(objects: tuple[Object, ...]) -> None:
+    assert reconciled(Snapshot.of(CLUSTER, *NODES, *objects), 100, 200, 300).count("image") == 1
+
+
+def test_the_30_days_start_again_when_the_stack_returns_or_the_image_is_built_again() -> None:
+    orphaned = replace(BUILT, orphaned_since=DAY)
+    (returned,) = reconciled(Snapshot.of(CLUSTER, *NODES, orphaned, Stack("app")), 20).all(ClusterImage)
+    snapshot = Snapshot.of(CLUSTER, *NODES, orphaned)
+    (rebuilt,) = after(snapshot, push(snapshot, OLD)).all(ClusterImage)
+    assert (returned.orphaned_since, rebuilt.orphaned_since) == (0, 0)
+
+
+def test_no_image_is_marked_as_orphaned_while_an_older_manager_cannot_read_that() -> None:
+    snapshot = Snapshot.of(replace(a_cluster(), format=4), *NODES, BUILT)
+    assert not decide.reconcile_images(snapshot, ALL, now=100 * DAY).changes
 
 
 def test_an_image_is_not_removed_from_under_a_service() -> None:
