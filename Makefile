@@ -139,6 +139,14 @@ test-lifecycle: test-prerequisites  ## Check a site through 1,000 random command
 	@deploy/install-prerequisites.sh keepalived
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/lifecycle.py $(OPTIONS)
 
+# A year of a cluster's life on five hosts, after which nothing may have grown. The short form, for CI, has one host.
+.PHONY: test-soak test-soak-short
+test-soak: test-prerequisites  ## Check that nothing grows in a simulated year; takes an hour
+	@$(PY) tests/e2e/soak.py $(OPTIONS)
+
+test-soak-short: test-prerequisites
+	@$(PY) tests/e2e/soak.py --short $(OPTIONS)
+
 # A node in a virtual machine with Debian, systemd and cgroup v2 alone: docs/guides/virtual-machine.md. Not part of `make test`.
 VM_PACKAGES = mmdebstrap qemu-system-x86 qemu-system-arm gcc-aarch64-linux-gnu libc6-dev-arm64-cross
 .PHONY: vm-test

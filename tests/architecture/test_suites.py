@@ -23,5 +23,5 @@ def test_one_target_runs_every_end_to_end_file_that_pytest_does_not_collect_by_i
 def test_the_scheduled_workflow_calls_the_long_suites():
     workflow = yaml.safe_load((ROOT / ".github/workflows/scheduled.yml").read_text())
     targets = workflow["jobs"]["suite"]["strategy"]["matrix"]["target"]
-    assert {"test-e2e-all", "test-lifecycle", "test-platforms", "test-thorough"} <= set(targets)
+    assert {"test-e2e-all", "test-lifecycle", "test-platforms", "test-soak", "test-thorough"} <= set(targets)
     subprocess.run(["make", "--dry-run", *targets], cwd=ROOT, capture_output=True, check=True)

@@ -34,7 +34,7 @@ def main() -> int:
     if arguments.judge:
         return _judge(arguments.judge, is_verbose=arguments.verbose)
     profile = SHORT if arguments.short else FULL
-    profile = replace(profile, cycles=arguments.cycles or profile.cycles)
+    profile = replace(profile, cycles=arguments.cycles or profile.cycles).scaled(arguments.size)
     save = (arguments.save or Path("build/soak", profile.name)).absolute()
     if arguments.isolated_in:
         interrupt_once()
@@ -56,6 +56,7 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description="check that nothing grows during a year of a cluster's life")
     parser.add_argument("--short", action="store_true", help="one host, for two minutes")
     parser.add_argument("--cycles", type=int, help=f"default {FULL.cycles}, or {SHORT.cycles} with --short")
+    parser.add_argument("--size", type=float, default=1.0, help="a factor for the operations in each cycle")
     parser.add_argument("--minutes", type=float, default=math.inf, help="start no cycle after this time")
     parser.add_argument("--only", nargs="+", choices=NAMES, metavar="WORKLOAD", help=", ".join(NAMES))
     parser.add_argument("--without-fix", default="", choices=REMOVED_FIXES, help="put a known leak back")

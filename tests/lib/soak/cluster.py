@@ -32,6 +32,8 @@ from pyswarm.deploy.lab.topology import REGISTRY
 LEADER = "m1"
 COMMAND_SECONDS = 240.0
 
+_POOL_BYTES = 2 << 30
+
 _CONFIG = f"""registry-mirrors = ["http://{REGISTRY}"]
 raft.election-seconds = [2.0, 4.0]
 """
@@ -39,7 +41,7 @@ raft.election-seconds = [2.0, 4.0]
 
 
 _PROMPT_CLUSTER_TIME = ("manager/core/clock/agreement.py", "SETTLE_SECONDS: Final = 30.0", "SETTLE_SECONDS = 0.0")
-"""The only change to the hosts' code. Managers ignore a step of their clocks for 30 s, which would double a run's time."""
+"""The only change to the hosts' code. Managers ignore a step of their clocks for 30 s, which is half a cycle."""
 
 
 class SoakCluster(Cluster):
@@ -133,9 +135,20 @@ def _prepare_host(host: LabHost, profile: Profile, clock: SteppedClock) -> None:
     (disk / "tmp").mkdir()
     reports_of(host).mkdir()
     host.can_reboot = True
-    host.extra_config = _CONFIG
+    host.extra_config = _CONFIG + (f'volumes.pool = "{_mount_pool(host)}"\n' if profile.has_pools else "")
     host.extra_environment |= clock.environment() | {
         "PATH": f"{clock.programs}:{host.environment()['PATH']}",
         "TMPDIR": str(disk / "tmp"),
         probe.REPORTS_VARIABLE: str(reports_of(host)),
     }
+
+
+def _mount_pool(host: LabHost) -> Path:
+    """A pool in a file would not fit on the small disk. The loop device is released with its last mount."""
+    pool, image = host.state / "pool", host.state / "pool.img"
+    pool.mkdir()
+    with image.open("wb") as file:
+        file.truncate(_POOL_BYTES)
+    subprocess.run(["mkfs.btrfs", "-q", image], check=True, capture_output=True)
+    subprocess.run(["mount", "-o", "loop,noatime,nodev", image, pool], check=True)
+    return pool

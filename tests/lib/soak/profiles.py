@@ -1,6 +1,7 @@
 """The sizes of the soak. Counts are for each cycle."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from math import ceil
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -18,7 +19,19 @@ class Profile:
     job_runs: int
     stream_rounds: int
     task_history: int
+    has_pools: bool
+    """Whether each host has a second disk, for cluster volumes."""
     skipped_workloads: tuple[str, ...] = ()
+
+    def scaled(self, factor: float) -> "Profile":
+        """Each host still gets a deploy."""
+        return replace(
+            self,
+            deploys=max(round(self.deploys * factor), self.managers + self.workers),
+            execs=ceil(self.execs * factor),
+            job_runs=ceil(self.job_runs * factor),
+            stream_rounds=ceil(self.stream_rounds * factor),
+        )
 
 
 FULL = Profile(
@@ -35,6 +48,7 @@ FULL = Profile(
     job_runs=30,
     stream_rounds=2,
     task_history=5,
+    has_pools=True,
 )
 
 SHORT = Profile(
@@ -51,5 +65,6 @@ SHORT = Profile(
     job_runs=5,
     stream_rounds=1,
     task_history=2,  # so that it is full after the warm-up
+    has_pools=False,
     skipped_workloads=("site", "backups", "rotations", "reboots"),
 )

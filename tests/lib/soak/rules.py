@@ -37,5 +37,7 @@ _RULES: tuple[tuple[str, str, Rule], ...] = (
 
 
 def rule_of(reading: Reading) -> Rule:
-    matches = (rule for subject, gauge, rule in _RULES if fnmatchcase(reading.subject, subject) and reading.gauge == gauge)
-    return next(matches, Rule())
+    for subject, gauge, rule in _RULES:
+        if gauge == reading.gauge and fnmatchcase(reading.subject, subject):
+            return rule
+    return Rule()

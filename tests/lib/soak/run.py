@@ -51,8 +51,9 @@ def run_soak(
 def _required_counts(profile: Profile, names: Collection[str]) -> dict[str, int]:
     """Return what must have happened by itself, because the clock advanced."""
     renewals = int(profile.cycles * profile.days_per_cycle // _CERTIFICATE_DAYS)
-    # A rotation of the root replaces the certificates too.
-    required = {"certificate renewals": (profile.managers + profile.workers) * (renewals // 2 if "rotations" in names else renewals)}
+    if "rotations" in names:
+        renewals //= 2  # a rotation of the root replaces the certificates too
+    required = {"certificate renewals": (profile.managers + profile.workers) * renewals}
     if "backups" in names and profile.cycles >= _BACKUP_EXPIRY_CYCLES:
         required |= {"expired cluster backups": 1, "expired volume backups": 1}
     return required
@@ -111,10 +112,11 @@ def _sample(cycle: Cycle) -> Sampler:
 
 def _progress(cycle: Cycle, sampler: Sampler, seconds: float) -> str:
     journal, cluster = cycle.journal, cycle.cluster
+    runs = journal.counts["execs"] + journal.counts["job runs"]
     disks = " ".join(f"{reading.value}%" for reading in sampler.readings if reading.subject == "disk")
     return (
         f"cycle {cycle.number} of {cluster.profile.cycles}, day {cluster.clock.day:.0f}, {seconds:.0f} s: "
-        f"{journal.counts['deploys']} deploys, {journal.counts['execs'] + journal.counts['job runs']} execs and job runs, "
+        f"{journal.counts['deploys']} deploys, {runs} execs and job runs, "
         f"{journal.failures} failures; leader {sampler.details.get('leader', LEADER)}; disks {disks}"
     )
 

@@ -20,7 +20,8 @@ from pyswarm.deploy.lab.topology import cgroup_parent
 from pyswarm.worker.supervisor.daemons import MODULES
 
 _DAEMONS = {module: name for name, module in MODULES.items()} | {"pyswarm.worker.node": "pyswarmd"}
-_SPLIT_FOLDERS = ("lib", "lib/pyswarm", "lib/pyswarm/runtime", "lib/pyswarm/manager", "lib/pyswarm/worker", "log", "log/pyswarm")
+_STATE = "lib/pyswarm"
+_SPLIT_FOLDERS = ("lib", _STATE, f"{_STATE}/runtime", f"{_STATE}/manager", f"{_STATE}/worker", "log", "log/pyswarm")
 """Each entry of these is measured by itself, so that a large folder does not hide a small one's growth."""
 _REPORT_SECONDS = 30.0
 
@@ -74,6 +75,8 @@ class Sampler:
         names = [str(path.relative_to(disk)) for parent in ("", *_SPLIT_FOLDERS) for path in (disk / parent).glob("*")]
         for name in sorted(set(names) - set(_SPLIT_FOLDERS)):
             self._add(host.name, name.removeprefix("lib/").replace("pyswarm/", "", 1), _folder_usage(disk / name))
+        if (pool := host.state / "pool").exists():
+            self._add(host.name, "pool", {"entries": sum(1 for _ in pool.glob("pyswarm/**/*"))})
         self._add(host.name, "top folders", {"entries": len(names)})
         self._add(host.name, "run", _folder_usage(inside(host, host.state / "run/pyswarm")))
 
@@ -144,7 +147,8 @@ def _kernel_objects(host: LabHost) -> dict[str, int]:
 
 def _folder_usage(path: Path) -> dict[str, int]:
     statuses = list(_statuses(str(path)))
-    return {"bytes": sum({status.st_ino: status.st_blocks * 512 for status in statuses}.values()), "entries": len(statuses)}
+    bytes_by_inode = {status.st_ino: status.st_blocks * 512 for status in statuses}
+    return {"bytes": sum(bytes_by_inode.values()), "entries": len(statuses)}
 
 
 def _statuses(path: str, device: int | None = None) -> Iterator[os.stat_result]:
