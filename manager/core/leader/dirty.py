@@ -45,6 +45,8 @@ class DirtySet:
         for event in commit.events:
             subject = event.object
             if isinstance(subject, Service):
+                if isinstance(event.old, Service) and event.old.spec.depends_on:
+                    self._mark_service(event.old, exists=False)  # its dependencies may have changed
                 self._mark_service(subject, exists=event.action != "delete")
                 self._mark_dependents(subject)
             elif isinstance(subject, Revision) or (isinstance(subject, Task) and self._affects_service(event, commit)):

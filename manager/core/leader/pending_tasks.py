@@ -102,7 +102,7 @@ class PendingTasks:
             is_settled = task.id in placed or self.table.addresses.is_queued(task.id)
             if task.node_id:
                 if not is_settled:
-                    self._bound[task.node_id][task.id] = None
+                    self._enqueue(self._bound[task.node_id], task.id)
                 continue
             key = self._queue_key(task, snapshot)
             if is_settled:
@@ -115,7 +115,14 @@ class PendingTasks:
                 self._release(key, len(self._queues[key]))
             self._reasons[key] = status
         for key, id in rejected:
-            self._queues[key][id] = None
+            self._enqueue(self._queues[key], id)
+
+    def _enqueue(self, queue: TaskQueue, task_id: str) -> None:
+        """Tasks that stop waiting stay in their queue until it is retried, which may be never, so drop them here."""
+        if len(queue) > 2 * len(self._waiting):
+            for id in queue.keys() - self._waiting.keys():
+                del queue[id]
+        queue[task_id] = None
 
     def requeue(self, changes: Iterable[Change]) -> None:
         """Roll back decisions that were not written, and schedule their tasks again."""

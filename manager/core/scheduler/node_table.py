@@ -187,6 +187,8 @@ class NodeTable:
         if new is not None and new.state.is_failure and (old is None or not old.state.is_failure):
             self._record_failure(new)
             self.penalties.record_failure(new, snapshot)
+            if len(self.failing) > 2 * snapshot.count("revision"):
+                self._forget_deleted_revisions(snapshot)
 
     def confirm(self, task: Task) -> bool:
         """Confirm a task's booking if the stored task matches it, and return whether it did. Counts do not change."""
@@ -437,6 +439,13 @@ class NodeTable:
             failure_times.sort()
             del failure_times[:-FAILURES_MAX]
             self.failing.setdefault(task.revision_id, set()).add(task.node_id)
+
+    def _forget_deleted_revisions(self, snapshot: Snapshot) -> None:
+        """The table gets no events about revisions, and a revision may be deleted long after its last task."""
+        for revision_id in [id for id in self.failing if snapshot.find(Revision, id) is None]:
+            for node_id in self.failing.pop(revision_id):
+                self.infos[node_id].failed_at.pop(revision_id, None)
+            self.penalties.forget_revision(revision_id)
 
 
 def _accounting_key(task: Task) -> tuple[str, bool]:

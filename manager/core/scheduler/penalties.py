@@ -79,11 +79,11 @@ class Penalties:
             for node_id in revision.failed_at:
                 self._blame(node_id, task.revision_id)
         if not revision.failed_at:
-            self._forget_revision(task.revision_id)
+            self.forget_revision(task.revision_id)
 
     def record_deletion(self, task: Task, snapshot: Snapshot) -> None:
         if task.revision_id in self.revisions and snapshot.revision_of(task) is None:
-            self._forget_revision(task.revision_id)
+            self.forget_revision(task.revision_id)
 
     def forget_node(self, node_id: str) -> None:
         self._strikes.pop(node_id, None)
@@ -106,8 +106,8 @@ class Penalties:
         suspects = [node_id for node_id, until in self._suspect_until.items() if until > now]
         return [*suspects, *(node_id for node_id in failed if self.has_failed(node_id, revision_id, now))]
 
-    def _forget_revision(self, revision_id: str) -> None:
-        del self.revisions[revision_id]
+    def forget_revision(self, revision_id: str) -> None:
+        self.revisions.pop(revision_id, None)
         if not self.revisions:
             self._strikes, self._suspect_until, self._last_start_at = {}, {}, {}
 

@@ -71,3 +71,12 @@ def test_a_waiting_service_is_marked_when_its_dependency_progresses():
     dirty.services.clear()
     snapshot = after(snapshot, dirty, Update(replace(HERE, job_status=JobStatus(iteration=1))))
     assert dirty.services == {"here"}
+
+
+def test_a_waiting_service_is_not_marked_for_a_dependency_that_it_no_longer_has():
+    web = replace(ELSEWHERE, spec=replace(ELSEWHERE.spec, depends_on=(Dependency("here"),)), hold=Hold())
+    snapshot, dirty = followed(HERE, web)
+    snapshot = after(snapshot, dirty, Update(replace(web, spec=ELSEWHERE.spec)))
+    dirty.services.clear()
+    after(snapshot, dirty, Update(replace(HERE, job_status=JobStatus(iteration=1))))
+    assert dirty.services == {"here"}

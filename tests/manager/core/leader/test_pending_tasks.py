@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
@@ -146,3 +147,35 @@ def test_tasks_that_wait_for_data_start_elsewhere_once_their_service_can_do_with
     world.write(Update(replace(service, spec=with_data(VolumePolicy.EMPTY).spec)))
     world.settle()
     assert places(world) == {"new1": "n3", "new2": "n3"}
+
+
+def test_the_failures_of_removed_services_are_forgotten() -> None:
+    world = World()
+    world.take("join", 0)
+    for number in range(100):
+        service = a_service(f"preview{number}", version=0)
+        task = a_task(f"t{number}", service=service, node="n0", state=TaskState.REJECTED, version=0)
+        world.write(Create(service), Create(revision := a_revision(service)), Create(task))
+        world.write(Delete("task", task.id))
+        if number:
+            world.write(Delete("service", service.id), Delete("revision", revision.id))
+    table, existing = world.work.table, a_revision(a_service("preview0")).id
+    for by_revision in (table.failing, table.infos["n0"].failed_at, table.penalties.revisions):
+        assert existing in by_revision
+        assert len(by_revision) <= 3 * len(SERVICES)
+
+
+@pytest.mark.parametrize("node_id", ["", "n0"])
+def test_deleted_tasks_do_not_pile_up_behind_one_that_keeps_waiting(node_id: str) -> None:
+    world, service = World(), SERVICES[-1]
+    world.take("join", 0)
+    for number in range(50):
+        world.write(Create(a_task(f"t{number}", service=service, node=node_id, state=TaskState.PENDING, version=0)))
+        world.settle()
+        if number:
+            world.write(Delete("task", f"t{number}"))
+    (queue,) = (*world.work._queues.values(), *world.work._bound.values())
+    assert len(queue) <= 4
+    world.take("label", 0)
+    world.settle()
+    assert [task.state for task in world.snapshot.tasks()] == [TaskState.ASSIGNED]
