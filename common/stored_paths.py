@@ -7,6 +7,7 @@ A caller that then starts empty, or deletes what looks unused, would lose data. 
 import errno
 import os
 import stat
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
@@ -34,6 +35,14 @@ def list_matching(directory: Path, pattern: str) -> list[Path]:
             raise
         return []
     return [directory / name for name in names if fnmatchcase(name, pattern)]
+
+
+def remove_oldest_files(directory: Path, *, keep: int) -> None:
+    """Delete all but the `keep` newest files, once there are more than twice as many: most calls then only count."""
+    if len(files := list_matching(directory, "*")) > 2 * keep:
+        with suppress(FileNotFoundError):  # a concurrent caller is deleting them
+            for file in sorted(files, key=os.path.getmtime)[:-keep]:
+                file.unlink()
 
 
 def _mode(path: Path) -> int | None:

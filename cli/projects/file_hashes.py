@@ -14,9 +14,13 @@ import msgspec
 from pyswarm.cli.atomic_file import open_atomic
 from pyswarm.cli.client.build import open_context_file
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.stored_paths import remove_oldest_files
 from pyswarm.proto.v1 import build_pb2 as pb
 
 T = TypeVar("T")
+
+CACHE_FILES_MIN = 200
+"""At least this many recent files of each cache are kept. A CI runner may build in a new directory every time."""
 
 _TIMESTAMP_RESOLUTION_SECONDS = 2.0
 """The coarsest of common file systems. A file that is younger could change again without a new modification time."""
@@ -81,3 +85,4 @@ def write_cache(file: Path, cache: object) -> None:
             file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             with open_atomic(file) as stream:
                 stream.write(msgspec.msgpack.encode(cache))
+            remove_oldest_files(file.parent, keep=CACHE_FILES_MIN)

@@ -4,14 +4,13 @@ The agent writes which volumes the managers require on this node. The runtime re
 request. Both then call `affected_service`, which needs no manager.
 """
 
-import os
 from collections.abc import Mapping
 from typing import Final
 
 import msgspec
 
 from pyswarm.common.atomic_file import Sync, atomic_write
-from pyswarm.common.stored_paths import path_exists
+from pyswarm.common.stored_paths import path_exists, remove_oldest_files
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.proto.paths import NodePaths
 
@@ -59,7 +58,4 @@ class RequiredVolumes:
         """Raises OSError."""
         self._removals.mkdir(exist_ok=True)
         (self._removals / name).touch()
-        if len(names := os.listdir(self._removals)) > 2 * REMOVALS_MAX:
-            removals = sorted((self._removals / entry for entry in names), key=os.path.getmtime)
-            for removal in removals[:-REMOVALS_MAX]:
-                removal.unlink(missing_ok=True)
+        remove_oldest_files(self._removals, keep=REMOVALS_MAX)

@@ -47,6 +47,9 @@ _PROCESSES_MAX: Final = 2
 _FLUSH_SECONDS: Final = 1.0
 _LIVE_PASSES_MAX: Final = 3
 
+_PARENTS_MAX: Final = 1000
+"""How many volumes' last backups are remembered. The next backup of any other volume reads every file."""
+
 _DRAFTS_MAX: Final = 10
 """Each warm-up leaves a draft. They are removed with the next expired backup, by VERIFY, or once there are more."""
 
@@ -150,6 +153,8 @@ class VolumeBackups:
         for source, result in zip(sources, results, strict=True):
             if source.is_tracked:
                 self._parent_ids[source.restic.repository.location] = result.backup_id
+        while len(self._parent_ids) > _PARENTS_MAX:
+            del self._parent_ids[next(iter(self._parent_ids))]
         return pb.VolumeJobResult(job_id=job.id, pause_seconds=pause_seconds, volumes=results)
 
     async def verify(self, job: pb.VolumeJob) -> pb.VolumeJobResult:

@@ -17,10 +17,14 @@ from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
 from pyswarm.agent_runtime.volume.volumes import SEAL, Volume, Volumes, read_volume, write_volume
 from pyswarm.common.atomic_file import Sync, atomic_write, sync_directory
-from pyswarm.common.stored_paths import list_matching, path_exists
+from pyswarm.common.stored_paths import list_matching, path_exists, remove_oldest_files
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 
+RETIRED_MARKS_MIN = 1000
+"""At least this many recent markers are kept. No job arrives late by so many moves and restores."""
+
 _ACTIVATED = "activated"
+_RETIRED = "_retired"
 
 
 class Seal(NamedTuple):
@@ -135,9 +139,10 @@ class VolumeSwitch:
         return any(_read(directory / _ACTIVATED) == copy_id for directory in directories)
 
     def _retired_mark(self, copy_id: str) -> Path:
-        return self._copies.root / "_retired" / copy_id
+        return self._copies.root / _RETIRED / copy_id
 
     def _mark_retired(self, *copy_ids: str) -> None:
+        remove_oldest_files(self._copies.root / _RETIRED, keep=RETIRED_MARKS_MIN)
         for mark in map(self._retired_mark, filter(None, copy_ids)):
             mark.parent.mkdir(exist_ok=True)
             mark.touch()

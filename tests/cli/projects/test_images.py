@@ -118,6 +118,15 @@ def test_a_settled_file_is_hashed_once(folder: Path, monkeypatch: pytest.MonkeyP
     assert sorted(path.name for path in folder.iterdir()) == [".dockerignore", "Dockerfile", "app.lock", "src", "tests"]
 
 
+def test_only_the_caches_that_were_written_last_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(file_hashes, "CACHE_FILES_MIN", 2)
+    for number in range(20):
+        file_hashes.write_cache(file := tmp_path / "hashes" / str(number), number)
+        os.utime(file, (number, number))
+    kept = {file_hashes.read_cache(file, int) for file in (tmp_path / "hashes").iterdir()}
+    assert {18, 19} <= kept <= {15, 16, 17, 18, 19}
+
+
 def test_files_from_windows_get_dockers_modes(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (folder / "app.lock").chmod(0o666)
     with monkeypatch.context() as patches:

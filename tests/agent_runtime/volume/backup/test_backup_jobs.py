@@ -265,6 +265,17 @@ async def test_the_frozen_pass_reads_every_file_if_changes_are_not_tracked(
 
 
 @pytest.mark.long
+async def test_only_the_latest_parent_backups_are_remembered(
+    backed_up: BackupNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backup_jobs, "_PARENTS_MAX", 2)
+    backed_up.weaken_key()
+    backed_up.backups._parent_ids.update({"first": "1", "second": "2"})
+    made = (await backed_up.backups.backup(backed_up.job())).volumes[0]
+    assert list(backed_up.backups._parent_ids.values()) == ["2", made.backup_id]
+
+
+@pytest.mark.long
 async def test_a_local_volume_is_backed_up_after_its_last_backup_was_removed(backed_up: BackupNode) -> None:
     backed_up.weaken_key()
     removed = (await backed_up.backups.backup(backed_up.job())).volumes[0].backup_id

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from pyswarm.agent_runtime.volume import volumes as volumes_module
+from pyswarm.agent_runtime.volume.copies import switch as switch_module
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
 from pyswarm.agent_runtime.volume.copies.switch import Seal, VolumeSwitch
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
@@ -177,3 +178,15 @@ def test_a_volume_that_has_vanished_with_its_directory_counts_as_retired(node: N
     node.switch.retire("db", "c1")
     node.add("db", "new")
     assert not node.switch.needs_retiring("db", "c1")
+
+
+def test_only_the_latest_retirements_are_remembered(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(switch_module, "RETIRED_MARKS_MIN", 2)
+    monkeypatch.setattr(os, "fsync", lambda _: None)
+    for number in range(20):
+        node.switch.finish_retiring(f"copy{number}")
+        # The clock may be wrong: the last marker must survive even if it looks like the oldest.
+        os.utime(node.copies.root / "_retired" / f"copy{number}", (0, 2**33 + number))
+        assert not node.switch.needs_retiring("db", f"copy{number}")
+    assert not node.switch.needs_retiring("db", "copy18")
+    assert len(list((node.copies.root / "_retired").iterdir())) <= 5
