@@ -8,6 +8,7 @@ import ast
 from collections.abc import Iterator
 
 import pytest
+from lib.soak.streams import docker_calls, grpc_calls
 from lib.source import calls, dotted, nodes_of, product_files
 from lib.streaming_methods import streaming_methods
 
@@ -54,3 +55,15 @@ def test_a_stream_in_a_variable_is_cancelled() -> None:
 )
 def test_the_check_finds_a_stream_that_is_not_cancelled(source: str, lines: list[int]) -> None:
     assert list(uncancelled_streams(tuple(ast.walk(ast.parse(source))))) == lines
+
+
+def test_the_soak_abandons_every_streaming_method() -> None:
+    """Add a recipe to tests/lib/soak/streams/grpc_calls.py for a new one."""
+    abandoned = {name.partition(" ")[0] for name in grpc_calls.RECIPES}
+    assert abandoned | grpc_calls.EXCEPTIONS.keys() == streaming_methods().keys()
+    assert abandoned.isdisjoint(grpc_calls.EXCEPTIONS)
+
+
+def test_the_soak_abandons_every_streaming_route_of_the_docker_api() -> None:
+    """Add a recipe to tests/lib/soak/streams/docker_calls.py for a new one."""
+    assert {" ".join(name.split()[:2]) for name in docker_calls.RECIPES} == docker_calls.streaming_routes()
