@@ -1,9 +1,11 @@
 """Load a URL into Apprise, send through it, and find out why that failed. Blocks."""
 
 import logging
+import re
 import sys
 from contextlib import ExitStack
 from typing import Final
+from urllib.parse import unquote
 
 from apprise import Apprise, AppriseAsset, NotifyBase
 
@@ -16,6 +18,8 @@ from pyswarm.proto.errors import InvalidArgument
 _NOT_ACCEPTED: Final = DeliveryResult(
     "the service did not accept the message", "Check the URL's token and recipients, and that a bot is in its channel."
 )
+_ROOM_WITHOUT_SERVER: Final = re.compile(r"^matrix.*![\w-]{43}(?![\w:-])", re.IGNORECASE)
+"""From version 12, a Matrix room's id is a hash. Apprise appends the homeserver by default, which older ids need."""
 
 
 def load_plugin(url: str, service: Service, *, timeout_seconds: float) -> NotifyBase:
@@ -29,6 +33,8 @@ def load_plugin(url: str, service: Service, *, timeout_seconds: float) -> Notify
         allow_templates=False,
     )
     options = f"{service.forced_options}&cto={timeout_seconds}&rto={timeout_seconds}"
+    if _ROOM_WITHOUT_SERVER.search(unquote(url)):
+        options += "&hsreq=no"
     plugin = Apprise.instantiate(f"{url}{'&' if '?' in url else '?'}{options}", asset=asset)
     if plugin is None or (service.recipients_attribute and not getattr(plugin, service.recipients_attribute)):
         raise InvalidArgument(

@@ -1,6 +1,7 @@
 """The child process for one delivery: the job as JSON on standard input, its result on standard output."""
 
 import os
+import re
 import ssl
 import sys
 from typing import Final
@@ -11,23 +12,27 @@ import requests
 from pyswarm.manager.features.alerts.delivery_jobs import DeliveryJob, DeliveryResult, Message
 from pyswarm.manager.features.alerts.sender.failures import explain_error, explain_status
 from pyswarm.manager.features.alerts.sender.plain_text import render
-from pyswarm.manager.features.alerts.sender.services import JSON, select_service
+from pyswarm.manager.features.alerts.sender.services import JSON, TEAMS, apprise_url, is_signed_workflow, select_service
 from pyswarm.proto.errors import InvalidArgument
 
 SOCKET_TIMEOUT_SECONDS: Final = 10.0
 
 _NOTIFY_TYPES: Final = {"critical": "failure", "warning": "warning", "resolved": "success", "info": "info"}
+_MARKDOWN_SYNTAX: Final = re.compile(r"[!#()*+\-.<=>\[\\\]_`{|}~]|&(?=#?\w+;)")
 
 
 def execute(job: DeliveryJob) -> DeliveryResult:
     try:
-        service = select_service(job.url, is_heartbeat=job.is_heartbeat)
-        if service is None:
-            return _request(job.url, None if job.is_heartbeat else job.message) if job.message else DeliveryResult()
+        url = job.url if job.is_heartbeat else apprise_url(job.url)
+        service = select_service(url, is_heartbeat=job.is_heartbeat)
+        if service is None or is_signed_workflow(url, service):
+            if job.message is None:
+                return DeliveryResult()
+            return _request(url, None if job.is_heartbeat else (_card if service else _json)(job.message))
         # Imported late: it is most of the process's time and memory, and heartbeats are frequent.
         from pyswarm.manager.features.alerts.sender.apprise_client import load_plugin, send
 
-        plugin = load_plugin(job.url, service, timeout_seconds=SOCKET_TIMEOUT_SECONDS)
+        plugin = load_plugin(url, service, timeout_seconds=SOCKET_TIMEOUT_SECONDS)
         if job.message is None:
             return DeliveryResult()
         return send(plugin, render(job.message, service), _NOTIFY_TYPES[job.message.severity])
@@ -42,12 +47,28 @@ def execute(job: DeliveryJob) -> DeliveryResult:
         )
 
 
-def _request(url: str, message: Message | None) -> DeliveryResult:
-    """Post the message as Apprise's json:// does, which would rewrite the URL's query. Without one, send a GET."""
-    payload = None
-    if message is not None:
-        text, notify_type = render(message, JSON), _NOTIFY_TYPES[message.severity]
-        payload = {"version": "1.0", "title": text.title, "message": text.body, "attachments": [], "type": notify_type}
+def _json(message: Message) -> dict[str, object]:
+    """Return what Apprise's json:// posts."""
+    text, notify_type = render(message, JSON), _NOTIFY_TYPES[message.severity]
+    return {"version": "1.0", "title": text.title, "message": text.body, "attachments": [], "type": notify_type}
+
+
+def _card(message: Message) -> dict[str, object]:
+    """Return what Apprise's workflows:// posts: an Adaptive Card."""
+    text = _MARKDOWN_SYNTAX.sub(r"\\\g<0>", render(message, TEAMS).body)
+    card = {
+        "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+        "type": "AdaptiveCard",
+        "version": "1.4",
+        "body": [{"type": "TextBlock", "text": text, "style": "default", "wrap": True, "id": "body"}],
+        "msteams": {"width": "full"},
+    }
+    attachment = {"contentType": "application/vnd.microsoft.card.adaptive", "contentUrl": None, "content": card}
+    return {"type": "message", "attachments": [attachment]}
+
+
+def _request(url: str, payload: dict[str, object] | None) -> DeliveryResult:
+    """Post to the URL as it is, whose query Apprise would rewrite. Without a payload, send a GET."""
     with requests.request(
         "POST" if payload else "GET",
         url,

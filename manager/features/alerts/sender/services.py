@@ -37,9 +37,16 @@ MAIL: Final = Service(
     recipients_attribute="targets",
 )
 JSON: Final = Service("JSON webhook", ("json", "jsons"), "jsons://HOST/PATH?+HEADER=VALUE", "method", "none", 60_000)
-SLACK: Final = Service("Slack", ("slack",), "https://hooks.slack.com/services/T…/B…/TOKEN", "to token", "fenced", 3500)
+SLACK: Final = Service(
+    "Slack", ("slack",), "https://hooks.slack.com/services/T…/B…/TOKEN", "to token mode", "fenced", 3500
+)
 DISCORD: Final = Service(
-    "Discord", ("discord",), "https://discord.com/api/webhooks/ID/TOKEN", "thread ping", "fenced", 1900
+    "Discord",
+    ("discord",),
+    "https://discord.com/api/webhooks/ID/TOKEN",
+    "thread ping wait with_components",
+    "fenced",
+    1900,
 )
 TEAMS: Final = Service(
     "Teams",
@@ -98,13 +105,37 @@ _SERVICES_BY_DOMAIN: Final = {
     "slack.com": SLACK,
     "discord.com": DISCORD,
     "discordapp.com": DISCORD,
-    "logic.azure.com": TEAMS,
-    "powerplatform.com": TEAMS,
-    "webhook.office.com": TEAMS,
+    **dict.fromkeys(("logic.azure.com", "logic.azure.us", "logic.azure.cn", "webhook.office.com"), TEAMS),
+    **dict.fromkeys(("powerplatform.com", "powerplatform.microsoft.us", "appsplatform.us"), TEAMS),
+    "powerplatform.partner.microsoftonline.cn": TEAMS,
     "ntfy.sh": NTFY,
     "api.telegram.org": TELEGRAM,
 }
 """These do not understand the JSON webhook. Apprise translates their URLs, or the error shows the right form."""
+
+_REWRITES: Final = (
+    (r"^https://(?:\w+\.)?discord(?:app)?\.com/api(?:/v\d+)?/webhooks/", "discord://"),
+    (r"^(discord://.*[?&])thread_id=", r"\1thread="),
+    (r"^https://hooks\.slack-gov\.com/services/([\w/]+)$", r"slack://\1?mode=gov-hook"),
+    (r"^https://api\.telegram\.org/bot([^/]+)/sendMessage\?chat_id=", r"tgram://\1/?to="),
+    (r"^(tgram://.*&)message_thread_id=", r"\1topic="),
+    # Any host can run Mattermost, but its ids are 26 characters of z-base-32.
+    (r"^http(s?://[^?]+/hooks/[13-9a-km-uw-z]{26})$", r"mmost\1"),
+    (r"^(mmosts?://[^?]+)/hooks/(?=\w)", r"\1/"),
+)
+"""From the URLs that the services give out to those of Apprise, where it does not translate them itself."""
+
+
+def apprise_url(url: str) -> str:
+    for pattern, replacement in _REWRITES:
+        url = re.sub(pattern, replacement, url)
+    return url
+
+
+def is_signed_workflow(url: str, service: Service) -> bool:
+    """Whether to post to this very URL. Apprise would rebuild it, without its other parameters or trigger name."""
+    names = option_names(url)
+    return service is TEAMS and url.startswith("https:") and "sig" in names and "verify" not in names
 
 
 def select_service(url: str, *, is_heartbeat: bool) -> Service | None:
@@ -125,7 +156,8 @@ def select_service(url: str, *, is_heartbeat: bool) -> Service | None:
     elif (service := next((item for item in SERVICES if scheme in item.schemes), None)) is None:
         schemes = ", ".join(f"{item.schemes[-1]}:// ({item.name})" for item in SERVICES)
         raise InvalidArgument("the URL's scheme is not supported", remedy=f"Use https:// (webhook), {schemes}.")
-    _check_options(url, service)
+    if not is_signed_workflow(url, service):
+        _check_options(url, service)
     if service in (MAIL, JSON, NTFY):
         _check_login(url, service)
     return service

@@ -141,6 +141,53 @@ def test_matrix_gets_unformatted_text_with_a_new_transaction_id_each_time(
     assert_no_mention(request.json["body"])
 
 
+ROOM = "31hneApxJ_1o-63DmFrpeqnkFfWppnzWso1JvH3ogLM"
+HOOK_ID = "ybndrfg8ejkmcpqxot1uwisza3"
+TEAMS_PATH = "/workflows/ab12/triggers/{}/paths/invoke/?api-version=1&tenantId=tId&environmentName=Default-1&sig=a_b"
+
+
+@pytest.mark.parametrize(
+    ("url", "path", "field"),
+    [
+        (f"matrix://t@chat.test/!{ROOM}", f"/_matrix/client/v3/join/%21{ROOM}", "body"),
+        (f"matrix://t@chat.test/?to=%21{ROOM}", f"/_matrix/client/v3/join/%21{ROOM}", "body"),
+        ("matrix://t@chat.test/!old", "/_matrix/client/v3/join/%21old%3Achat.test", "body"),
+        *(
+            (f"https://{host}{TEAMS_PATH.format(trigger)}", TEAMS_PATH.format(trigger), "attachments")
+            for host, trigger in (("a.api.powerplatform.com:443", "manual"), ("a.logic.azure.us", "When_a_request"))
+        ),
+        ("https://discord.com/api/webhooks/1/t?thread_id=7", "/api/webhooks/1/t?thread_id=7", "content"),
+        (
+            "https://ptb.discord.com/api/v10/webhooks/1/t?wait=true&thread_id=7",
+            "/api/webhooks/1/t?thread_id=7",
+            "content",
+        ),
+        ("https://hooks.slack-gov.com/services/T1/B1/t", "/services/T1/B1/t", "attachments"),
+        ("https://hooks.slack.com/triggers/T1/2/t", "/triggers/T1/2/t", "text"),
+        (
+            "https://api.telegram.org/bot1:t/sendMessage?chat_id=-4&message_thread_id=7",
+            "/bot1:t/sendMessage",
+            "message_thread_id",
+        ),
+        (f"https://chat.test/team/hooks/{HOOK_ID}", f"/team/hooks/{HOOK_ID}", "text"),
+        ("mmosts://chat.test/hooks/t", "/hooks/t", "text"),
+        ("https://push.test/message?token=t", "/message?token=t", "message"),
+        ("https://hook.test/hooks/deploy", "/hooks/deploy", "version"),
+    ],
+)
+def test_the_url_that_a_service_gives_out_works(
+    receiver: HttpReceiver, monkeypatch: pytest.MonkeyPatch, url: str, path: str, field: str
+):
+    receiver.response = b'{"user_id": "@bot:chat.test"}' if url.startswith("matrix") else b"ok"
+    monkeypatch.setattr(NotifyBase, "throttle", lambda *_, **__: None)
+    assert payload_for(url, receiver)[field]
+    assert path in [request.path for request in receiver.requests]
+
+
+def test_teams_gets_the_same_card_with_and_without_apprise(receiver: HttpReceiver):
+    assert payload_for(TEAMS, receiver) == payload_for(f"{TEAMS}&verify=yes", receiver)
+
+
 @pytest.mark.parametrize("url", [NTFY, f"https://ntfy.sh/{TOKEN}", GOTIFY])
 def test_a_push_service_gets_plain_text(receiver: HttpReceiver, url: str):
     payload = payload_for(url, receiver)
@@ -231,8 +278,8 @@ def test_a_network_failure_names_its_cause(monkeypatch: pytest.MonkeyPatch, sche
         (f"{NTFY}\ndbus://", "Give one URL"),
         (f"https:///{TOKEN}", "Use https://HOST/PATH"),
         (f"https://a.test:{TOKEN}/", "Use https://HOST/PATH"),
-        (f"{DISCORD}?template=card.json", "only these options: thread, ping, verify"),
-        (f"{TEAMS};%54emplate=card.json", "only these options"),
+        (f"{DISCORD}?template=card.json", "only these options: thread, ping, wait"),
+        (f"{TEAMS}&verify=no;%54emplate=card.json", "only these options"),
         (f"{NTFY}?attach=notes.txt", "only these options"),
         (f"{NTFY}?format=markdown", "only these options"),
         (f"{TELEGRAM}?store=yes", "only these options"),
