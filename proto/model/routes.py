@@ -24,6 +24,9 @@ CERTIFICATE_LABEL: Final = "pyswarm.proxy.certificate"
 DEFAULT_ACME_DIRECTORY: Final = "https://acme-v02.api.letsencrypt.org/directory"
 DEFAULT_ACME_TERMS: Final = "https://letsencrypt.org/repository/"
 
+DEFAULT_DNS_WAIT_SECONDS: Final = 10.0
+DNS_WAIT_SECONDS_MAX: Final = 3600.0
+
 LOCAL_DOMAINS: Final = ("test", "localhost", "internal")
 PRIVATE_DOMAINS: Final = ("local", "lan", "home", "home.arpa", "corp", "intranet", "private", "localdomain")
 """Outside the public DNS (RFC 6762 with its appendix G, RFC 8375), but a private ACME server may issue for them."""
@@ -139,6 +142,8 @@ class ProxySpec(Struct, frozen=True, omit_defaults=True, gc=False):
     """The name of the secret with the credentials for `dns_provider`, which answers ACME's DNS-01 challenges."""
     dns_domains: tuple[str, ...] = ()
     """Limits DNS-01 to these domains and their subdomains."""
+    dns_wait_seconds: float = 0.0
+    """How much later than the managers the CA may see a TXT record, as with anycast name servers."""
 
 
 class Proxy(Struct, frozen=True, omit_defaults=True, gc=False, tag="proxy"):

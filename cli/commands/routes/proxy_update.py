@@ -12,7 +12,7 @@ from pyswarm.cli.commands.deployed_routes import wait_for_settings
 from pyswarm.cli.commands.following import continues_in_background, run_and_follow
 from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.flags.types import COUNT, Parsed
+from pyswarm.cli.flags.types import COUNT, DURATION, Parsed
 from pyswarm.cli.input_files import read_text
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.routes import acme_email_warnings
@@ -66,6 +66,9 @@ def _switch(flag: str, field: str, *, help: str) -> Callable[[Callable[..., Any]
     multiple=True,
     metavar="DOMAIN",
     help="Use the DNS challenge only for these domains and their subdomains; they replace the current ones",
+)
+@click.option(
+    "--dns-wait", "dns_wait_seconds", type=DURATION, help="Time for a TXT record to reach the CA (default: 10s)"
 )
 @click.option(
     "--trusted-proxies",

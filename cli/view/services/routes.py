@@ -16,6 +16,7 @@ from pyswarm.common.rules.route_inheritance import inheritance_warnings, is_clos
 from pyswarm.common.values.human import human_duration
 from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.routes import ANY_HOST, EXPIRING_DAYS
+from pyswarm.common.values.units import format_duration
 from pyswarm.proto.model.route_traffic import ProxyTaskStatus, RouteTraffic
 from pyswarm.proto.model.routes import CertificateStatus, ProxySpec, Route, is_lets_encrypt
 
@@ -212,6 +213,7 @@ def proxy_json(spec: ProxySpec) -> dict[str, Any]:
         "AccessLog": spec.has_access_log,
         "ACME": {"Directory": spec.acme_directory, "Email": spec.acme_email, "CACert": spec.acme_ca_pem},
         "DNS": {"Provider": spec.dns_provider, "Secret": spec.dns_secret, "Domains": list(spec.dns_domains)},
+        "DNSWaitSeconds": spec.dns_wait_seconds,
     }
 
 
@@ -228,6 +230,7 @@ def proxy_pretty(spec: ProxySpec, *, subnet: str = "") -> str:
     email = spec.acme_email + (" (not used by Let's Encrypt)" if acme_email_warnings(spec) else "")
     acme = {"Directory": spec.acme_directory, "Email": email, "CA": "custom" if spec.acme_ca_pem else ""}
     dns = {"Provider": spec.dns_provider, "Secret": spec.dns_secret, "Domains": ", ".join(spec.dns_domains) or "all"}
+    dns["Wait"] = format_duration(spec.dns_wait_seconds) if spec.dns_wait_seconds else ""
     return render_fields(
         [
             ("Replicas", str(spec.replicas)),

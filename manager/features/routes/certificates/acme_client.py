@@ -275,6 +275,7 @@ class _Session:
 
                     if (failure := wait_for_record(job.record, PROPAGATION_SECONDS)) is not None:
                         return failure
+                    time.sleep(job.wait_seconds)
                     deadline = time.monotonic() + POLL_SECONDS
                 if (failure := self._post_challenges(order)) is not None:
                     return failure

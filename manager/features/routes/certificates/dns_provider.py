@@ -42,6 +42,16 @@ _REQUIRED_PREFIXES: Final = {
 }
 """The library takes other values of these options as paths on the manager."""
 
+_APEX_NAMES: Final = {
+    **dict.fromkeys(("aliyun", "arvancloud", "azure", "digitalocean", "dnspod", "easydns", "gandi", "godaddy"), "@"),
+    **dict.fromkeys(("hetzner", "hover", "misaka", "mythicbeasts", "namecheap", "netcup", "onapp", "qcloud"), "@"),
+    **dict.fromkeys(("softlayer", "transip"), "@"),
+    **dict.fromkeys(("constellix", "vultr", "wedos"), "."),
+}
+"""What to call a record at the apex of its zone. Given the zone's name, the library sends these providers an empty
+one, or does not find the record again. It turns a dot into an empty name, and does find that.
+"""
+
 _REQUIRED_OPTIONS: Final = {
     "azure": ("auth_client_id", "auth_client_secret", "auth_tenant_id", "auth_subscription_id", "resource_group"),
     "cloudflare": ("auth_token",),
@@ -69,7 +79,8 @@ def call_provider(job: DnsJob) -> DnsJobDone | AcmeFailed:
 def _change(job: DnsJob, record: ChallengeRecord, options: dict[str, Any]) -> AcmeFailed | None:
     # With `resolve_zone_name` the library takes the zone from DNS, and not from the public suffix list.
     config = {"domain": record.zone, "resolve_zone_name": True, "ttl": options.pop("ttl", _TTL_SECONDS)}
-    arguments = {"rtype": "TXT", "name": record.name, "content": record.value}
+    name = _APEX_NAMES.get(record.provider, record.name) if record.name == record.zone else record.name
+    arguments = {"rtype": "TXT", "name": name, "content": record.value}
     try:
         # The provider ddns reads the zone from its own options.
         with _client(record.provider, config | {record.provider: options | {"domain": record.zone}}) as zone:
@@ -77,7 +88,7 @@ def _change(job: DnsJob, record: ChallengeRecord, options: dict[str, Any]) -> Ac
             def is_listed() -> bool:
                 if record.provider == "ddns":  # in 3.25, its `list_records` raises TypeError if a record exists
                     return bool(has_value(options["ddns_server"], record))
-                return any(record.value in str(entry["content"]) for entry in zone.list_records("TXT", record.name))
+                return any(record.value in str(entry["content"]) for entry in zone.list_records("TXT", name))
 
             if isinstance(job, WriteRecord):
                 is_done = is_listed() or zone.create_record(**arguments) is not False

@@ -20,9 +20,9 @@ from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL
-from pyswarm.proto.model.routes import ProxySpec
+from pyswarm.proto.model.routes import DNS_WAIT_SECONDS_MAX, ProxySpec
 
-DNS_FIELDS: Final = ("dns_provider", "dns_secret", "dns_domains")
+DNS_FIELDS: Final = ("dns_provider", "dns_secret", "dns_domains", "dns_wait_seconds")
 
 WILDCARD_REMEDY: Final = (
     "Set `certificate` to a secret with your own key and chain, list the hosts one by one, or have an admin set a DNS "
@@ -62,6 +62,8 @@ def _problems(settings: ProxySpec) -> Iterator[Problem]:
         yield Problem(
             "the DNS provider's name is not valid", "Give a provider of dns-lexicon, such as cloudflare or route53."
         )
+    if not 0 <= settings.dns_wait_seconds <= DNS_WAIT_SECONDS_MAX:
+        yield Problem("the wait for DNS is out of range", "Give --dns-wait at most 1h, or 0 for the default.")
     for domain in settings.dns_domains:
         if not domain or domain.startswith("*"):
             yield Problem(

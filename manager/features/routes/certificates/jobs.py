@@ -34,6 +34,7 @@ class AcmeAccount(Struct, frozen=True):
     key_pem: str
     thumbprint: str
     dns: DnsCredentials | None = None
+    dns_wait_seconds: float = 0.0
 
     @property
     def contact(self) -> tuple[str, ...]:
@@ -60,13 +61,17 @@ class PlaceOrder(Struct, frozen=True, tag=True):
 
 
 class CompleteOrder(Struct, frozen=True, tag=True):
-    """Wait for the validation, finalize the order and download the certificate."""
+    """Wait for the validation, finalize the order and download the certificate.
+
+    `wait_seconds` pass between the name servers having `record` and the request for its validation.
+    """
 
     account: AcmeAccount
     host: str
     order: AcmeOrder
     may_post_challenge: bool = False
     record: ChallengeRecord | None = None
+    wait_seconds: float = 0.0
 
 
 class CheckRenewal(Struct, frozen=True, tag=True):

@@ -105,7 +105,9 @@ def validation_failure(problem: AcmeProblem, *, is_dns: bool = False) -> AcmeFai
         return AcmeFailed(
             "refused",
             _with_details("the CA did not find the TXT record of its challenge", problem),
-            "Check the domain's delegation and DNSSEC from outside, and that the managers see the public zone.",
+            "The CA may see the record later than the managers, so the next order waits longer. An admin can set the "
+            "wait: `pyswarm proxy update --dns-wait 2m`. If that does not help, check the domain's delegation and "
+            "DNSSEC from outside, and that the managers see the public zone.",
         )
     cause, remedy = _CAUSES.get(problem.code, ("the CA did not get the proxy's answer to its challenge", _DNS_REMEDY))
     return AcmeFailed("refused", _with_details(cause, problem), remedy)

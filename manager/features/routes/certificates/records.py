@@ -61,7 +61,7 @@ def account_for_host(snapshot: Snapshot, account: AcmeAccount, host: str) -> Acm
     if not uses_dns(settings, host):
         return account
     credentials = credentials_of(snapshot, provider=settings.dns_provider, secret_name=settings.dns_secret)
-    return replace(account, dns=replace(credentials, data=b""))
+    return replace(account, dns=replace(credentials, data=b""), dns_wait_seconds=settings.dns_wait_seconds)
 
 
 def can_obtain(settings: ProxySpec, host: str) -> bool:
@@ -140,7 +140,8 @@ def store_certificate(
 
 def _digest(account: AcmeAccount) -> str:
     dns = (account.dns.provider, account.dns.secret_id) if account.dns else ()
-    settings = "\0".join((account.directory, account.email, account.ca_pem, *dns))
+    wait = (str(account.dns_wait_seconds),) if account.dns_wait_seconds else ()
+    settings = "\0".join((account.directory, account.email, account.ca_pem, *dns, *wait))
     return hashlib.sha256(settings.encode()).hexdigest()[:16]
 
 

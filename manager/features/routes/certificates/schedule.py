@@ -20,7 +20,7 @@ from pyswarm.manager.features.routes.certificates.jobs import (
     WriteRecord,
 )
 from pyswarm.manager.features.routes.certificates.pem import CertificateBundle
-from pyswarm.proto.model.routes import LOCAL_ISSUER, HostCertificate
+from pyswarm.proto.model.routes import DEFAULT_DNS_WAIT_SECONDS, LOCAL_ISSUER, HostCertificate
 
 _HOUR: Final = 3600.0
 _DAY: Final = 24 * _HOUR
@@ -43,6 +43,11 @@ _ORDERS_BEFORE_DAILY: Final = 100
 _VALIDATION_SECONDS_MAX: Final = 300.0
 """A challenge that is still pending by then is posted again: earlier releases stored an order before posting it."""
 
+_JOB_WAIT_SECONDS_MAX: Final = 30.0
+"""The part of the wait for DNS that fits into a job. The rest passes between the write and that job."""
+
+_GROWN_WAIT_SECONDS_MAX: Final = 600.0
+
 _RETRY_AFTER_SECONDS_MAX: Final = 7 * _DAY
 _ORDER_SECONDS_MAX: Final = _DAY
 
@@ -51,9 +56,8 @@ def next_job(record: HostCertificate, account: AcmeAccount, *, pem: bytes, now: 
     """Return the job for a record that is due. `pem` is the content of its secret."""
     if record.order is not None and now < record.ordered_at + _ORDER_SECONDS_MAX:
         is_overdue = now >= record.ordered_at + _VALIDATION_SECONDS_MAX
-        return CompleteOrder(
-            account, record.id, record.order, may_post_challenge=is_overdue, record=needed_record(record)
-        )
+        wait_seconds = min(_dns_wait_seconds(record, account), _JOB_WAIT_SECONDS_MAX)
+        return CompleteOrder(account, record.id, record.order, is_overdue, needed_record(record), wait_seconds)
     chain_pem = pem[pem.find(b"-----BEGIN CERTIFICATE") :].decode() if record.issuer == account.directory else ""
     if record.issuer == account.directory and now < record.renew_at:
         return CheckRenewal(account, record.id, chain_pem)
@@ -100,7 +104,8 @@ def after_attempt(
         record = with_record(record, replace(challenge, is_written=isinstance(outcome, DnsJobDone)))
     match outcome:
         case DnsJobDone():
-            return record
+            rest_seconds = _dns_wait_seconds(record, job.account) - _JOB_WAIT_SECONDS_MAX
+            return replace(record, next_attempt_at=now + rest_seconds) if rest_seconds > 0 else record
         case SelfTestFailed():
             return _with_failure(record, outcome, now + _ATTEMPT_BACKOFF.delay_seconds(record.failed_attempts, jitter))
         case OrderPlaced(order, self_test, challenge):
@@ -151,6 +156,12 @@ def _after_failed_order(
         record = replace(record, order=None, failed_orders=record.failed_orders + 1)
     delay = max(delay, min(failure.retry_after_seconds, _RETRY_AFTER_SECONDS_MAX))
     return _with_failure(replace(record, order_error=order_error), self_test or failure, now + delay)
+
+
+def _dns_wait_seconds(record: HostCertificate, account: AcmeAccount) -> float:
+    """Triple the wait with each failed order: the CA may ask other instances of the name servers than the leader."""
+    first = account.dns_wait_seconds or DEFAULT_DNS_WAIT_SECONDS
+    return max(first, min(first * 3.0 ** min(record.failed_orders, 10), _GROWN_WAIT_SECONDS_MAX))
 
 
 def _order_delay_seconds(failed_orders: int, jitter: float) -> float:

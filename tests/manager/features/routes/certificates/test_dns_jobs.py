@@ -4,6 +4,7 @@ import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Timer
 
 import dns.resolver
 import pytest
@@ -38,8 +39,8 @@ class Client:
     def remove(self, placed, key=KEY):
         return self._run(jobs.RemoveRecord("", placed.record, self._credentials(key)))
 
-    def complete(self, placed, host):
-        return self._run(jobs.CompleteOrder(self.account, host, placed.order, record=placed.record))
+    def complete(self, placed, host, **fields):
+        return self._run(jobs.CompleteOrder(self.account, host, placed.order, record=placed.record, **fields))
 
     def _credentials(self, key):
         return replace(self.account.dns, data=self.bind.credentials(key))
@@ -141,6 +142,22 @@ def test_the_challenge_waits_for_a_slow_secondary(bind, tmp_path, monkeypatch):
         secondary.notify()
         assert names_of(completed.result()) == {"slow.example"}
         assert "POST /chalZ/" in ca.log.read_text()
+
+
+@pytest.mark.thorough
+def test_the_wait_covers_a_ca_whose_view_of_the_zone_lags(bind, tmp_path, monkeypatch):
+    """As with anycast, the leader cannot ask the instance that the CA asks."""
+    monkeypatch.setattr(dns_lookup, "_name_servers", lambda _zone: {"ns1": [PRIMARY]})
+    with running_secondary(tmp_path, bind, SECONDARY) as secondary, running_pebble(tmp_path, secondary.resolver) as ca:
+        client, outcomes = Client(bind, ca), []
+        for wait_seconds in (0, 5):
+            placed = client.place("lag.slow.example")
+            client.write(placed)
+            (transfer := Timer(2, secondary.notify)).start()
+            outcomes.append(client.complete(placed, "lag.slow.example", wait_seconds=wait_seconds))
+            transfer.cancel()
+    assert "--dns-wait" in outcomes[0].remedy
+    assert names_of(outcomes[1]) == {"lag.slow.example"}
 
 
 @pytest.mark.thorough
