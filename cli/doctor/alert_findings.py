@@ -46,6 +46,19 @@ def alert_findings(facts: Facts, *, now: float) -> Iterator[Finding]:
         yield from (finding for finding in _passed_findings(facts) if finding.check not in failed_checks)
     for failure in facts.alerts.failed_deliveries:
         yield Finding("notify", "warning", *delivery_problem(failure, now))
+    yield from _unreported_findings(facts)
+
+
+def _unreported_findings(facts: Facts) -> Iterator[Finding]:
+    """These are notes, because a cluster may be watched by other means, such as Prometheus."""
+    if facts.destinations is None:
+        return
+    if all(destination.is_heartbeat for destination in facts.destinations):
+        yield Finding("notify", "note", "alerts are sent to nobody", "Add a destination: `pyswarm notify add NAME`.")
+    if not any(destination.is_heartbeat for destination in facts.destinations):
+        event = "the only manager dies" if facts.manager_count == 1 else "all managers lose power or their uplink"
+        remedy = "Add the ping URL of a monitor outside the cluster: `pyswarm notify add --heartbeat NAME`."
+        yield Finding("notify", "note", f"there is no heartbeat, so nobody is told if {event}", remedy)
 
 
 def _finding(alert: AlertStatus) -> Finding | None:

@@ -11,6 +11,7 @@ from pyswarm.common.rules.pool_space import PoolUsage
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.v1.alerts_pb2 import ListAlertsResponse
+from pyswarm.proto.v1.notifications_pb2 import Destination
 
 Level = Literal["ok", "note", "warning", "error"]
 
@@ -170,6 +171,9 @@ class Facts(Struct, frozen=True, kw_only=True):
     """On a manager of a cluster that has a leader."""
     alerts_error: Problem | None = None
     """Why the leader did not list the alerts."""
+    destinations: tuple[Destination, ...] | None = None
+    """On a manager, if the leader listed them."""
+    manager_count: int = 0
     pool: Pool = Pool()
     apparmor: AppArmorFacts | None = None
     """None if AppArmor is off, or the node uses Docker Engine."""

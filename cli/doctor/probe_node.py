@@ -11,6 +11,7 @@ from pyswarm.cli.client.alerts import list_alerts
 from pyswarm.cli.client.backup_overview import read_backup_overview
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.join import is_unknown_call
+from pyswarm.cli.client.notifications import NotificationsClient
 from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.client.runtime import runtime_channel
 from pyswarm.cli.client.supervisor import ask
@@ -40,6 +41,7 @@ from pyswarm.proto.paths import API_PORT, LAYERS_PORT, RAFT_PORT, NodePaths
 from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc, volume_jobs_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1.alerts_pb2 import ListAlertsResponse
+from pyswarm.proto.v1.notifications_pb2 import Destination
 from pyswarm.proto.version import VERSION
 
 _EARLIER_SUPERVISOR = {
@@ -91,6 +93,8 @@ async def gather_facts(
         routes=await _routes(settings) if nodes else (),
         alerts=alerts,
         alerts_error=alerts_error,
+        destinations=await _destinations(settings) if alerts is not None else None,
+        manager_count=sum(peer.manager_status is not None for peer in nodes),
         pool=await _pool(settings) if machine.is_root else Pool(),
         apparmor=await probe_apparmor(settings, HostAppArmor())
         if machine.is_root and not node.engine_address
@@ -136,6 +140,14 @@ async def _alerts(settings: Settings) -> tuple[ListAlertsResponse | None, Proble
             return await list_alerts(client.channel), None
     except SwarmError as error:
         return None, _problem(error)
+
+
+async def _destinations(settings: Settings) -> tuple[Destination, ...] | None:
+    try:
+        async with asyncio.timeout(RESPONSE_TIMEOUT_SECONDS), connect(settings) as client:
+            return tuple(await NotificationsClient(client.channel).destinations())
+    except (SwarmError, TimeoutError):
+        return None  # the checks of this node's daemons and of its managers report why
 
 
 async def _node(settings: Settings) -> tuple[NodeRecord | None, Node]:

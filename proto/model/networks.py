@@ -148,6 +148,8 @@ class FloatingStatus(Struct, frozen=True, omit_defaults=True, gc=False):
 
     `lan_address` is the node's own address for VRRP; it is empty if the node cannot hold the floating address.
     `has_conflict` means that the address is already in use, by this node or by another machine.
+    `interfaces` are its LAN addresses with their prefix lengths, against which the next floating address is checked.
+    Nodes with a hook, which can hold any address, and those up to 0.4.0 report none.
     """
 
     address: str = ""
@@ -156,3 +158,4 @@ class FloatingStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     has_conflict: bool = False
     problem: str = ""
     remedy: str = ""
+    interfaces: tuple[str, ...] = ()

@@ -51,5 +51,13 @@ def candidacy(
     return FloatingStatus(address, lan_address, is_holder=is_held(address, local_addresses))
 
 
+def lan_interfaces(local_addresses: Sequence[LocalAddress]) -> tuple[str, ...]:
+    return tuple(
+        str(interface)
+        for _, label, interface in local_addresses
+        if label != FLOATING_LABEL and candidates_of([InterfaceAddress(label, str(interface.ip))])
+    )
+
+
 def is_held(address: str, local_addresses: Sequence[LocalAddress]) -> bool:
     return any(entry.label == FLOATING_LABEL and str(entry.interface.ip) == address for entry in local_addresses)

@@ -17,7 +17,7 @@ from pyswarm.common.retry import wait_for_event
 from pyswarm.proto.model.conditions import NETWORK_UNAVAILABLE, NodeCondition
 from pyswarm.proto.model.networks import FloatingAssignment, FloatingStatus
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.floating.candidacy import candidacy
+from pyswarm.worker.floating.candidacy import candidacy, lan_interfaces
 from pyswarm.worker.floating.files import PeerProblem, PeerSettings, problem_file, read_record
 from pyswarm.worker.floating.interfaces import local_addresses
 from pyswarm.worker.floating.keepalived import find_keepalived
@@ -91,10 +91,9 @@ class FloatingController:
     def _status(self, assignment: FloatingAssignment | None) -> FloatingStatus | None:
         if assignment is None:
             return None
-        has_keepalived = find_keepalived() is not None
-        status = candidacy(
-            assignment.address, local_addresses(), has_keepalived=has_keepalived, routed_from=self._routed_from
-        )
+        has_keepalived, addresses = find_keepalived() is not None, local_addresses()
+        status = candidacy(assignment.address, addresses, has_keepalived=has_keepalived, routed_from=self._routed_from)
+        status = replace(status, interfaces=() if self._hook else lan_interfaces(addresses))
         if status.problem or not assignment.peers:
             return status
         if not self._is_daemon_running():

@@ -5,6 +5,7 @@ become the peers. The peers elect the holder by VRRP, without the managers.
 """
 
 import zlib
+from ipaddress import IPv4Interface
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,6 +21,8 @@ from pyswarm.proto.model.states import Availability
 
 PEERS_MAX: Final = 8
 """The holder sends each advertisement to every peer, and each peer needs a priority of its own."""
+
+_INTERFACES_MAX: Final = 32
 
 
 def floating_assignments(snapshot: Snapshot) -> dict[str, FloatingAssignment]:
@@ -55,7 +58,15 @@ def sanitize_floating_status(status: FloatingStatus) -> FloatingStatus:
         lan_address=_ipv4_or_empty(status.lan_address),
         problem=printable_line(status.problem),
         remedy=printable_line(status.remedy),
+        interfaces=status.interfaces if _are_interfaces(status.interfaces) else (),
     )
+
+
+def _are_interfaces(texts: tuple[str, ...]) -> bool:
+    try:
+        return len(texts) <= _INTERFACES_MAX and all(str(IPv4Interface(text)) == text for text in texts)
+    except ValueError:
+        return False
 
 
 def _is_drained(node: Node) -> bool:

@@ -5,16 +5,22 @@ request. A longer certificate lifetime is remembered after it is shortened, beca
 must be rejected until the last of them has expired.
 """
 
-from ipaddress import ip_address, ip_network
+from collections.abc import Sequence
+from ipaddress import IPv4Interface, ip_address, ip_network
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.floating_address import parse_floating_address
+from pyswarm.common.rules.floating_address import floating_reports, parse_floating_address
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, OutOfSequence
-from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
+from pyswarm.proto.model.networks import (
+    DEFAULT_ADDRESS_POOLS,
+    DEFAULT_DATA_PATH_PORT,
+    DEFAULT_SUBNET_SIZE,
+    FloatingStatus,
+)
 from pyswarm.proto.model.objects import Cluster, Network
 from pyswarm.proto.model.spec import ClusterSpec
 
@@ -80,6 +86,24 @@ def check_floating_address(snapshot: Snapshot, address: str) -> None:
             if ip_address(address) in ip_network(subnet.subnet):
                 message = f"{address} is in the subnet {subnet.subnet} of network {network.spec.name}"
                 raise InvalidArgument(message, remedy=_REMEDY)
+    current = snapshot.cluster.floating_address if snapshot.cluster is not None else ""
+    if current not in ("", address):
+        _check_reaches_lan(address, current, [status for _, status in floating_reports(current, snapshot.nodes())])
+
+
+def _check_reaches_lan(address: str, current: str, reports: Sequence[FloatingStatus]) -> None:
+    """The nodes would find these problems too, but only after they have released the address that works."""
+    if not reports or not all(status.interfaces for status in reports):
+        return
+    floating = ip_address(address)
+    interfaces = {IPv4Interface(text) for status in reports for text in status.interfaces}
+    subnets = sorted({interface.network for interface in interfaces})
+    remedy = f"Choose an unused address in {' or '.join(map(str, subnets))}. The floating address stays {current}."
+    if not any(floating in subnet for subnet in subnets):
+        hook = "If a provider routes this one, first set network.floating-address-hook in config.toml."
+        raise InvalidArgument(f"{address} is not in the subnet of any interface", remedy=f"{remedy} {hook}")
+    if any(floating in (each.ip, each.network.network_address, each.network.broadcast_address) for each in interfaces):
+        raise InvalidArgument(f"{address} is a node's own address, or a network or broadcast address", remedy=remedy)
 
 
 def _with_immutable_fields(stored: ClusterSpec, spec: ClusterSpec) -> ClusterSpec:

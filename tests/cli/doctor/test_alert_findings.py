@@ -11,6 +11,7 @@ from pyswarm.cli.doctor.facts import Facts, Problem
 from pyswarm.common.alerts.catalogue import RULES
 from pyswarm.proto.model.routes import Route, RouteOptions
 from pyswarm.proto.v1.alerts_pb2 import AlertStatus, FailedDelivery, ListAlertsResponse
+from pyswarm.proto.v1.notifications_pb2 import Destination
 
 UNUSED: Any = None
 FACTS = Facts(machine=UNUSED, node=UNUSED, data_path_port=0, raft_port=0, layers_port=0)
@@ -60,3 +61,19 @@ def test_nothing_passes_that_was_not_checked() -> None:
 def test_a_path_without_the_protection_of_its_host_is_a_warning() -> None:
     routes = (Route("a.test", options=RouteOptions(basic_auth="staff")), Route("a.test", "/reports"))
     assert levels(replace(FACTS, routes=routes, alerts=ListAlertsResponse())) == {"routes": "warning"}
+
+
+@pytest.mark.parametrize(
+    ("heartbeats", "managers", "messages"),
+    [
+        ((), 1, ["sent to nobody", "the only manager dies"]),
+        ((False,), 3, ["all managers lose power"]),
+        ((True,), 1, ["sent to nobody"]),
+        ((True, False), 1, []),
+    ],
+)
+def test_what_would_reach_nobody_is_a_note(heartbeats: tuple[bool, ...], managers: int, messages: list[str]) -> None:
+    destinations = tuple(Destination(is_heartbeat=each) for each in heartbeats)
+    facts = replace(FACTS, alerts=ListAlertsResponse(), destinations=destinations, manager_count=managers)
+    for finding, message in zip(alert_findings(facts, now=NOW), messages, strict=True):
+        assert (finding.level, message in finding.message) == ("note", True)

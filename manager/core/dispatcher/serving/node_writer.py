@@ -142,7 +142,10 @@ class NodeWriter:
         ):
             node = replace(node, status=replace(node.status, network_troubles=self._network_problems[node.id]))
         if node.id in self._floating and can_store(snapshot, "Node.floating"):
-            node = replace(node, floating=self._floating[node.id])
+            floating = self._floating[node.id]
+            if floating is not None and not can_store(snapshot, "FloatingStatus.interfaces"):
+                floating = replace(floating, interfaces=())
+            node = replace(node, floating=floating)
         if node.id in self._descriptions:
             return self.with_description(snapshot, node, self._descriptions[node.id])
         return self._with_conditions(snapshot, node)

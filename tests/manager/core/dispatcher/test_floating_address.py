@@ -1,5 +1,7 @@
 """The managers' side of the floating address: validation, the choice of peers, and evaluating the nodes' reports."""
 
+from contextlib import nullcontext
+
 import pytest
 from lib.builders import a_cluster, a_network
 from lib.network.expected_views import a_peer_node
@@ -88,3 +90,27 @@ def test_the_leader_alerts_on_two_holders() -> None:
 def test_a_node_without_keepalived_is_no_problem_while_another_holds_the_address() -> None:
     unable = replace(a_peer_node(2), floating=FloatingStatus(ADDRESS, problem="keepalived is not installed"))
     assert floating_problem(ADDRESS, [candidate(1, HOLDER), unable]) is None
+
+
+@pytest.mark.parametrize(
+    ("address", "other_interfaces", "message"),
+    [
+        ("192.168.7.50", ("172.20.0.2/16",), "not in the subnet of any interface"),
+        ("192.168.1.255", ("172.20.0.2/16",), "broadcast"),
+        ("172.20.0.2", ("172.20.0.2/16",), "own address"),
+        ("172.20.0.3", ("172.20.0.2/16",), ""),
+        ("192.168.7.50", (), ""),  # that node has a hook
+    ],
+)
+def test_an_address_that_no_node_can_hold_does_not_replace_one_that_works(
+    address: str, other_interfaces: tuple[str, ...], message: str
+) -> None:
+    holder, other = replace(HOLDER, interfaces=("192.168.1.1/24",)), FloatingStatus(interfaces=other_interfaces)
+    snapshot = Snapshot.of(CLUSTER, candidate(1, holder), candidate(2, other))
+    with pytest.raises(InvalidArgument, match=message) if message else nullcontext():
+        check_floating_address(snapshot, address)
+
+
+@pytest.mark.parametrize("interfaces", [("192.168.1.1/24", "eth0"), ("192.168.1.1/24",) * 33])
+def test_invalid_interfaces_are_not_stored(interfaces: tuple[str, ...]) -> None:
+    assert not sanitize_floating_status(FloatingStatus(interfaces=interfaces)).interfaces

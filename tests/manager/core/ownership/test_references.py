@@ -85,7 +85,7 @@ DeviceRequest: driver ids capabilities options
 EndpointSpec: mode
 ExternalCA: protocol url ca_certificate_pem certificate_pem key_pem
 FileTarget: name uid gid signal
-FloatingStatus: address lan_address problem remedy
+FloatingStatus: address lan_address problem remedy interfaces
 FolderHome: stack
 GenericResource: kind name
 HealthConfig: test headers
