@@ -136,6 +136,9 @@ class ClusterNodes:
             # A job's affinity is usually for the service that arrives together with the volumes.
             is_secondary = len(users) > 1 and revision.service_id != _main_user(users).service.id
             affinities = None if is_secondary else affinity_filter_for(self._snapshot, revision, self._table)
+            single_node = affinities.single_node if affinities is not None else None
+            if single_node is not None and all(is_lost(self._snapshot.node(id)) for id in single_node.node_ids or ()):
+                single_node.node_ids = None  # as above: these volumes will be restored beside the cluster volumes
             if reason := refusal(self._table.infos[node.id], revision, affinities, is_bound_to_node=True):
                 yield f"cannot run tasks of service {mask_names(revision.service_name)}: {reason}"
 

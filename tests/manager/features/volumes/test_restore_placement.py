@@ -52,3 +52,13 @@ def test_a_tasks_local_and_cluster_volumes_go_to_one_node(names: tuple[str, ...]
 def test_a_local_volume_joins_the_cluster_volume_that_was_restored_before() -> None:
     nodes = destinations([mounting(cluster("pg"), local("uploads"))], ("pg", "uploads"), finished="pg")
     assert nodes["pg"] == nodes["uploads"]
+
+
+@pytest.mark.parametrize("names", list(permutations(("pg", "settings"))), ids=" ".join)
+@pytest.mark.parametrize("is_first_finished", [False, True])
+def test_a_projects_lost_folder_does_not_keep_its_cluster_volume_from_being_restored(
+    names: tuple[str, ...], is_first_finished: bool
+) -> None:
+    folder = Mount(MountType.VOLUME, "settings", "/settings", single_node=True)
+    nodes = destinations([mounting(cluster("pg"), folder)], names, finished=names[0] if is_first_finished else "")
+    assert nodes["pg"] == nodes["settings"]
