@@ -12,7 +12,7 @@ from pyswarm.agent_runtime.image.writer import Hold
 from pyswarm.common.dedicated_task import unwrapping_task_group
 from pyswarm.common.dockerfile.location import SourceLocation
 from pyswarm.common.values.image_reference import parse_reference
-from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.v1 import build_pb2, runtime_pb2
 
 _CLIENT_LOGIN = (
@@ -85,7 +85,12 @@ class BaseImages:
         if answer.missing:
             return None
         image = await self._store.resolve(answer.data.decode())
-        return image if _fits_platform(image, base) else None
+        if not _fits_platform(image, base):
+            raise FailedPrecondition(
+                f"the cluster's image {base.reference} is not for {base.platform}, and no registry is asked for it",
+                remedy="Build the base image for that platform, or remove it with `pyswarm image rm --cluster`.",
+            )
+        return image
 
     async def _find_local(self, base: BaseImageRef) -> LocalImage | None:
         with suppress(NotFound):

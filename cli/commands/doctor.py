@@ -10,7 +10,13 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.doctor.alert_findings import alert_findings
-from pyswarm.cli.doctor.backup_findings import btrfs_findings, copy_findings, older_agent_findings, pool_findings
+from pyswarm.cli.doctor.backup_findings import (
+    btrfs_findings,
+    copy_findings,
+    older_agent_findings,
+    pool_findings,
+    target_findings,
+)
 from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
 from pyswarm.cli.doctor.facts import Finding
 from pyswarm.cli.doctor.machine_findings import apparmor_findings, machine_findings
@@ -70,6 +76,7 @@ def doctor(
     findings += pool_findings(facts.pool)
     findings += alert_findings(facts, now=SYSTEM_CLOCK.now())
     findings += copy_findings(facts.backups, now=SYSTEM_CLOCK.now())
+    findings += target_findings(facts.backups)
     findings += btrfs_findings(facts.backups, facts.nodes_without_btrfs)
     findings += older_agent_findings(facts.older_agents)
     levels = Counter(finding.level for finding in findings)

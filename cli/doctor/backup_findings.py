@@ -5,12 +5,24 @@ from collections.abc import Iterator, Sequence
 from pyswarm.cli.doctor.facts import Finding, Pool
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.cli.view.volumes.retained_copies import copies_notice
+from pyswarm.common.specs.backup_labels import OFF
 
 
 def copy_findings(overview: BackupOverview, *, now: float) -> Iterator[Finding]:
     for report in overview.volumes:
         if notice := copies_notice(report, now=now):
             yield Finding("copies", "warning" if notice.is_old else "note", notice.message, notice.remedy)
+
+
+def target_findings(overview: BackupOverview) -> Iterator[Finding]:
+    """Earlier releases accepted a target named `off`."""
+    if any(target.id == OFF for target in overview.targets):
+        yield Finding(
+            "backups",
+            "warning",
+            "a backup target is named off, but volumes with `--backup off` or `backup: off` are not backed up",
+            "Create a target with another name and URL, and name it for these volumes; `pyswarm volume ls` shows them.",
+        )
 
 
 def btrfs_findings(overview: BackupOverview, nodes_without_btrfs: Sequence[str]) -> Iterator[Finding]:

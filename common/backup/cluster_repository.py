@@ -1,13 +1,14 @@
 """The `cluster` repository of a backup target. Each snapshot has a backup file, and a file that names its source."""
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from pyswarm.common.backup.image_repository import ImageRepository
 from pyswarm.common.exception_groups import first_error
 from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.failures import RepositoryMissing, WrongPassword
@@ -27,6 +28,8 @@ class BackupSource(msgspec.Struct, frozen=True):
 
     cluster_id: str
     target_name: str
+    missing_images: tuple[str, ...] = ()
+    """The images that the backup needs, and that the target lacked when it was made."""
 
 
 class ClusterRepository:
@@ -37,6 +40,7 @@ class ClusterRepository:
         self._url = url
         password = repository_password(key, CLUSTER_REPOSITORY)
         self._restic = Restic(Repository(url, CLUSTER_REPOSITORY, password, credentials))
+        self.images = ImageRepository(url, key=key, credentials=credentials)
 
     async def check_owner(self, cluster_id: str, *, may_initialize: bool = False) -> ResticSnapshot | None:
         """Return the latest backup, if any. Raises if the repository belongs to another cluster or uses another key."""
@@ -50,16 +54,27 @@ class ClusterRepository:
             )
         return backups[-1] if backups else None
 
-    async def upload(self, directory: Path, source: BackupSource, *, is_manual: bool = False) -> None:
+    async def upload(
+        self,
+        directory: Path,
+        source: BackupSource,
+        *,
+        previous: ResticSnapshot | None = None,
+        needs: Sequence[str] = (),
+        is_manual: bool = False,
+    ) -> None:
         """Upload BACKUP_FILE from `directory`. Unless `is_manual` is set, also apply the retention policy.
 
-        The first backup of each day also prunes the repository.
+        `previous` is the result of `check_owner`, and `needs` has the digests of the backup's images. The first backup
+        of each day also prunes this repository and that of the images.
         """
-        previous = await self.check_owner(source.cluster_id)
         await asyncio.to_thread((directory / SOURCE_FILE).write_bytes, msgspec.json.encode(source))
-        backup = await self._restic.backup(directory, [BACKUP_FILE, SOURCE_FILE], {} if is_manual else parse_keep(KEEP))
+        backup = await self._restic.backup(
+            directory, [BACKUP_FILE, SOURCE_FILE], {} if is_manual else parse_keep(KEEP), needs=needs
+        )
         if previous is not None and previous.created_at // _DAY_SECONDS != backup.created_at // _DAY_SECONDS:
             await self._restic.prune()
+            await self.images.prune(await self._restic.snapshots())
 
     async def download(self, path: Path, snapshot_id: str = "") -> tuple[ResticSnapshot, BackupSource]:
         """Write a backup file to `path`; by default the latest."""

@@ -44,7 +44,7 @@ from pyswarm.common.restic.output import (
     protected_ids,
     unexpected_output,
 )
-from pyswarm.common.restic.process import ResticResult, run_restic, stream_restic
+from pyswarm.common.restic.process import Input, ResticResult, run_restic, stream_restic
 from pyswarm.common.restic.repository import CLUSTER_REPOSITORY, Repository
 from pyswarm.common.restic.retention import expired_snapshots
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
@@ -86,11 +86,11 @@ class Restic:
             return await self.snapshots()
         except RepositoryMissing:
             if self.repository.path != CLUSTER_REPOSITORY:
-                await self._require_cluster_repository()
+                await self.require_cluster_repository()
         await self.init()
         return []
 
-    async def _require_cluster_repository(self) -> None:
+    async def require_cluster_repository(self) -> None:
         cluster = Restic(replace(self.repository, path=CLUSTER_REPOSITORY))
         try:
             await cluster._run(commands.READ_CONFIG)
@@ -112,10 +112,10 @@ class Restic:
         return parse_snapshots((await self._run(commands.SNAPSHOTS)).output)
 
     async def backup(
-        self, directory: Path, names: Sequence[str], keep: Mapping[str, int] | None = None
+        self, directory: Path, names: Sequence[str], keep: Mapping[str, int] | None = None, *, needs: Sequence[str] = ()
     ) -> ResticSnapshot:
         """Back up files of `directory` that nothing is writing, and apply the retention policy `keep`."""
-        backup, snapshots = await self.complete(await self.save_draft(directory, names, BackupPass.SINGLE))
+        backup, snapshots = await self.complete(await self.save_draft(directory, names, BackupPass.SINGLE), needs=needs)
         await self.forget(snapshots, keep or {}, newest=backup)
         return backup
 
@@ -146,11 +146,15 @@ class Restic:
         self, directory: Path, names: Sequence[str], backup_pass: BackupPass, parent_id: str = ""
     ) -> BackupMessage:
         """Save `names` as `/NAME`, wherever `directory` is, and return restic's summary."""
-        result = await self._run(commands.backup(names, backup_pass, parent_id), directory)
-        summary = parse_backup_message(result.output)
-        if summary is None or not summary.snapshot_id:
-            raise unexpected_output("summary of a backup")
-        return summary
+        return _summary(await self._run(commands.backup(names, backup_pass, parent_id), directory))
+
+    async def save_blob(self, digest: str, content: Input, *, needs: Sequence[str] = ()) -> BackupMessage:
+        """Save a stream as a draft: restic cannot tell a stream that broke off from one that has ended."""
+        return _summary(await self._run(commands.save_blob(digest, needs), stdin=content))
+
+    async def complete_blobs(self, drafts: Sequence[BackupMessage]) -> None:
+        """Only a listing proves that this has worked, as in `complete`."""
+        await self._run(commands.complete_blobs([draft.snapshot_id for draft in drafts]))
 
     async def complete(
         self,
@@ -160,6 +164,7 @@ class Restic:
         pause_seconds: float = 0.0,
         is_live: bool = False,
         operation_id: str = "",
+        needs: Sequence[str] = (),
     ) -> tuple[ResticSnapshot, list[ResticSnapshot]]:
         """Turn a draft into a backup, which changes its id. Return it, and all snapshots for `forget`."""
         await self._run(
@@ -170,6 +175,7 @@ class Restic:
                 pause_seconds=pause_seconds,
                 is_live=is_live,
                 operation_id=operation_id,
+                needs=needs,
             )
         )
         snapshots = await self.all_snapshots()
@@ -205,6 +211,9 @@ class Restic:
         for backup in expired:
             log.info("deleted an expired backup", repository=self.repository.path, id=backup.short_id, made=backup.time)
         return [backup for backup in backups if backup.id not in removed]
+
+    async def remove(self, snapshots: Sequence[ResticSnapshot]) -> None:
+        await self._run(commands.forget([snapshot.id for snapshot in snapshots]))
 
     async def protect(self, backup: ResticSnapshot) -> None:
         """Save a marker. A `forget` that has listed the snapshots before this returns can still remove the backup."""
@@ -301,14 +310,18 @@ class Restic:
             async for chunk in chunks:
                 yield chunk
 
-    async def _run(self, command: ResticCommand, directory: Path | None = None) -> ResticResult:
+    async def _run(
+        self, command: ResticCommand, directory: Path | None = None, stdin: Input | None = None
+    ) -> ResticResult:
         try:
-            return await self._run_once(command, directory)
+            return await self._run_once(command, directory, stdin)
         except RepositoryLocked:
             await self.unlock()
-        return await self._run_once(command, directory)
+        return await self._run_once(command, directory, stdin)
 
-    async def _run_once(self, command: ResticCommand, directory: Path | None = None) -> ResticResult:
+    async def _run_once(
+        self, command: ResticCommand, directory: Path | None = None, stdin: Input | None = None
+    ) -> ResticResult:
         name = command.arguments[0]
         if command != commands.VERSION:
             commands.check_supported(self.repository, await self.version())
@@ -320,9 +333,16 @@ class Restic:
         else:
             environment |= await asyncio.to_thread(cache.prepare_cache, self._cache_directory)
             command = command.with_option("--cleanup-cache")
-        result = await run_restic(command, environment, directory)
+        result = await run_restic(command, environment, directory, stdin)
         if self._cache_directory is not None and reports_damage(result.error_lines):
             await asyncio.to_thread(cache.remove_damaged_files, self._cache_directory)
         if result.status not in command.success_statuses or (name == "forget" and failed_to_remove(result.error_lines)):
             raise explain_failure(self.repository, name, result.status, result.error_lines)
         return result
+
+
+def _summary(result: ResticResult) -> BackupMessage:
+    summary = parse_backup_message(result.output)
+    if summary is None or not summary.snapshot_id:
+        raise unexpected_output("summary of a backup")
+    return summary

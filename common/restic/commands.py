@@ -12,7 +12,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.restic.failures import OFFICIAL_RESTIC_REMEDY
-from pyswarm.common.restic.output import COMPLETE_TAG, DRAFT_TAG, LIVE_TAG, OPERATION_TAG, PROTECTS_TAG
+from pyswarm.common.restic.output import (
+    BLOB_TAG,
+    COMPLETE_TAG,
+    DRAFT_TAG,
+    LIVE_TAG,
+    NEEDS_TAG,
+    OPERATION_TAG,
+    PROTECTS_TAG,
+)
 from pyswarm.common.restic.repository import Repository, check_credentials, check_target_url
 from pyswarm.proto.errors import FailedPrecondition
 
@@ -93,13 +101,32 @@ def backup(names: Sequence[str], backup_pass: BackupPass, parent_id: str = "") -
     )
 
 
+def save_blob(digest: str, needs: Sequence[str]) -> ResticCommand:
+    """Save standard input as a draft, in a file that is named `digest`."""
+    tags = (DRAFT_TAG, f"{BLOB_TAG}{digest}", *(f"{NEEDS_TAG}{needed}" for needed in needs))
+    options = (f"--host={HOST}", *(f"--tag={tag}" for tag in tags), "--force", "--stdin", f"--stdin-filename={digest}")
+    return ResticCommand(("backup", "--json", *options), 900.0, retries_max=None)
+
+
+def complete_blobs(snapshot_ids: Sequence[str]) -> ResticCommand:
+    return ResticCommand(("tag", f"--remove={DRAFT_TAG}", f"--add={COMPLETE_TAG}", "--", *snapshot_ids))
+
+
 def complete(
-    snapshot_id: str, *, size_bytes: int, allocated_bytes: int, pause_seconds: float, is_live: bool, operation_id: str
+    snapshot_id: str,
+    *,
+    size_bytes: int,
+    allocated_bytes: int,
+    pause_seconds: float,
+    is_live: bool,
+    operation_id: str,
+    needs: Sequence[str] = (),
 ) -> ResticCommand:
     sizes = (f"size={size_bytes}", f"allocated={allocated_bytes or size_bytes}")
     operation = (f"{OPERATION_TAG}{operation_id}",) if operation_id else ()
     tags = (COMPLETE_TAG, *sizes, *operation, LIVE_TAG if is_live else f"pause={pause_seconds:.3f}")
-    return ResticCommand(("tag", f"--set={','.join(tags)}", "--", snapshot_id))
+    needed = (f"--set={NEEDS_TAG}{digest}" for digest in needs)  # one argument may not exceed 128 KiB
+    return ResticCommand(("tag", f"--set={','.join(tags)}", *needed, "--", snapshot_id))
 
 
 def protect(backup_id: str, name: str) -> ResticCommand:

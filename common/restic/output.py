@@ -15,6 +15,8 @@ DRAFT_TAG: Final = "incomplete"
 LIVE_TAG: Final = "live"
 OPERATION_TAG: Final = "operation="
 PROTECTS_TAG: Final = "protects="
+BLOB_TAG: Final = "blob="
+NEEDS_TAG: Final = "needs="
 
 _VERSION: Final = re.compile(rb"restic ([0-9]{1,4})\.([0-9]{1,4})")
 _NUMBER: Final = re.compile(r"[0-9]{1,20}(?:\.[0-9]{1,9})?")
@@ -70,6 +72,16 @@ class ResticSnapshot(Struct, frozen=True):
     def protected_id(self) -> str:
         """The backup that this snapshot protects from expiry, if it is a marker."""
         return next(self._values(PROTECTS_TAG), "")
+
+    @property
+    def blob_digest(self) -> str:
+        """The digest of the image or layer that this snapshot holds, if any."""
+        return next(self._values(BLOB_TAG), "")
+
+    @property
+    def needed_digests(self) -> list[str]:
+        """The images of a cluster backup, or the layers of an image."""
+        return list(self._values(NEEDS_TAG))
 
     def _number(self, prefix: str) -> float:
         return next((float(value) for value in self._values(prefix) if _NUMBER.fullmatch(value)), 0.0)

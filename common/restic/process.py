@@ -7,12 +7,13 @@ import tempfile
 import time
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import IO, Final
 
 from msgspec import Struct
 
+from pyswarm.common.exception_groups import first_error
 from pyswarm.common.log import get_logger
 from pyswarm.common.restic.commands import OPENING_RETRIES_MAX, ResticCommand
 from pyswarm.common.restic.failures import is_permanent_failure, is_retry
@@ -38,21 +39,43 @@ class ResticResult(Struct, frozen=True):
     error_lines: tuple[str, ...]
 
 
-async def run_restic(command: ResticCommand, environment: Mapping[str, str], directory: Path | None) -> ResticResult:
-    """Raises FailedPrecondition if restic is not installed or cannot be started."""
+Input = Callable[[], AsyncGenerator[bytes]]
+"""Yields restic's standard input. It is called again if the command is repeated."""
+
+
+async def run_restic(
+    command: ResticCommand, environment: Mapping[str, str], directory: Path | None, stdin: Input | None = None
+) -> ResticResult:
+    """Raises FailedPrecondition if restic is not installed or cannot be started, and the errors of `stdin`."""
     began = time.monotonic()
-    process = await _start(command, environment, directory, asyncio.subprocess.PIPE)
+    process = await _start(command, environment, directory, asyncio.subprocess.PIPE, has_input=stdin is not None)
     try:
-        if directory is None or not command.evicts_read_pages:
+        if stdin is not None:
+            side_work = _feed(process, stdin)
+        elif directory is not None and command.evicts_read_pages:
+            side_work = evict_periodically(process.pid, directory)
+        else:
             return await _Monitor(process, command).wait()
         async with asyncio.TaskGroup() as tasks:
-            eviction = tasks.create_task(evict_periodically(process.pid, directory))
+            side_task = tasks.create_task(side_work)
             result = await _Monitor(process, command).wait()
-            eviction.cancel()
+            side_task.cancel()
         return result
+    except ExceptionGroup as errors:
+        raise first_error(errors) from None
     finally:
         await _stop(process)
         log.info("ran restic", command=command.arguments[0], seconds=f"{time.monotonic() - began:.2f}")
+
+
+async def _feed(process: asyncio.subprocess.Process, stdin: Input) -> None:
+    assert process.stdin is not None
+    with suppress(BrokenPipeError, ConnectionResetError):  # restic has failed, and its status says why
+        async with aclosing(stdin()) as chunks:
+            async for chunk in chunks:
+                process.stdin.write(chunk)
+                await process.stdin.drain()
+    process.stdin.close()
 
 
 async def stream_restic(
@@ -79,7 +102,12 @@ async def stream_restic(
 
 
 async def _start(
-    command: ResticCommand, environment: Mapping[str, str], directory: Path | None, stderr: int | IO[bytes]
+    command: ResticCommand,
+    environment: Mapping[str, str],
+    directory: Path | None,
+    stderr: int | IO[bytes],
+    *,
+    has_input: bool = False,
 ) -> asyncio.subprocess.Process:
     program = shutil.which("restic")
     if program is None:
@@ -90,7 +118,7 @@ async def _start(
     try:
         process = await asyncio.create_subprocess_exec(
             *(*_DIE_WITH_PARENT, *priority, program, *command.arguments),
-            stdin=asyncio.subprocess.DEVNULL,
+            stdin=asyncio.subprocess.PIPE if has_input else asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=stderr,
             env=environment,

@@ -15,6 +15,9 @@ SCHEDULE_LABEL: Final = "pyswarm.backup-schedule"
 KEEP_LABEL: Final = "pyswarm.backup-keep"
 LIVE_LABEL: Final = "pyswarm.backup-live"
 
+OFF: Final = "off"
+"""In place of a target's name, this turns backups off."""
+
 _LABELS: Final = (TARGET_LABEL, SCHEDULE_LABEL, KEEP_LABEL, LIVE_LABEL)
 _PER_TASK_PLACEHOLDERS: Final = (".Task.ID", ".Task.Name", ".Service.ID")
 
@@ -56,6 +59,11 @@ def backup_label_problems(mount: Mount) -> Iterator[Problem]:
             f"Remove the label {TARGET_LABEL}, and back the volume up with the tools of its storage.",
         )
     yield from policy_problems(policy_of(mount))
+
+
+def lacks_target(policy: BackupPolicy) -> bool:
+    """Whether a policy says how to back up, but not where to."""
+    return not policy.target and bool(policy.schedule or policy.keep or policy.is_live)
 
 
 def policy_problems(policy: BackupPolicy) -> Iterator[Problem]:

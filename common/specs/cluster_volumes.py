@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from pyswarm.common.problems import Problem, problems_from, raise_if_any
-from pyswarm.common.specs.backup_labels import TARGET_LABEL, policy_problems
+from pyswarm.common.specs.backup_labels import OFF, TARGET_LABEL, policy_problems
 from pyswarm.common.specs.volume_options import CLUSTER as CLUSTER
 from pyswarm.common.specs.volume_options import EXISTING_VOLUME, is_existing_cluster_mount
 from pyswarm.common.specs.volume_options import is_cluster_mount as is_cluster_mount
@@ -18,6 +18,7 @@ from pyswarm.common.template.placeholders import expand_placeholders, has_placeh
 from pyswarm.common.values.keep_policy import parse_keep
 from pyswarm.common.values.units import format_bytes, parse_bytes, parse_duration
 from pyswarm.common.values.volume_name import is_volume_name
+from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec, map_containers, mounts_of
 from pyswarm.proto.model.volumes import BackupPolicy
 
@@ -39,12 +40,13 @@ SCHEDULED_SNAPSHOTS_MAX: Final = 32
 
 SNAPSHOT_OPTIONS: Final = ("snapshot-schedule", "snapshot-keep")
 
-GROUP_OPTIONS: Final = ("standby", "standby-spread", "backup", "backup-schedule", "backup-keep", *SNAPSHOT_OPTIONS)
+_BACKUP_OPTIONS: Final = ("backup", "backup-schedule", "backup-keep")
+
+GROUP_OPTIONS: Final = ("standby", "standby-spread", *_BACKUP_OPTIONS, *SNAPSHOT_OPTIONS)
 """The options that must be equal for all volumes that one task mounts."""
 
 OPTIONS: Final = (*GROUP_OPTIONS, "required-bytes", "limit-bytes", "availability", "failover", "sharing")
 
-_OFF: Final = "off"
 _VALUE_LENGTH_MAX: Final = 256
 _PARSERS: Final = {"standby": parse_duration, "required-bytes": parse_bytes, "limit-bytes": parse_bytes}
 _CHOICES: Final = {"availability": ("active", "pause", "drain"), "failover": ("manual",), "sharing": ("none",)}
@@ -108,6 +110,20 @@ def cluster_options(options: Mapping[str, str]) -> ClusterOptions:
     return _parsed(options)
 
 
+def check_has_backup_target(name: str, options: Mapping[str, str], *, stored: Mapping[str, str]) -> None:
+    """Raise InvalidArgument if a change leaves a schedule without a target. Options that were stored so may stay."""
+    is_changed = any(options.get(key, "") != stored.get(key, "") for key in _BACKUP_OPTIONS)
+    if is_changed and is_backup_target_missing(options):
+        raise InvalidArgument(
+            f"cluster volume {name} has backup-schedule or backup-keep, but no backup target",
+            remedy="Set the option backup to a target of `pyswarm volume target ls`, or to off.",
+        )
+
+
+def is_backup_target_missing(options: Mapping[str, str]) -> bool:
+    return not options.get("backup") and any(map(options.get, _BACKUP_OPTIONS))
+
+
 def differing_group_options(first: Mapping[str, str], second: Mapping[str, str]) -> list[str]:
     """Return the `GROUP_OPTIONS` whose meaning differs between two volumes with valid options."""
     first_values, second_values = (
@@ -161,7 +177,7 @@ def _volume_name(mount: Mount, service_name: str, slot: int) -> str:
 
 def _value(options: Mapping[str, str], key: str) -> str:
     value = options.get(key, "")
-    return "" if value == _OFF and key in ("standby", "backup", "snapshot-schedule") else value
+    return "" if value == OFF and key in ("standby", "backup", "snapshot-schedule") else value
 
 
 def _parsed(options: Mapping[str, str]) -> ClusterOptions:

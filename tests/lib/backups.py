@@ -9,13 +9,16 @@ from lib.raft.single_node import SingleNodeConsensus
 
 from pyswarm.common.backup.backup_file import BackupMetadata, BackupWriter, new_key, parse_key
 from pyswarm.common.pki.unlock_key import parse_unlock_key
+from pyswarm.manager.features.backups.image_saver import ImageSaver
 from pyswarm.manager.member.bootstrap import bootstrap
 from pyswarm.manager.member.initial_objects import initial_objects_file, read_initial_objects
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.v1.layers_pb2 import AssignedImage
 
+NO_HOLDERS = ImageSaver(NodePaths(Path("/nonexistent")), "leader", lambda _: AssignedImage())
 CLOCK = FakeClock(1_700_000_000.0)
 
 

@@ -8,7 +8,7 @@ from pyswarm.common.atomic_file import Sync
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.kept_images import read_kept_images, write_kept_images
 from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER
-from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.v1 import layers_pb2 as pb
 
 log = get_logger(__name__)
@@ -18,12 +18,19 @@ class SourcesUnreachable(Unavailable):
     """A cluster image is unavailable because none of its sources can be reached."""
 
 
+class NotPinned(NotFound):
+    """A task names an image that the cluster built by its tag alone, which only a registry could resolve."""
+
+
 class AssignedImages:
     """Images are keyed by digest, or by reference if they have no digest."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._written = read_kept_images(file) or {}
+        self._cluster_only_file = file.with_name(f"cluster-only-{file.name}")
+        self._written = {path: read_kept_images(path) or {} for path in (file, self._cluster_only_file)}
+        self.cluster_only = self._written[self._cluster_only_file]
+        """The images for which no registry may be asked. After a restart, tasks resume before a manager answers."""
         self.images: dict[str, pb.AssignedImage] = {}
         self.awaited: set[str] = set()
         """Images that this node was instructed to fetch and has not finished fetching."""
@@ -51,15 +58,19 @@ class AssignedImages:
         self.images = images
         self.awaited.intersection_update(images)
         self.changed.set()
-        pinned = {id: assignment.why for id, assignment in images.items() if assignment.why}
-        if pinned != self._written:
+        self.cluster_only = {id: assignment.reference for id, assignment in images.items() if assignment.is_of_cluster}
+        self._write(self._file, {id: assignment.why for id, assignment in images.items() if assignment.why})
+        self._write(self._cluster_only_file, self.cluster_only)
+
+    def _write(self, file: Path, images: dict[str, str]) -> None:
+        if images != self._written[file]:
             # After a power failure, a stale list would let garbage collection remove what may be the only copy.
-            has_new_hold = any(why == FOR_THE_CLUSTER != self._written.get(id) for id, why in pinned.items())
+            has_new_hold = any(why == FOR_THE_CLUSTER != self._written[file].get(id) for id, why in images.items())
             try:
-                write_kept_images(self._file, pinned, sync=Sync.FULL if has_new_hold else Sync.NONE)
-                self._written = pinned
+                write_kept_images(file, images, sync=Sync.FULL if has_new_hold else Sync.NONE)
+                self._written[file] = images
             except OSError as error:
-                log.warning("failed to write the list of pinned images", file=self._file, reason=error)
+                log.warning("failed to write a list of images", file=file, reason=error)
 
 
 def _has_ticket(assignment: pb.AssignedImage | None) -> bool:

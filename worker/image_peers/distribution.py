@@ -20,7 +20,7 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1.layers_pb2_grpc import ClusterImagesStub, add_LayersServicer_to_server
 from pyswarm.proto.v1.runtime_pb2 import GetImageConfigRequest
 from pyswarm.proto.v1.runtime_pb2_grpc import RuntimeStub
-from pyswarm.worker.image_peers.assigned_images import AssignedImages
+from pyswarm.worker.image_peers.assigned_images import AssignedImages, NotPinned
 from pyswarm.worker.image_peers.fetcher import Fetcher
 from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.image_peers.servicer import LayersServicer
@@ -55,32 +55,29 @@ class ImageDistribution:
         Progress of a transfer from peers goes to `status`. Raises SwarmError.
         """
         digest = reference.partition("@")[2]
-        assignment = self.assigned.images.get(digest)
-        if assignment is None or not assignment.HasField("ticket"):
+        assignment = self.assigned.images.get(digest) or pb.AssignedImage(id=digest)
+        is_cluster_only = digest in self.assigned.cluster_only or reference in self.assigned.cluster_only.values()
+        if is_cluster_only and not digest:
+            raise NotPinned(
+                "the cluster built this image, so no registry is asked, and other nodes serve it only by its digest; "
+                f"pin it with `pyswarm service update --image {reference} SERVICE`"
+            )
+        if not is_cluster_only and not assignment.HasField("ticket"):
             await pull()
             return ""
         self.assigned.awaited.add(digest)
         try:
-            if not assignment.sources and not assignment.is_of_cluster:
+            if not is_cluster_only and not assignment.sources:
                 await pull()
                 return ""
-            return await self._fetcher.fetch(reference, lambda: self._latest(assignment), pull, status)
+            fallback = None if is_cluster_only else pull
+            return await self._fetcher.fetch(reference, lambda: self._latest(assignment), fallback, status)
         finally:
             self.assigned.awaited.discard(digest)
 
     async def fetch_base_image(self, assignment: pb.AssignedImage) -> None:
         """Get a cluster image onto this node for a build. Raises SwarmError."""
-
-        async def refuse_pull() -> None:
-            raise NotFound(
-                f"failed to fetch the base image {assignment.reference}: no node that holds it could send it, "
-                "and a build does not pull a cluster image from a registry",
-                remedy="Check the nodes that `pyswarm image ls --cluster` lists for it, or build or load it again.",
-            )
-
-        await self._fetcher.fetch(
-            assignment.reference, lambda: assignment, refuse_pull, PullStatus(assignment.reference)
-        )
+        await self._fetcher.fetch(assignment.reference, lambda: assignment, None, PullStatus(assignment.reference))
 
     @asynccontextmanager
     async def room_for_spare(self, assignment: pb.AssignedImage) -> AsyncIterator[None]:

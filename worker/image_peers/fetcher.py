@@ -1,4 +1,4 @@
-"""Fetch an image from the peers that the managers named, in order, falling back to its registry.
+"""Fetch an image from the peers that the managers named, in order, falling back to its registry if it has one.
 
 Layers are transferred one at a time, lowest first, and each is unpacked while the next arrives. Every node therefore
 requests them in the order in which its source receives them. A layer is only requested once the runtime asks for it,
@@ -16,15 +16,14 @@ from typing import Any
 from pyswarm.common.dedicated_task import run_in_dedicated_task
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.pull_totals import PullTotals
+from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.errors import (
     FailedPrecondition,
     NotFound,
     OutOfSequence,
     Reason,
-    ResourceExhausted,
     SwarmError,
     Unavailable,
-    Unreachable,
     WrongDigest,
 )
 from pyswarm.proto.v1 import layers_pb2 as pb
@@ -39,8 +38,6 @@ log = get_logger(__name__)
 
 LAYER_RESTARTS_MAX = 3
 """How often a source may restart a layer, as it does when it switches to its next source."""
-REGISTRY_BACKOFF_SECONDS = 60.0
-"""After a registry fails for a cluster image, it is not retried for this long: it may not have that image at all."""
 CACHED_FAILURES_MAX = 1024
 
 
@@ -52,24 +49,27 @@ class Fetcher:
         self._certificates = certificates
         self._bad_data: dict[tuple[str, str], str] = {}
         """Descriptions of bad data that nodes have sent, by image digest and node."""
-        self._registry_failed: dict[str, tuple[float, SwarmError]] = {}
 
     async def fetch(
         self,
         reference: str,
         assignment: Callable[[], pb.AssignedImage],
-        pull: Callable[[], Awaitable[object]],
+        pull: Callable[[], Awaitable[object]] | None,
         status: PullStatus,
     ) -> str:
-        """Get the image onto this node, and return a description of any problems on the way. Raises SwarmError."""
-        digest, is_of_cluster = assignment().id, assignment().is_of_cluster
+        """Get the image onto this node, and return a description of any problems on the way. Raises SwarmError.
+
+        `pull` is None for an image that only the cluster has.
+        """
+        digest, is_of_cluster = assignment().id, pull is None
 
         def make_request() -> pb.ImageRequest:
             return pb.ImageRequest(digest=digest, ticket=assignment().ticket)
 
         sources = [Source(peer, self._certificates, make_request) for peer in assignment().sources]
+        is_private = assignment().is_private
         begin = pb.BeginImageRequest(
-            reference=reference, is_of_cluster=is_of_cluster, is_private=assignment().is_private
+            reference=reference, is_of_cluster=is_of_cluster or is_private, is_private=is_private
         )
         attempt = _Attempt(self._runtime, begin, digest, status)
         bad_sources = {
@@ -78,10 +78,15 @@ class Fetcher:
         try:
             if not await attempt.run([source for source in sources if source not in bad_sources], accepts_slow=False):
                 try:
-                    await self._pull(digest, pull, is_of_cluster=is_of_cluster)
+                    if pull is None:
+                        raise NotFound("no registry has the image")
+                    await pull()
                 except SwarmError as error:
                     slow = [source for source, failure in attempt.failures.items() if isinstance(failure, TooSlow)]
                     if not slow or not await attempt.run(slow, accepts_slow=True):
+                        is_nowhere = all(isinstance(failure, NotFound) for failure in attempt.failures.values())
+                        if assignment().has_no_holder and is_nowhere and not bad_sources:
+                            raise _lost(reference) from error
                         raise _combined_error(
                             error, attempt.failures, list(bad_sources.values()), is_of_cluster
                         ) from error
@@ -99,19 +104,6 @@ class Fetcher:
                     log.warning("failed to fetch an image from a node", image=reference, reason=reason)
                     if source in attempt.bad_data_sources:
                         _cache_bounded(self._bad_data, (digest, source.node_id), reason)
-
-    async def _pull(self, digest: str, pull: Callable[[], Awaitable[object]], *, is_of_cluster: bool) -> None:
-        now = asyncio.get_running_loop().time
-        since, failure = self._registry_failed.pop(digest, (0.0, None))
-        if failure is None or now() > since + REGISTRY_BACKOFF_SECONDS:
-            try:
-                await pull()
-                return
-            except SwarmError as error:
-                since, failure = now(), error
-        if is_of_cluster and not isinstance(failure, Unreachable):
-            _cache_bounded(self._registry_failed, digest, (since, failure))
-        raise failure.with_traceback(None)
 
 
 class _NoSource(Exception):
@@ -333,12 +325,21 @@ def _describe_failure(source: Source, error: SwarmError) -> str:
     return f"{source.name}: {code}{error.message}"
 
 
+def _lost(reference: str) -> Unavailable:
+    """The task keeps waiting, because a build or push can bring the image back. Its status shows only the message."""
+    return Unavailable(
+        f"image {without_digest(reference)} is lost: no node and no backup has it; build it again with `pyswarm up`, "
+        "or load it and run `pyswarm image push --cluster`",
+        remedy="Volumes are not affected.",
+    )
+
+
 def _combined_error(
     error: SwarmError, failures: dict[Source, SwarmError], bad_data: list[str], is_of_cluster: bool
 ) -> SwarmError:
     """Return the registry's error combined with the peers'. For a cluster image, the caller keeps waiting instead."""
     description = "; ".join([*bad_data, *(_describe_failure(source, failure) for source, failure in failures.items())])
-    if is_of_cluster and not isinstance(error, ResourceExhausted | Unreachable):
+    if is_of_cluster:
         all_ports_closed = bool(failures) and all(isinstance(failure, PeerPortClosed) for failure in failures.values())
         return (SourcesUnreachable if all_ports_closed else Unavailable)(
             f"failed to fetch the cluster image from any node: {description or 'all nodes that hold it are down'}",

@@ -19,7 +19,7 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import address_options, echo_stderr
+from pyswarm.cli.commands.shared import address_options, echo_stderr, echo_warnings
 from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.ca_files import restored_ca_options
 from pyswarm.cli.input_files import decode_token, read_bytes
@@ -193,6 +193,8 @@ async def _download(url: str, path: Path, *, key: str, credentials: bytes, snaps
     downloaded, source = await repository.download(path, snapshot_id)
     age = ago(downloaded.created_at, SYSTEM_CLOCK.now()).lower()
     echo_stderr(f"downloaded backup {downloaded.short_id} of cluster {source.cluster_id}, made {age}")
+    if missing := ", ".join(source.missing_images):
+        echo_warnings([f"this backup is incomplete: unless a node or a later backup has {missing}, build them again"])
     return source.target_name
 
 

@@ -10,6 +10,7 @@ from pyswarm.cli.commands.volumes.operations import call, detach_option, node_op
 from pyswarm.cli.flags.cluster_volumes import OPTION_FLAGS, parse_cluster_options
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.volumes.operations import LIVE_WARNING
+from pyswarm.common.specs.backup_labels import OFF
 from pyswarm.proto.errors import InvalidArgument
 
 
@@ -104,7 +105,7 @@ def update(
         raise InvalidArgument(
             "nothing to update", remedy="Give --backup, --opt or another flag from `pyswarm volume update --help`."
         )
-    target = "" if target == "off" else target
+    target = "" if target == OFF else target
     call(
         settings,
         lambda client: client.set_policy(name, node=node, target=target, schedule=schedule, keep=keep, is_live=is_live),

@@ -8,7 +8,7 @@ from pyswarm.cli.client.backup_targets import connect_backup_targets
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.backup import load_or_create_key, prompt_for_key
-from pyswarm.cli.commands.shared import echo_stderr
+from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.restic.repository import check_target_url
 
@@ -32,10 +32,12 @@ def create(settings: Settings, credentials: str, key_file: str, name: str, url: 
     check_target_url(url)
     # The key file stays after a failure: the repository may already be encrypted with it.
     key = prompt_for_key() if key_file == "-" else load_or_create_key(Path(key_file).absolute())
-    run_with(
+    target = run_with(
         connect_backup_targets(settings),
         lambda client: client.create(name=name, url=url, credentials_secret=credentials, key=key),
     )
     click.echo(name)
+    if error := target.cluster_backup.error:
+        echo_warnings([error.replace("\n", ". ")])
     subject = "the key" if key_file == "-" else key_file
     echo_stderr(f"Keep a copy of {subject} outside the cluster: the backups cannot be restored without it.")

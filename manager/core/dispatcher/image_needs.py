@@ -8,11 +8,13 @@ from enum import IntEnum
 from functools import lru_cache
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.common.rules.image_retention import FOR_A_ROLLBACK, FOR_A_TASK, FOR_THE_CLUSTER, retention_key
 from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images
+from pyswarm.manager.core.operations.cluster_images import is_cluster_only
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidReference
 from pyswarm.proto.model.objects import ClusterImage, Task
@@ -35,6 +37,7 @@ class ImageNeed(Struct, frozen=True, gc=False):
     why: str
     presence: NodeImageState
     is_confirmed: bool = False
+    is_cluster_only: bool = False
 
 
 def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask]) -> dict[str, ImageNeed]:
@@ -62,12 +65,14 @@ def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask])
         if other is None or other.presence < presence:
             reason = FOR_A_TASK if presence > NodeImageState.WAS_PRESENT else other.why if other else ""
             needs[_key(image)] = ImageNeed(image, reason, presence)
+    for key, need in needs.items() if snapshot.count("image") else ():
+        needs[key] = replace(need, is_cluster_only=is_cluster_only(snapshot, need.reference))
     cluster_images = snapshot.found_by(ClusterImage, "node", node_id)
     unconfirmed = {cluster_image.digest for cluster_image in cluster_images if node_id not in cluster_image.holders}
     for cluster_image in cluster_images:
         is_confirmed = cluster_image.digest not in unconfirmed
         presence = NodeImageState.PRESENT if is_confirmed else NodeImageState.NEEDED
-        needs[cluster_image.digest] = ImageNeed(cluster_image.id, FOR_THE_CLUSTER, presence, is_confirmed)
+        needs[cluster_image.digest] = ImageNeed(cluster_image.id, FOR_THE_CLUSTER, presence, is_confirmed, True)
     return needs
 
 

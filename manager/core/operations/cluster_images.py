@@ -9,6 +9,7 @@ that it has once two others hold the image.
 
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -69,6 +70,27 @@ def images_named(snapshot: Snapshot, text: str) -> tuple[ClusterImage, ...]:
 def current_image(snapshot: Snapshot, text: str) -> ClusterImage | None:
     """Return the image that a name points to. Raises InvalidReference."""
     return next((image for image in images_named(snapshot, text) if not image.former_since), None)
+
+
+def is_cluster_only(snapshot: Snapshot, text: str) -> bool:
+    """Whether no registry may be asked for a reference: it pins a cluster image, or the cluster built that tag."""
+    try:
+        reference = parse_reference(text)
+    except InvalidReference:
+        return False  # the node reports it
+    if not reference.digest:
+        return any(image.built_on for image in images_named(snapshot, text))
+    images = snapshot.found_by(ClusterImage, "digest", reference.digest)
+    return any(parse_reference(image.name).name == reference.name for image in images)
+
+
+def needed_images(snapshot: Snapshot) -> list[ClusterImage]:
+    """Return the images that services or their rollbacks need, the current ones first."""
+    used = _images_in_use(snapshot, with_rollbacks=True) if snapshot.count("image") else {}
+    pins = {text.partition("@")[2] for text in used}
+    return sorted(
+        (image for image in snapshot.all(ClusterImage) if image.digest in pins), key=attrgetter("former_since")
+    )
 
 
 def push_image(

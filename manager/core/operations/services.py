@@ -12,7 +12,7 @@ from pyswarm.common.rules.agent_features import SPEC_TEMPLATES, template_feature
 from pyswarm.common.rules.platforms import has_same_images
 from pyswarm.common.rules.windows import check_windows_settings
 from pyswarm.common.specs.autoscale import manual_scaling_error
-from pyswarm.common.specs.backup_labels import labelled_mounts, policy_of
+from pyswarm.common.specs.backup_labels import TARGET_LABEL, lacks_target, policy_of
 from pyswarm.common.specs.image_mounts import service_without_seeds
 from pyswarm.common.specs.volume_options import CLUSTER
 from pyswarm.common.values.image_reference import parse_reference, without_digest
@@ -191,11 +191,19 @@ def _check_format(snapshot: Snapshot, spec: ServiceSpec) -> None:
 
 
 def _check_backup_targets(snapshot: Snapshot, spec: ServiceSpec, old: Service | None) -> None:
-    """Raise FailedPrecondition if a volume's label newly names a target that does not exist."""
-    for mount in labelled_mounts(spec.task_template):
-        target = policy_of(mount).target
-        old_mounts = labelled_mounts(old.spec.task_template) if old is not None else ()
-        if snapshot.get("target", target) is None and all(policy_of(m).target != target for m in old_mounts):
+    """Raise FailedPrecondition if a label newly names a target that does not exist, or a schedule lacks one."""
+    for mount in mounts_of(spec.task_template):
+        policy = policy_of(mount)
+        target, old_policies = (
+            policy.target,
+            map(policy_of, mounts_of(old.spec.task_template) if old is not None else ()),
+        )
+        if lacks_target(policy) and policy not in old_policies:
+            raise FailedPrecondition(
+                f"service {spec.name}: volume {mount.source} has backup settings, but no target in {TARGET_LABEL}",
+                remedy="Name a target of `pyswarm volume target ls`, or empty the other backup labels too.",
+            )
+        if target and snapshot.get("target", target) is None and all(other.target != target for other in old_policies):
             raise FailedPrecondition(
                 f"service {spec.name}: the backup target {target} of volume {mount.source} does not exist",
                 remedy="Create it with `pyswarm volume target create`, or name one of `pyswarm volume target ls`.",

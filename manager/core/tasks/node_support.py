@@ -22,7 +22,9 @@ CLUSTER_IMAGES: Final = "cluster-images"
 
 
 def cluster_image_ids(snapshot: Snapshot) -> set[str]:
-    return {image.id for image in snapshot.all(ClusterImage)}
+    """Return the references that an Engine node must not pull. A spec may name a built image without its digest."""
+    built = {image.name for image in snapshot.all(ClusterImage) if image.built_on}
+    return {image.id for image in snapshot.all(ClusterImage)} | built | {name.removesuffix(":latest") for name in built}
 
 
 def engine_requirements(revision: Revision, cluster_images: Container[str]) -> tuple[str, ...]:

@@ -1,4 +1,7 @@
-"""Write the cluster's state to one target, in the format of `pyswarm backup`, and record the outcome."""
+"""Write the cluster's state to one target, in the format of `pyswarm backup`, and record the outcome.
+
+The images that this state needs are saved first, so that the latest backup has them whenever the cluster is lost.
+"""
 
 import asyncio
 import tempfile
@@ -13,7 +16,9 @@ from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.restic.repository import parse_credentials
-from pyswarm.manager.features.backups.targets import credentials_of, record_cluster_backup
+from pyswarm.manager.core.operations.cluster_images import needed_images
+from pyswarm.manager.features.backups.image_saver import ImageSaver
+from pyswarm.manager.features.backups.targets import credentials_of, describe_missing_images, record_cluster_backup
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -44,33 +49,46 @@ def store_credentials(snapshot: Snapshot, target: BackupTarget) -> dict[str, str
 
 
 async def back_up_to(
-    target: BackupTarget, store: Store, writer: Writer, clock: Clock, *, is_manual: bool = False
-) -> None:
-    """Make a backup and store its outcome. Only a failure to store the outcome is raised."""
+    target: BackupTarget, store: Store, writer: Writer, clock: Clock, images: ImageSaver, *, is_manual: bool = False
+) -> bool:
+    """Make a backup, store its outcome, and return whether the state was saved, even without some of its images.
+
+    Only a failure to store the outcome is raised.
+    """
     async with cluster_repository_lock(target):
-        started_at, error = clock.now(), ""
+        started_at, is_saved = clock.now(), True
         try:
-            await _upload(target, store, started_at, is_manual=is_manual)
+            error = describe_missing_images(await _upload(target, store, images, started_at, is_manual=is_manual))
         except SwarmError as failure:
-            error = str(failure)
-            log.warning("failed to back up the cluster state", target=target.id, reason=failure.message)
+            error, is_saved = str(failure), False
+        if error:
+            log.warning("failed to back up the cluster", target=target.id, reason=error.partition("\n")[0])
         await writer.update(
             lambda snapshot: record_cluster_backup(snapshot, target, started_at=started_at, error=error)
         )
+    return is_saved
 
 
-async def _upload(target: BackupTarget, store: Store, now: float, *, is_manual: bool) -> None:
+async def _upload(
+    target: BackupTarget, store: Store, images: ImageSaver, now: float, *, is_manual: bool
+) -> dict[str, str]:
+    """Return why the backup lacks some images, by their ids."""
     cluster = store.view.cluster
     assert cluster is not None, "a cluster with a target is initialized"
     repository = repository_of(store.view, target)
     try:
-        async with asyncio.timeout(TIMEOUT_SECONDS):
-            with tempfile.TemporaryDirectory(prefix="pyswarm-backup-", ignore_cleanup_errors=True) as directory:
+        with tempfile.TemporaryDirectory(prefix="pyswarm-backup-", ignore_cleanup_errors=True) as directory:
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                previous = await repository.check_owner(cluster.id)
                 file = Path(directory, BACKUP_FILE)
-                version, chunks = store.backup()
+                snapshot, (version, chunks) = store.view, store.backup()
                 metadata = BackupMetadata(cluster.id, version, now, VERSION)
                 await asyncio.to_thread(_write_file, file, parse_key(target.key), metadata, chunks)
-                await repository.upload(file.parent, BackupSource(cluster.id, target.id), is_manual=is_manual)
+            needed = await asyncio.to_thread(needed_images, snapshot)
+            missing = await images.save(repository.images, needed)
+            source, needs = BackupSource(cluster.id, target.id, tuple(missing)), [image.digest for image in needed]
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                await repository.upload(file.parent, source, previous=previous, needs=needs, is_manual=is_manual)
     except TimeoutError as error:
         raise Unavailable(
             f"the backup of the cluster state did not end within {TIMEOUT_SECONDS:g} s",
@@ -82,6 +100,7 @@ async def _upload(target: BackupTarget, store: Store, now: float, *, is_manual: 
             remedy="Free some space in the leader's temporary directory.",
         ) from error
     log.info("backed up the cluster state", target=target.id, version=version)
+    return missing
 
 
 def _write_file(path: Path, key: bytes, metadata: BackupMetadata, chunks: Generator[bytes, None, None]) -> None:

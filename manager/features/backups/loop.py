@@ -8,6 +8,7 @@ from typing import Final
 from pyswarm.common.clock import RECHECK_SECONDS, Clock
 from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.features.backups.cluster_backup_writer import back_up_to
+from pyswarm.manager.features.backups.image_saver import ImageSaver
 from pyswarm.manager.features.backups.targets import backup_delay_seconds, cluster_backup_due_at
 from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.store import Store
@@ -34,15 +35,17 @@ _KINDS: Final[tuple[Kind, ...]] = (
 )
 
 
-async def back_up_cluster(store: Store, writer: Writer, clock: Clock, failures: LoopFailures) -> None:
+async def back_up_cluster(
+    store: Store, writer: Writer, clock: Clock, images: ImageSaver, failures: LoopFailures
+) -> None:
     """Run until cancelled. Without a target, it only waits for one."""
     while True:
         while not (snapshot := store.view).count("target"):
             await store.wait_for_change(snapshot.version, ["target"])
-        await _follow(store, writer, clock, failures)
+        await _follow(store, writer, clock, images, failures)
 
 
-async def _follow(store: Store, writer: Writer, clock: Clock, failures: LoopFailures) -> None:
+async def _follow(store: Store, writer: Writer, clock: Clock, images: ImageSaver, failures: LoopFailures) -> None:
     """Make backups as they become due. Returns when the last target is removed."""
     snapshot, commits = store.view_and_watch(_KINDS)
     # When a backup is requested for each target, on the monotonic clock.
@@ -66,7 +69,7 @@ async def _follow(store: Store, writer: Writer, clock: Clock, failures: LoopFail
             if target is not None and wait_seconds <= 0:
                 retry_at[target.id] = clock.monotonic() + RETRY_SECONDS
                 with failures.isolate("target", target.id):
-                    await back_up_to(target, store, writer, clock)
+                    await back_up_to(target, store, writer, clock, images)
                     del retry_at[target.id]
                     requested.pop(target.id, None)
                 if not commits.waiting:

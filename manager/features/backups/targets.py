@@ -1,10 +1,11 @@
 """Plan the writes of backup targets, and decide when the cluster's state is backed up to them (pure)."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.backup_labels import OFF, labelled_mounts, policy_of
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.manager.core.operations.network_removal import describe_names
 from pyswarm.manager.core.operations.secret_rotation import base_name
@@ -32,6 +33,10 @@ def new_target(snapshot: Snapshot, *, name: str, url: str, credentials_secret: s
         raise NotUpgradedYet("backup targets are not available until all managers are upgraded")
     if len(name) > NAME_CHARACTERS_MAX or not is_object_name(name):
         raise InvalidArgument(f"invalid backup target name {name[:NAME_CHARACTERS_MAX]!r}", remedy=NAME_REMEDY)
+    if name.lower() == OFF:
+        raise InvalidArgument(
+            f"a backup target cannot be named {name}: `--backup off` turns backups off", remedy="Choose another name."
+        )
     url = url.rstrip("/") or url
     for other in snapshot.all(BackupTarget):
         if other.id == name:
@@ -59,6 +64,12 @@ def remove_target(snapshot: Snapshot, name: str) -> Plan:
             remedy=f"Turn those backups off first: `pyswarm volume update --backup off {volumes[0]}`, or remove the "
             "label pyswarm.backup from the stack file.",
         )
+    for service in snapshot.services():  # a volume gets its record only once a task has run
+        if any(policy_of(mount).target == name for mount in labelled_mounts(service.spec.task_template)):
+            raise FailedPrecondition(
+                f"backup target {name} is in use by a volume of service {service.spec.name}",
+                remedy="Remove the label pyswarm.backup from the stack file, and deploy it first.",
+            )
     operations = [op for op in snapshot.all(VolumeOperation) if op.target == name and not op.is_finished]
     if volumes := sorted({volume.name for op in operations for volume in op.volumes}):
         raise FailedPrecondition(
@@ -90,6 +101,19 @@ def record_cluster_backup(snapshot: Snapshot, attempted: BackupTarget, *, starte
         return Plan()
     status = BackupStatus(started_at, target.cluster_backup.succeeded_at if error else started_at, error)
     return Plan((Update(replace(target, cluster_backup=status)),), why=f"cluster backup to target {target.id} ended")
+
+
+def describe_missing_images(causes: Mapping[str, str]) -> str:
+    """Return the error, with its remedy, of a backup that lacks the images with these ids; "" if there are none."""
+    if not causes:
+        return ""
+    image, cause = next(iter(causes.items()))
+    others = f" and {len(causes) - 1} more" if len(causes) > 1 else ""
+    return (
+        f"the backup is incomplete: it has the cluster's state, but lacks the image {image}{others}: {cause}\n"
+        "The leader tries again within 5 minutes. `pyswarm image ls --cluster` shows which nodes hold each image. "
+        "Build or push a lost one again."
+    )
 
 
 def cluster_backup_due_at(target: BackupTarget, *, requested_at: float, now: float) -> float:

@@ -1,14 +1,15 @@
 """The BackupTargets service. No response contains a key."""
 
 import asyncio
-from typing import Any, Final
+from typing import Any, Final, Unpack
 
 from pyswarm.common.backup.backup_file import parse_key
 from pyswarm.common.restic.repository import check_target_url
 from pyswarm.manager.api.control.cluster import require_cluster
-from pyswarm.manager.api.servicer import StoreServicer
+from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.features.backups import targets as decide
 from pyswarm.manager.features.backups.cluster_backup_writer import back_up_to, repository_of
+from pyswarm.manager.features.backups.image_saver import ImageSaver
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.volumes import BackupTarget
@@ -20,6 +21,10 @@ CHECK_TIMEOUT_SECONDS: Final = 60.0
 
 
 class BackupTargetsServicer(StoreServicer, backup_targets_pb2_grpc.BackupTargetsServicer):
+    def __init__(self, *, images: ImageSaver, **access: Unpack[StoreAccess]) -> None:
+        super().__init__(**access)
+        self._images = images
+
     async def CreateBackupTarget(self, request: pb.CreateBackupTargetRequest, context: Any) -> pb.BackupTarget:
         parse_key(request.key)
         check_target_url(request.url)
@@ -35,10 +40,10 @@ class BackupTargetsServicer(StoreServicer, backup_targets_pb2_grpc.BackupTargets
         # Store the target before the first backup, so that the backup includes it.
         async with self._writer.serialized():
             await self._writer.update(lambda snapshot: decide.create_target(snapshot, target))
-        target = await self._back_up(target.id)
-        if error := target.cluster_backup.error:
+        target, is_saved = await self._back_up(target.id)
+        if not is_saved:
             await self._remove(target.id)
-            message, _, remedy = error.partition("\n")
+            message, _, remedy = target.cluster_backup.error.partition("\n")
             raise FailedPrecondition(f"backup target {target.id} was not created: {message}", remedy=remedy)
         return to_message(target, pb.BackupTarget)
 
@@ -57,7 +62,8 @@ class BackupTargetsServicer(StoreServicer, backup_targets_pb2_grpc.BackupTargets
         await self._consensus.read_barrier()
         await self._check_location(decide.target_named(self._store.view, request.name), may_initialize=False)
         await self._writer.update(lambda snapshot: decide.resume_target(snapshot, request.name))
-        return to_message(await self._back_up(request.name), pb.BackupTarget)
+        target, _ = await self._back_up(request.name)
+        return to_message(target, pb.BackupTarget)
 
     async def _check_location(self, target: BackupTarget, *, may_initialize: bool) -> None:
         snapshot = self._store.view
@@ -71,10 +77,10 @@ class BackupTargetsServicer(StoreServicer, backup_targets_pb2_grpc.BackupTargets
                 remedy="Check the URL and the credentials, and that the managers can reach it.",
             ) from error
 
-    async def _back_up(self, name: str) -> BackupTarget:
+    async def _back_up(self, name: str) -> tuple[BackupTarget, bool]:
         target = decide.target_named(self._store.view, name)
-        await back_up_to(target, self._store, self._writer, self._clock, is_manual=True)
-        return decide.target_named(self._store.view, name)
+        is_saved = await back_up_to(target, self._store, self._writer, self._clock, self._images, is_manual=True)
+        return decide.target_named(self._store.view, name), is_saved
 
     async def _remove(self, name: str) -> None:
         async with self._writer.serialized():

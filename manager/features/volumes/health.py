@@ -3,6 +3,7 @@
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from pyswarm.common.specs.cluster_volumes import is_backup_target_missing
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.relocation import data_node
@@ -38,6 +39,9 @@ def backup_health(snapshot: Snapshot, volume: ManagedVolume, *, now: float) -> B
     is_missing = cluster is not None and cluster.is_missing
     health = BackupHealth("none", is_node_lost=is_missing or is_lost(data_node(snapshot, volume.node_id)))
     if not name:
+        if cluster is not None and is_backup_target_missing(cluster.options):
+            remedy = f"Set one with `pyswarm volume update {volume.name} --backup TARGET`."
+            return health._replace(state="failed", message=f"it has backup options, but no backup target. {remedy}")
         return health
     target = snapshot.find(BackupTarget, name)
     if target is None:

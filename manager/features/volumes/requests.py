@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from pyswarm.common.problems import raise_if_any
-from pyswarm.common.specs.backup_labels import TARGET_LABEL, policy_problems
+from pyswarm.common.specs.backup_labels import TARGET_LABEL, lacks_target, policy_problems
 from pyswarm.manager.api.selection import one_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import matching_snapshots
@@ -36,6 +36,11 @@ from pyswarm.proto.model.volumes import (
 
 def set_policy(snapshot: Snapshot, volume: ManagedVolume, fields: Mapping[str, Any], *, now: float) -> Plan:
     """Change the given fields of the policy. An empty target removes it, after which the labels apply again."""
+    if fields.get("target") == "" and lacks_target(BackupPolicy(**fields)):
+        raise InvalidArgument(
+            f"the backups of volume {volume.name} cannot be turned off and configured at once",
+            remedy="Give a target with --backup TARGET, or leave the other backup options out.",
+        )
     if volume.cluster is not None:
         return cluster_requests.set_policy(snapshot, volume, fields, now=now)
     labelled = labelled_volumes(snapshot).get(volume.name)

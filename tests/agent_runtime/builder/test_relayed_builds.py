@@ -141,6 +141,12 @@ async def relayed_build(node: BuildHost, text: str, outcome: BuildOutcome, **fie
 
 
 @on_node
+async def test_no_registry_is_asked_for_a_cluster_image_of_another_platform(node: BuildHost) -> None:
+    with pytest.raises(FailedPrecondition, match="no registry is asked"):
+        await relayed_build(node, "FROM --platform=linux/s390x 127.0.0.1:1/base", BuildOutcome())
+
+
+@on_node
 async def test_a_step_beyond_the_memory_limit_is_killed_with_a_remedy(node: BuildHost) -> None:
     text, outcome = "FROM base\nRUN cat /proc/self/oom_score_adj; x=1; while true; do x=$x$x; done", BuildOutcome()
     with pytest.raises(FailedPrecondition, match="exit code: 137") as failure:

@@ -7,6 +7,7 @@ import shutil
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Any
 
 import pytest
@@ -22,12 +23,12 @@ from pyswarm.agent_runtime.image import transfers
 from pyswarm.agent_runtime.image.layers import staged_layer
 from pyswarm.agent_runtime.image.manifest import Descriptor
 from pyswarm.agent_runtime.image.registry.client import Registry
-from pyswarm.proto.errors import NotFound, OutOfSequence, PermissionDenied, ResourceExhausted, Unreachable
+from pyswarm.proto.errors import NotFound, OutOfSequence, PermissionDenied, ResourceExhausted, Unavailable, Unreachable
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.worker.image_peers import servicer, speed
-from pyswarm.worker.image_peers.assigned_images import SourcesUnreachable
+from pyswarm.worker.image_peers.assigned_images import AssignedImages, NotPinned, SourcesUnreachable
 from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.image_peers.source import Source
 
@@ -201,17 +202,26 @@ async def test_a_closed_peer_port_is_reported_and_the_registry_is_used(node: Nod
     assert await fetch(b, registry, a) == f"a cannot be reached on port {a.as_source.port}"
 
 
-async def test_a_cluster_image_is_waited_for_without_retrying_its_registry(
+async def test_a_lost_image_is_called_lost_and_no_registry_is_asked_even_after_a_restart(
     node: Nodes, registry: FaultyRegistry
 ) -> None:
+    a, pinned = await node("a"), f"{registry.reference}@{IMAGE.digest}"
+    with pytest.raises(Unavailable, match="is lost: no node and no backup has it; build it again"):
+        await a.fetch(pb.AssignedImage(id=IMAGE.digest, reference=pinned, is_of_cluster=True, has_no_holder=True))
+    with pytest.raises(NotPinned):
+        await a.fetch(pb.AssignedImage(id=registry.reference, reference=registry.reference, is_of_cluster=True))
+    a.part.assigned = AssignedImages(a.paths.kept_images_file)
+    with pytest.raises(Unavailable, match="all nodes that hold it are down"):
+        await a.part.ensure_image(pinned, partial(a.store.pull, pinned, lambda _: None), PullStatus(pinned))
+    assert registry.seen.total() == 0
+
+
+async def test_a_cluster_image_is_waited_for_without_asking_its_registry(node: Nodes, registry: FaultyRegistry) -> None:
     a, b = await node("a"), await node("b")
     a.as_source.is_new, registry.login = False, "bWU6c2VjcmV0"
-    asked = []
-    for _ in range(2):
-        with pytest.raises(SourcesUnreachable, match="a cannot be reached on"):
-            await fetch(b, registry, a, of_cluster=True)
-        asked.append(registry.seen.total())
-    assert asked[0] == asked[1]
+    with pytest.raises(SourcesUnreachable, match="a cannot be reached on"):
+        await fetch(b, registry, a, of_cluster=True)
+    assert registry.seen.total() == 0
     with pytest.raises(PermissionDenied, match="a cannot be reached on"):
         await fetch(await node("c"), registry, a)
 

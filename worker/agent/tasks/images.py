@@ -14,7 +14,7 @@ from pyswarm.proto.model.logins import ANONYMOUS, Login
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.coalescing import Coalescer
 from pyswarm.worker.agent.interfaces import ImagePeersPort
-from pyswarm.worker.image_peers.assigned_images import SourcesUnreachable
+from pyswarm.worker.image_peers.assigned_images import NotPinned, SourcesUnreachable
 from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.runtime.port import RuntimePort
 
@@ -129,7 +129,12 @@ class Images:
         async def pull() -> None:
             pulled.append(await self._pull_from_registry(reference, status))
 
-        remark = await self._layers.ensure_image(reference, pull, status) if self._layers is not None else ""
+        try:
+            remark = await self._layers.ensure_image(reference, pull, status) if self._layers is not None else ""
+        except NotPinned:
+            if (local := await self._local_image(reference)) is None:
+                raise
+            return PulledImage(local, is_substitute=_lacks_tag(local, reference))
         image = pulled[0] if pulled else await self._pull_from_registry(reference, status)
         return PulledImage(image, remark, is_substitute=_lacks_tag(image, reference))
 

@@ -55,6 +55,8 @@ class ImageWatch:
         self._sessions: dict[str, ImageSession] = {}
         self.legacy_nodes: set[str] = set()
         """Nodes whose last session did not support image assignments."""
+        self.backup_source: pb.ImageSource | None = None
+        """Where this manager serves the images in the backup targets."""
         self._trees: dict[tuple[str, str], SourceTree] = {}
         self._fetching: set[ImageSession] = set()
         self._has_fetching = asyncio.Event()
@@ -119,7 +121,8 @@ class ImageWatch:
         for key, need in sorted(needs.items()):
             is_served = is_shared and is_digest(key) and need.presence is not NodeImageState.UNKNOWN
             current = session.sent[key] = (need, is_served)
-            must_fetch = need.presence is NodeImageState.NEEDED and is_digest(key) and snapshot.count("node") > 1
+            must_fetch = need.presence is NodeImageState.NEEDED and is_digest(key)
+            must_fetch = must_fetch and (snapshot.count("node") > 1 or need.is_cluster_only)
             if has_key and current == previous.get(key) and not (is_due and must_fetch):
                 continue
             if must_fetch:
@@ -153,7 +156,6 @@ class ImageWatch:
         source_ids = (*assigned[: SOURCES_MAX - 1], *holders, *assigned)
         sources = {id: id in holders or not tree.has_it(id) for id in source_ids}
         self._add_access(assignment, snapshot, session.node_id, sources)
-        assignment.is_of_cluster = bool(cluster_images)
         assignment.size_bytes = max((image.size_bytes for image in cluster_images), default=0)
         assignment.is_private = bool(cluster_images) and all(image.stack for image in cluster_images)
         self._fetching.add(session)
@@ -171,6 +173,12 @@ class ImageWatch:
                 assignment.sources.add(
                     node_id=node_id, name=name, host=node.status.addr, port=source.port, is_new=is_new
                 )
+        images = snapshot.found_by(ClusterImage, "digest", assignment.id)
+        holders = {id for image in images for id in image.holders if id != reader_id and snapshot.node(id) is not None}
+        assignment.has_no_holder = bool(images) and not holders
+        has_holder = any(id in self._sessions and is_up(snapshot.node(id)) for id in holders)
+        if images and not has_holder and self.backup_source is not None and snapshot.count("target"):
+            assignment.sources.append(self.backup_source)
         assert snapshot.cluster is not None, "a node implies a cluster"
         ticket = sign_ticket(snapshot.cluster.root_ca, assignment.id, reader_id, now=self._clock.now())
         assignment.ticket.CopyFrom(ticket)
@@ -226,7 +234,7 @@ def _verifies_tickets(snapshot: Snapshot, node_id: str) -> bool:
 
 
 def _sent_fields(need: ImageNeed, is_served: bool) -> tuple[object, ...]:
-    return need.reference, need.why, need.is_confirmed, is_served
+    return need.reference, need.why, need.is_confirmed, need.is_cluster_only, is_served
 
 
 def _message(key: str, need: ImageNeed, is_served: bool) -> pb.AssignedImage:
@@ -236,4 +244,5 @@ def _message(key: str, need: ImageNeed, is_served: bool) -> pb.AssignedImage:
         why=need.why,
         may_be_asked_for=is_served,
         is_confirmed=need.is_confirmed,
+        is_of_cluster=need.is_cluster_only,
     )

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from pyswarm.common.specs.cluster_volumes import GROUP_OPTIONS
+from pyswarm.common.specs.cluster_volumes import GROUP_OPTIONS, check_has_backup_target
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.core.ownership.dependents import Dependents
 from pyswarm.manager.core.ownership.references import Need
@@ -77,6 +77,7 @@ def create(
             f"a `local` volume {name} already exists",
             remedy="Choose another name. To convert that volume, change its driver to `cluster` in its services.",
         )
+    check_has_backup_target(name, options, stored={})
     if volume.policy.target:
         lookup.one_target(snapshot, volume.policy.target)
     return Plan((Create(volume),), why=f"cluster volume {name} was created")
@@ -91,6 +92,7 @@ def update(
         raise OutOfSequence(f"volume {volume.name} is at version {volume.version}, not at {version}")
     check_options_storable(snapshot, options)
     changed = [with_options(volume, {**cluster_of(volume).options, **options}, now)]
+    check_has_backup_target(volume.name, cluster_of(changed[0]).options, stored=cluster_of(volume).options)
     if changed[0].policy.target not in ("", volume.policy.target):
         lookup.one_target(snapshot, changed[0].policy.target)
     if shared := {key: value for key, value in options.items() if key in GROUP_OPTIONS}:

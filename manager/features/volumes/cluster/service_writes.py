@@ -13,6 +13,7 @@ from pyswarm.common.problems import raise_if_any
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.specs.cluster_volumes import (
     INSTALL_REMEDY,
+    check_has_backup_target,
     cluster_mounts,
     cluster_option_problems,
     cluster_options,
@@ -191,6 +192,7 @@ class _Deployment:
         check_options_storable(self._before, declared_options(mount))
         options = _three_way_merge(cluster.options, declared_options(previous), declared_options(mount))
         raise_if_any(f"cluster volume {volume.name}", cluster_option_problems(options))
+        check_has_backup_target(volume.name, options, stored=cluster.options)
         target = cluster_options(options).backup.target
         if target and target != cluster.options.get("backup") and self._before.get("target", target) is None:
             raise FailedPrecondition(

@@ -4,6 +4,7 @@ from collections import Counter
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,6 +20,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Cluster, ClusterImage, RootCA
 from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.volumes import BackupTarget
 from pyswarm.proto.v1 import layers_pb2 as pb
 
 DIGEST, FORMER = "sha256:" + "a" * 64, "sha256:" + "b" * 64
@@ -140,3 +142,39 @@ def test_without_a_root_key_an_older_agent_is_no_source() -> None:
     leader.sent_to("a", a_task(service=WEB, node="a"))
     (assignment,) = leader.sent_to("b", a_task(service=WEB, node="b", state=TaskState.ASSIGNED))
     assert (list(assignment.sources), assignment.ticket.signature) == ([], b"")
+
+
+@pytest.mark.parametrize(
+    ("reference", "built_on", "is_of_cluster"),
+    [
+        (f"web:1@{DIGEST}", "", True),
+        (f"docker.io/library/web@{DIGEST}", "", True),
+        ("web:1", "a", True),
+        ("web:1", "", False),
+        (f"web:1@{FORMER}", "a", False),
+        (f"registry.test/web:1@{DIGEST}", "a", False),
+    ],
+)
+@pytest.mark.parametrize("state", [TaskState.ASSIGNED, TaskState.RUNNING])
+def test_even_a_single_node_learns_which_references_are_in_no_registry(
+    reference: str, built_on: str, is_of_cluster: bool, state: TaskState
+) -> None:
+    image = ClusterImage(f"web:1@{DIGEST}", name="web:1", digest=DIGEST, built_on=built_on)
+    service = a_service(image=reference)
+    task = a_task(service=service, node="a", state=state)
+    (assignment,) = Leader("a").sent_to("a", image, service, a_revision(service), task)
+    assert assignment.is_of_cluster == is_of_cluster
+
+
+@pytest.mark.parametrize(
+    ("holder", "sources", "has_no_holder"),
+    [("a", ["a"], False), ("silent", ["backups"], False), ("removed", ["backups"], True)],
+)
+def test_the_backups_are_a_source_only_without_a_connected_holder(
+    holder: str, sources: list[str], has_no_holder: bool
+) -> None:
+    leader = Leader("a", "b")
+    leader.watch.backup_source = pb.ImageSource(name="backups")
+    image = ClusterImage(f"web:1@{DIGEST}", name="web:1", digest=DIGEST, keepers=(holder, "b"), holders=(holder,))
+    (assignment,) = leader.sent_to("b", image, a_node("silent"), BackupTarget("offsite", is_paused=True))
+    assert ([source.name for source in assignment.sources], assignment.has_no_holder) == (sources, has_no_holder)

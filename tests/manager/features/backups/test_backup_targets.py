@@ -4,7 +4,7 @@ import math
 from pathlib import Path
 
 import pytest
-from lib.backups import CLOCK, a_backup
+from lib.backups import CLOCK, NO_HOLDERS, a_backup
 from lib.builders import a_cluster
 from lib.entropy import SeededEntropy
 from lib.features import rotate_payload
@@ -46,7 +46,7 @@ async def test_a_cluster_is_restored_from_its_target_which_no_other_key_or_clust
     writer = Writer(consensus, store, clock=CLOCK, entropy=SeededEntropy(3))
     assert objects.view.cluster is not None
     await writer.write([Create(replace(objects.view.cluster, version=0, format=FORMAT))])
-    servicer = BackupTargetsServicer(store=store, writer=writer, consensus=consensus, clock=CLOCK)
+    servicer = BackupTargetsServicer(images=NO_HOLDERS, store=store, writer=writer, consensus=consensus, clock=CLOCK)
 
     created = await servicer.CreateBackupTarget(pb.CreateBackupTargetRequest(name="offsite", url=url, key=key), None)
     assert created.cluster_backup.succeeded_at

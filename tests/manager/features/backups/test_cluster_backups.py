@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from lib.backups import NO_HOLDERS
 from lib.builders import a_cluster
 from lib.entropy import SeededEntropy
 from lib.notifier_cluster import LoopClock
@@ -29,11 +30,12 @@ from pyswarm.proto.model.volumes import BackupStatus, BackupTarget, ManagedVolum
 async def test_a_new_volume_is_backed_up_to_every_target_that_is_not_paused(monkeypatch: pytest.MonkeyPatch) -> None:
     uploads: asyncio.Queue[str] = asyncio.Queue()
 
-    async def upload(target: BackupTarget, *_: object, is_manual: bool) -> None:
+    async def upload(target: BackupTarget, *_: object, is_manual: bool) -> dict[str, str]:
         assert not is_manual
         uploads.put_nowait(target.id)
         if target.id == "broken":
             raise Unavailable("no route", remedy="Fix it.")
+        return {}
 
     monkeypatch.setattr(cluster_backup_writer, "_upload", upload)
     monkeypatch.setattr(backup_targets, "VOLUME_DELAY_SECONDS", 0.0)
@@ -45,7 +47,7 @@ async def test_a_new_volume_is_backed_up_to_every_target_that_is_not_paused(monk
     ]
     await writer.write([Create(target) for target in targets])
     async with asyncio.timeout(TIMEOUT_SECONDS), asyncio.TaskGroup() as group:
-        loop = group.create_task(back_up_cluster(store, writer, SYSTEM_CLOCK, strict_failures()))
+        loop = group.create_task(back_up_cluster(store, writer, SYSTEM_CLOCK, NO_HOLDERS, strict_failures()))
         await asyncio.sleep(0)
         await writer.write([Create(ManagedVolume(id="v", name="data", node_id="n1"))])
         assert {await uploads.get(), await uploads.get()} == {"broken", "ok"}
@@ -62,10 +64,11 @@ async def test_a_new_volume_is_backed_up_to_every_target_that_is_not_paused(monk
 async def test_a_bug_about_one_target_spares_the_others_and_is_retried_slowly(monkeypatch: pytest.MonkeyPatch) -> None:
     uploads: list[str] = []
 
-    async def upload(target: BackupTarget, *_: object, is_manual: bool) -> None:
+    async def upload(target: BackupTarget, *_: object, is_manual: bool) -> dict[str, str]:
         uploads.append(target.id)
         if target.id == "bad":
             raise KeyError("bug")
+        return {}
 
     monkeypatch.setattr(cluster_backup_writer, "_upload", upload)
     store, clock = Store(), LoopClock()
@@ -74,7 +77,7 @@ async def test_a_bug_about_one_target_spares_the_others_and_is_retried_slowly(mo
     recent = BackupStatus(clock.now(), clock.now())
     await writer.write([Create(BackupTarget(id=id, cluster_backup=recent)) for id in ("bad", "ok")])
     failures = LoopFailures("backups", FailureLog(clock))
-    loop = asyncio.create_task(back_up_cluster(store, writer, clock, failures))
+    loop = asyncio.create_task(back_up_cluster(store, writer, clock, NO_HOLDERS, failures))
     await elapse(100)
     loop.cancel()
     assert sorted(uploads) == ["bad", "bad", "ok"]

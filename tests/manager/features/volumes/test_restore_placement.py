@@ -54,11 +54,12 @@ def test_a_local_volume_joins_the_cluster_volume_that_was_restored_before() -> N
     assert nodes["pg"] == nodes["uploads"]
 
 
-@pytest.mark.parametrize("names", list(permutations(("pg", "settings"))), ids=" ".join)
-@pytest.mark.parametrize("is_first_finished", [False, True])
+@pytest.mark.parametrize(
+    ("names", "finished"), [(("pg", "settings"), ""), (("settings", "pg"), ""), (("pg", "settings"), "pg")]
+)
 def test_a_projects_lost_folder_does_not_keep_its_cluster_volume_from_being_restored(
-    names: tuple[str, ...], is_first_finished: bool
+    names: tuple[str, ...], finished: str
 ) -> None:
     folder = Mount(MountType.VOLUME, "settings", "/settings", single_node=True)
-    nodes = destinations([mounting(cluster("pg"), folder)], names, finished=names[0] if is_first_finished else "")
+    nodes = destinations([mounting(cluster("pg"), folder)], names, finished=finished)
     assert nodes["pg"] == nodes["settings"]

@@ -1,0 +1,166 @@
+"""Lose every machine, and bring a project's site back from the backup target and its key, without the project."""
+
+import json
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from lib.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
+from lib.cluster import Cluster
+from lib.images.debian_image import USER_ID, debian_image, push_to_lab
+from lib.project_lab import Developer
+from lib.route_lab import RouteClient, RouteLab
+
+from pyswarm.deploy.lab.lab import Lab
+from pyswarm.deploy.lab.topology import REGISTRY
+
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(1500)]
+
+SITE = "https://shop.test"
+LAYER_BYTES = 100_000
+
+
+@pytest.fixture
+def lab() -> Iterator[Lab]:
+    # Not pytest's directory: a unix socket's path has at most 107 characters.
+    with tempfile.TemporaryDirectory(prefix="ar") as labs:
+        lab = Lab.create(f"a{os.getpid():x}", managers=1, workers=1, labs=Path(labs))
+        try:
+            lab.start_network()
+            boot_with_mirror(lab)
+            lab.form_cluster()
+            yield lab
+        finally:
+            lab.down()
+
+
+def boot_with_mirror(lab: Lab) -> None:
+    """The lab's registry is asked for every name that defaults to Docker Hub, and logs the request."""
+    for host in lab.hosts.values():
+        host.extra_config = f'registry-mirrors = ["http://{REGISTRY}"]\n'
+        lab.boot(host.name)
+        with (host.state / "etc/hosts").open("a") as hosts:
+            hosts.write("127.0.0.1 registry-1.docker.io\n")  # where nothing listens
+    lab.wait_for_supervisors()
+
+
+def shown(lab: Lab, *command: str) -> str:
+    """Run a command as root on the first host."""
+    began = time.monotonic()
+    done = next(iter(lab.hosts.values())).run("pyswarm", *command, timeout_seconds=400, check=False)
+    print(f"$ pyswarm {' '.join(command)}  # {time.monotonic() - began:.0f} s\n{done.stderr}{done.stdout}")
+    assert done.returncode == 0
+    return done.stderr + done.stdout
+
+
+def files_in(directory: Path) -> dict[Path, int]:
+    return {path: path.stat().st_size for path in directory.rglob("*") if path.is_file()}
+
+
+def deploy(developer: Developer, base: str, version: str) -> None:
+    """All services run the built image. The database is on a `local` volume, and `web` has a cluster volume too."""
+    stack = awkward_stack("", key_file=developer.folder / "key.txt", ports=[f"shop.test:{PORT}/https"], version=version)
+    for service in stack["services"].values():
+        del service["image"]
+        service["build"] = "base"
+    web = stack["services"]["web"]
+    web |= {"build": "web", "volumes": [f"./settings:{SETTINGS}", "uploads:/uploads", "./static:/static:ro"]}
+    stack["volumes"]["uploads"] = {"driver": "cluster"}
+    developer.write(
+        {
+            "compose.yaml": json.dumps(stack),
+            "base/Dockerfile": f"FROM {base}\nLABEL built=yes\n",
+            "web/Dockerfile": f"FROM {base}\nCOPY release /release\n",
+            "web/release": version,
+            "static/logo": "logo",
+        }
+    )
+    (developer.folder / "web/release").write_bytes(f"{version}\n".encode() + os.urandom(LAYER_BYTES))
+    developer.ok("up")
+
+
+def wait_for_page(cluster: Cluster, client: RouteClient, path: str, text: str) -> None:
+    def has_text() -> bool:
+        try:
+            return text in client.get(SITE + path).body
+        except OSError:
+            return False
+
+    print(f"{path} has {text!r} after {cluster.until(has_text, f'{text!r} at {path}', 240):.0f} s")
+
+
+def test_the_site_comes_back_on_new_machines_with_its_data_and_can_be_rolled_back(lab: Lab, tmp_path: Path) -> None:
+    cluster, target, key_file = Cluster(lab), lab.directory / "target", str(lab.directory / "backup.key")
+    routes, developer = RouteLab(cluster), Developer(cluster, tmp_path / "home", "shop")
+    cluster.pyswarm("user", "update", "dev-shop", "--domain=shop.test")
+    push_to_lab(lab, debian_image(IMAGE), "library/awkward:1")
+    developer.write({"key.txt": "key", "settings/settings.ini": "[shop]\n"})
+    os.chown(developer.folder / "settings", USER_ID, USER_ID)
+    deploy(developer, "awkward:1", "v1")
+    assert "incomplete" not in shown(lab, "volume", "target", "create", "--key-file", key_file, "offsite", str(target))
+    first_bytes = sum(files_in(target / "images").values())
+
+    deploy(developer, "awkward:1", "v2")
+    ca_pem = routes.local_ca()
+    connection = routes.client().connection(SITE)
+    connection.request("POST", "/4711")
+    assert connection.getresponse().status == 200
+    connection.close()
+    developer.ok("service", "exec", "shop_web", "sh", "-c", "echo photo > /uploads/photo")
+    for volume in ("shop_data", "shop_dir.settings", "shop_uploads"):
+        shown(lab, "volume", "update", "--backup", "offsite", volume)
+        shown(lab, "volume", "backup", volume)
+    shown(lab, "volume", "target", "resume", "offsite")  # backs up at once, where the leader would wait five minutes
+    added_bytes = sum(files_in(target / "images").values()) - first_bytes
+    print(f"images: {first_bytes} bytes in the first backup; {added_bytes} more for a layer of {LAYER_BYTES}")
+    assert LAYER_BYTES < added_bytes < LAYER_BYTES + 50_000 < first_bytes / 100
+
+    lab.set_hosts(["m2", "w2"])
+    shutil.rmtree(developer.folder)
+    boot_with_mirror(lab)
+    before = files_in(target)
+
+    # The steps of docs/guides/backups.md.
+    shown(lab, "restore", "--target", str(target), "--key-file", key_file)
+    shown(lab, "node", "rm", "--force", "w1")
+    lab.form_cluster()
+    shown(lab, "why", "shop_db")
+    assert not cluster.running("shop_db")
+    assert not list(lab.directory.glob("**/runtime/volumes/shop_data")), "the database got an empty volume"
+    shown(lab, "volume", "restore", "--all-lost", "--yes")
+    client = routes.client("m2", ca_pem=ca_pem)
+    try:
+        wait_for_page(cluster, client, "/rows", "4711")
+    finally:
+        shown(lab, "stack", "ps", "--no-trunc", "shop")
+    assert client.get(f"{SITE}/").body == "v2 key"
+    assert client.get(f"{SITE}/starts").body.startswith("v1 v2 v2")
+    assert shown(lab, "service", "exec", "shop_web", "cat", "/uploads/photo", "/static/logo").endswith("photo\nlogo")
+    shown(lab, "service", "rollback", "shop_web")
+    wait_for_page(cluster, client, "/", "v1 key")
+    assert shown(lab, "service", "exec", "shop_web", "head", "-n1", "/release").endswith("v1\n")
+    assert files_in(target) == before
+
+    shown(lab, "volume", "target", "resume", "offsite")
+    assert before.items() <= files_in(target).items(), "a backup of the lost cluster was deleted"
+    assert files_in(target / "images").items() <= before.items(), "an image was stored again"
+
+    # Without its layers in the target, a second restore finds the images lost.
+    lab.set_hosts(["m3"])
+    shutil.rmtree(target / "images")
+    boot_with_mirror(lab)
+    shown(lab, "restore", "--target", str(target), "--key-file", key_file)
+    shown(lab, "node", "rm", "--force", "w2")
+    cluster.until(lambda: "is lost: no node and no backup" in cluster.pyswarm("why", "shop_proxy"), "a lost image", 120)
+    shown(lab, "why", "shop_proxy")
+    assert "is incomplete" in cluster.refused("volume", "target", "resume", "offsite", on="m3")
+    assert "is incomplete" in shown(lab, "volume", "target", "ls")
+    cluster.until(lambda: "is incomplete" in cluster.pyswarm("alerts"), "the alert", 120)
+
+    requests = (lab.directory / "registry/registry.log").read_text()
+    assert "GET /v2/library/awkward/manifests/1" in requests, "the mirror does not record requests"
+    assert "/v2/library/shop" not in requests
