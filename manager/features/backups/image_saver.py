@@ -102,7 +102,7 @@ def verified_layers(documents: pb.ImageDocuments, digest: str) -> list[str]:
     is_intact = _digest_of(documents.manifest) == digest
     if not is_intact or json.loads(documents.manifest)["config"]["digest"] != _digest_of(documents.config):
         raise WrongDigest("its manifest or config does not match its digest")
-    return list(json.loads(documents.config)["rootfs"]["diff_ids"] or ())
+    return list((json.loads(documents.config).get("rootfs") or {}).get("diff_ids") or ())
 
 
 async def verified_tar(call: Any, diff_id: str) -> AsyncGenerator[bytes]:

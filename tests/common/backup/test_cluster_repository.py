@@ -1,9 +1,11 @@
 """The retention of the cluster's own backups, with the real restic."""
 
+from collections.abc import AsyncGenerator
 from pathlib import Path
 
 import pytest
 from lib.backup_node import KEY, weaken_key
+from msgspec.structs import replace
 
 from pyswarm.common.backup import cluster_repository
 from pyswarm.common.backup.cluster_repository import BACKUP_FILE, BackupSource, ClusterRepository
@@ -34,3 +36,33 @@ async def test_only_an_automatic_backup_expires_others_and_neither_recent_nor_pr
     monkeypatch.setattr(retention, "MINIMUM_AGE_SECONDS", 0)
     assert (await upload(is_manual=True))[:2] == [first, second]
     assert (await upload())[:-1] == [first]
+
+
+@pytest.mark.long
+async def test_the_first_backup_of_a_day_deletes_the_images_that_no_remaining_backup_needs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cluster_repository, "KEEP", "last=2")
+    monkeypatch.setattr(retention, "MINIMUM_AGE_SECONDS", 0)
+    url = str(tmp_path / "target")
+    for path in ("cluster", "images"):
+        await Restic(Repository(url, path, repository_password(KEY, path))).init()
+        weaken_key(Path(url, path), repository_password(KEY, path))
+    (tmp_path / BACKUP_FILE).write_text("state")
+    repository = ClusterRepository(url, key=KEY, credentials={})
+
+    async def read_layer(diff_id: str) -> AsyncGenerator[bytes]:
+        yield diff_id.encode()
+
+    async def back_up(*images: str) -> set[str]:
+        for image in images:
+            stored, layers = await repository.images.blobs(), ["base", f"top-{image}"]
+            await repository.images.save_image(image, b"documents", layers=layers, stored=stored, read_layer=read_layer)
+        previous = await repository.check_owner("c1")
+        yesterday = previous and replace(previous, time="2020-01-01T00:00:00Z")
+        await repository.upload(tmp_path, BackupSource("c1", "nas"), previous=yesterday, needs=images)
+        return set(await repository.images.blobs())
+
+    await back_up("a")
+    assert await back_up("b", "c") == {"base", "a", "top-a", "b", "top-b", "c", "top-c"}
+    assert await back_up() == {"base", "b", "top-b", "c", "top-c"}

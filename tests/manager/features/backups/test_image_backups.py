@@ -21,6 +21,7 @@ from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.common.restic.repository import Repository, repository_password
 from pyswarm.manager.core.operations.cluster_images import needed_images
+from pyswarm.manager.core.tasks.node_support import cluster_image_ids
 from pyswarm.manager.features.backups.image_saver import ImageSaver, verified_layers, verified_tar
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, WrongDigest
@@ -75,6 +76,12 @@ def test_every_use_of_an_image_needs_it_including_a_rollback() -> None:
     )
     needed = needed_images(Snapshot.of(service, *images.values()))
     assert {image.id for image in needed} == set(ids.values()) - {ids["unused"]}
+
+
+def test_an_engine_node_gets_no_task_that_names_a_built_image_without_its_digest() -> None:
+    built = ClusterImage("shop_web:latest@sha256:1", name="shop_web:latest", built_on="n1")
+    pushed = ClusterImage("nginx:1@sha256:2", name="nginx:1")
+    assert cluster_image_ids(Snapshot.of(built, pushed)) == {built.id, "shop_web:latest", "shop_web", pushed.id}
 
 
 def test_an_image_is_saved_only_with_all_its_layers() -> None:
