@@ -4,6 +4,7 @@ It must run in a mount namespace of its own (`isolation.py`): the disks are moun
 outlast reboots.
 """
 
+import compileall
 import os
 import re
 import shutil
@@ -109,6 +110,7 @@ def soak_cluster(folder: Path, profile: Profile, clock: SteppedClock, *, without
     """Yield a cluster that has `BUSYBOX` in its registry. `isolation.py` removes the lab."""
     sources = copy_of_sources(folder / "sources")
     edit_sources(sources, (_PROMPT_CLUSTER_TIME, *REMOVED_FIXES.get(without_fix, ())))
+    compileall.compile_dir(sources, quiet=1)  # otherwise each daemon would compile what it imports
     shutil.copy(probe.__file__, sources / "sitecustomize.py")
     lab = Lab.create(f"s{os.getpid():x}", managers=profile.managers, workers=profile.workers, labs=folder / LABS)
     cluster = SoakCluster(lab, folder, profile, clock)

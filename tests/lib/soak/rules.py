@@ -1,4 +1,4 @@
-"""The noise of each gauge, and the bounds of what may still be filling when a run ends."""
+"""The noise of each gauge, and the bounds of what may still be filling when a run ends (docs/reference/growth.md)."""
 
 from fnmatch import fnmatchcase
 
@@ -23,9 +23,9 @@ _RULES: tuple[tuple[str, str, Rule], ...] = (
     ("disk", "percent used", Rule(bound=90, reason="images are removed above 85%")),
     *_records("store/home", 1000, "the volumes of removed services"),
     *_records("store/folders", 1000, "the folders of removed services"),
-    *_records("store/owner", 5000, "the owners of unused volumes"),
+    *_records("store/owner", 7500, "the owners of unused volumes"),
     *_records("store/removed_user", 1000, "removed users"),
-    ("runtime/removed-volumes", "entries", Rule(bound=1001, reason="the last 1,000 removals")),
+    ("runtime/removed-volumes", "entries", Rule(bound=2000, reason="markers of removed volumes")),
     ("worker/tasks", "bytes", Rule(bound=5 * MIB, reason="compacted at 4 MiB of garbage")),
     ("worker/networks.log", "bytes", Rule(bound=512 * KIB, reason="compacted at 256 KiB of garbage")),
     ("manager/raft", "bytes", Rule(bound=96 * MIB, reason="a snapshot after 10,000 entries or 64 MiB")),

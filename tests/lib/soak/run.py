@@ -60,10 +60,12 @@ def _required_counts(profile: Profile, names: Collection[str]) -> dict[str, int]
 
 
 def _prepare(cycle: Cycle, workloads: Mapping[str, Workload]) -> None:
-    """An error here ends the run at once. The deploys come first, because they pause hosts."""
+    """The deploys come first, because they pause hosts."""
     prepare_resident(cycle)
-    for workload in workloads.values():
-        workload.prepare(cycle)
+    for name, workload in workloads.items():
+        with cycle.journal.attempt(f"preparing {name}", count=0):
+            workload.prepare(cycle)
+    print(f"prepared {', '.join(workloads)}", flush=True)
 
 
 def _work(

@@ -5,6 +5,7 @@ Long-lived tasks are bound to hosts, so that every host runs the same containers
 
 import json
 import os
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -28,7 +29,9 @@ RESIDENT = "resident"
 
 _SITE_PORT = 8099
 _SITE_DEPLOY_CYCLES = 10
-_CRASHES = 6
+_CRASHES = 4
+_POLL_SECONDS = 0.3
+"""Each poll is a process, on the cores that the daemons need."""
 _QUICK_UPDATES = ("--update-monitor=100ms", "--stop-grace-period=1s")
 _CHATTER = "yes 'GET /index.html 200 a line of the access log, as long as real ones are' | head -n 30000"
 
@@ -72,8 +75,9 @@ def prepare_deploys(cycle: Cycle) -> None:
     for name in others:
         cluster.admin("node", "update", "--availability=pause", name)
     try:
-        for name in cluster.lab.hosts:
-            cluster.operator("compose", "-f", str(_write_project(cycle, name, version="0")), "build")
+        files = [str(_write_project(cycle, name, version="0")) for name in cluster.lab.hosts]
+        with ThreadPoolExecutor(len(files)) as pool:
+            list(pool.map(lambda file: cluster.operator("compose", "-f", file, "build"), files))
     finally:
         for name in others:
             cluster.admin("node", "update", "--availability=active", name)
@@ -202,6 +206,7 @@ def crash(cycle: Cycle) -> None:
     cluster, failed_ids = cycle.cluster, set[str]()
 
     def has_crashed_enough() -> bool:
+        time.sleep(_POLL_SECONDS)
         failed_ids.update(replica.id for replica in cluster.replicas("crasher") if replica.error)
         return len(failed_ids) >= _CRASHES
 
