@@ -6,7 +6,6 @@ import struct
 import time
 from pathlib import Path
 
-from lib.host_faults import FAKETIME_LIBRARY
 from lib.uml_kernel import library
 
 DAY_SECONDS = 86400
@@ -42,25 +41,14 @@ class SteppedClock:
         self.programs.mkdir(parents=True)
         self._offset_file.write_text("+0\n")
         self._steps_file.write_bytes(bytes(_TABLE_BYTES))
-        library(Path(__file__).with_name("file_times.c"), self._folder)
-        library(Path(__file__).parents[1] / "monotonic_sleep.c", self._folder)
+        library(Path(__file__).with_name("stepped_clock.c"), self._folder)
         restic = self.programs / "restic"
         restic.write_text(_RESTIC.format(offset_file=self._offset_file, restic=shutil.which("restic")))
         restic.chmod(0o755)
 
     def environment(self) -> dict[str, str]:
         """Return the variables that put a new process on this clock."""
-        return {
-            "LD_PRELOAD": f"{self._folder}/file_times.so {self._folder}/monotonic_sleep.so {FAKETIME_LIBRARY}",
-            "SOAK_CLOCK_STEPS": str(self._steps_file),
-            "FAKETIME_TIMESTAMP_FILE": str(self._offset_file),
-            "FAKETIME_CACHE_DURATION": "0",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-            "FAKETIME_DONT_RESET": "1",
-            # file_times.c shifts the times of files instead.
-            "NO_FAKE_STAT": "1",
-            "FAKE_UTIME": "0",
-        }
+        return {"LD_PRELOAD": f"{self._folder}/stepped_clock.so", "SOAK_CLOCK_STEPS": str(self._steps_file)}
 
     @property
     def day(self) -> float:
@@ -68,16 +56,15 @@ class SteppedClock:
 
     def advance(self, *, days: float) -> None:
         """Return once every process sees the new time. The caller must be on this clock too."""
-        assert days > 1, "file_times.c tells faked times from real ones by that distance"
+        assert days > 1, "stepped_clock.c tells stepped times from real ones by that distance"
         real_now = time.time() - self._offset_seconds
-        boundary = math.ceil(real_now + 0.05)
+        boundary = math.ceil(real_now + 0.1)
         self._offset_seconds += round(days * DAY_SECONDS)
         with self._steps_file.open("r+b") as table:
             table.seek(self._steps * _STEP.size)
             table.write(_STEP.pack(boundary, self._offset_seconds))
         self._steps += 1
-        time.sleep(boundary - real_now)
+        time.sleep(boundary - real_now + 0.01)
         temporary = self._offset_file.with_suffix(".new")
         temporary.write_text(f"{self._offset_seconds:+d}\n")
         temporary.rename(self._offset_file)
-        time.sleep(1.05)  # libfaketime reads the file once in each second

@@ -21,8 +21,6 @@ LABS = "l"
 """Short, because the paths of sockets lie below it."""
 
 _INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
-_ENTER = 'mount -t tmpfs shm /dev/shm && exec env "$@"'
-"""libfaketime leaves files in /dev/shm."""
 
 
 @contextmanager
@@ -36,7 +34,7 @@ def guarded_folder() -> Iterator[Path]:
 def run_isolated(command: Sequence[str], environment: Mapping[str, str]) -> int:
     """Return the command's exit status. It dies with this process, and gets its SIGTERM as SIGINT."""
     variables = [f"{name}={value}" for name, value in environment.items()]
-    prefix = ("setpriv", "--pdeathsig=KILL", "unshare", "--mount", "--propagation=private", "sh", "-c", _ENTER, "sh")
+    prefix = ("setpriv", "--pdeathsig=KILL", "unshare", "--mount", "--propagation=private", "env")
     with subprocess.Popen([*prefix, *variables, *command]) as process:
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # the terminal signals the command directly
         signal.signal(signal.SIGTERM, lambda *_: process.send_signal(signal.SIGINT))

@@ -16,6 +16,9 @@ from lib.soak.verdict import Reading
 
 from pyswarm.deploy.lab.machine import CommandFailed
 
+ABANDONED = "abandoned "
+"""The prefix of the count of each streaming call."""
+
 _MESSAGE_CHARACTERS_MAX = 3000
 _mentions_space = re.compile(r"no space|disk\b.*\bfull|DiskFull|ENOSPC|free space|is free", re.IGNORECASE).search
 

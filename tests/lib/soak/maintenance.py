@@ -1,4 +1,4 @@
-"""What happens to a cluster only now and then: backups, renewals, rotations and reboots. One runs at a time."""
+"""The workloads that run one at a time: renewals, backups, abandoned streams, rotations and reboots."""
 
 import time
 from collections import Counter
@@ -6,7 +6,9 @@ from collections.abc import Callable
 
 from cryptography import x509
 from lib.project_lab import BUSYBOX
+from lib.soak import streams
 from lib.soak.cluster import COMMAND_SECONDS, LEADER, SoakCluster
+from lib.soak.journal import ABANDONED
 from lib.soak.workloads import Cycle, Workload
 
 _TARGET, _VOLUME, _SECRET = "offsite", "diary", "password"
@@ -86,6 +88,17 @@ class Backups:
             assert new, f"no {name} backup was made in two cycles"
             # Backups of the last 48 hours stay too.
             assert len(ids - new) <= _BACKUPS_MAX, f"{len(ids)} {name} backups are kept"
+
+
+class Streams:
+    """It joins a node without a machine for a while, which would hold up deploys and rotations."""
+
+    def prepare(self, cycle: Cycle) -> None:
+        self._state = streams.prepare(cycle.cluster.lab)
+
+    def run(self, cycle: Cycle) -> None:
+        counts = streams.abandon_all(cycle.cluster.lab, self._state, cycle.cluster.profile.stream_rounds)
+        cycle.journal.count(Counter({f"{ABANDONED}{name}": count for name, count in counts.items()}))
 
 
 def prepare_rotations(cycle: Cycle) -> None:
@@ -168,9 +181,10 @@ def reboot(cycle: Cycle) -> None:
 
 
 def maintenance() -> dict[str, Workload]:
-    backups = Backups()
+    backups, abandoned_streams = Backups(), Streams()
     return {
         "backups": Workload(backups.run, backups.prepare),
+        "streams": Workload(abandoned_streams.run, abandoned_streams.prepare),
         "rotations": Workload(rotate, prepare_rotations),
         "reboots": Workload(reboot),
     }

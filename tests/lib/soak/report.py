@@ -4,12 +4,11 @@ import json
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from lib.soak.journal import Recording
+from lib.soak.journal import ABANDONED, Recording
 from lib.soak.rules import rule_of
 from lib.soak.verdict import Finding, Outcome, judge
 
 _FAILURES_SHOWN_MAX = 30
-_STREAM_PREFIX = "abandoned "
 
 
 def report(recording: Recording, *, is_verbose: bool = False) -> tuple[str, bool]:
@@ -18,13 +17,13 @@ def report(recording: Recording, *, is_verbose: bool = False) -> tuple[str, bool
     leaks = [finding for finding in findings if finding.is_failure]
     shortfalls = list(_shortfalls(recording, findings))
     has_passed = not (leaks or shortfalls or recording.failures)
-    streams = [count for name, count in recording.counts.items() if name.startswith(_STREAM_PREFIX)]
+    streams = [count for name, count in recording.counts.items() if name.startswith(ABANDONED)]
     summary = {
         "passed": has_passed,
         "cycles": recording.cycles,
         "days": round(recording.day),
         "seconds": round(recording.seconds),
-        **{name: count for name, count in recording.counts.items() if not name.startswith(_STREAM_PREFIX)},
+        **{name: count for name, count in recording.counts.items() if not name.startswith(ABANDONED)},
         "kinds of abandoned streams": len(streams),
         "abandoned streams": sum(streams),
         "abandoned streams of the rarest kind": min(streams, default=0),

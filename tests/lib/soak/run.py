@@ -65,7 +65,7 @@ def _prepare(cycle: Cycle, workloads: Mapping[str, Workload]) -> None:
     for name, workload in workloads.items():
         with cycle.journal.attempt(f"preparing {name}", count=0):
             workload.prepare(cycle)
-    print(f"prepared {', '.join(workloads)}", flush=True)
+        print(f"prepared {name}", flush=True)
 
 
 def _work(

@@ -56,7 +56,8 @@ def create_fixtures(lab: Lab) -> set[Need]:
     pyswarm("image", "push", "--cluster", PUSHED_IMAGE)
     fill = f"cd /data; head -c 3000000 {LARGE_FILE} > large; touch $(printf '%0100d ' $(seq 100))"
     pyswarm("run", "--rm", "--network=none", f"--volume={NAME}:/data", IMAGE, "sh", "-ec", fill)
-    if len(lab.hosts) > 1 and shutil.disk_usage(NodePaths(host.state).state).free > _POOL_DISK_BYTES:
+    has_room = shutil.disk_usage(NodePaths(host.state).state).free > _POOL_DISK_BYTES
+    if len(lab.hosts) > 1 and (has_room or "volumes.pool" in host.extra_config):
         available.add(Need.POOL)
         pyswarm("volume", "create", "-d", "cluster", "-o", "standby=10s", CLUSTER_VOLUME)
         mount = f"--mount=type=cluster,source={CLUSTER_VOLUME},target=/data"
