@@ -29,4 +29,5 @@ async def run_in(threads: ThreadPoolExecutor | None, work: Callable[[], T]) -> T
         return await asyncio.shield(future)
     except asyncio.CancelledError:
         await asyncio.wait([future])
+        future.exception()  # the caller has left, so asyncio need not log it
         raise

@@ -1,12 +1,13 @@
 """Wrap a gRPC method handler with hooks, for all four kinds of call."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, TypeVar
 
 import grpc
+import grpc.aio
 
 from pyswarm.common.rpc.identity import Check
 from pyswarm.proto.errors import SwarmError
@@ -19,6 +20,8 @@ Failed = Callable[[Any, Any, Exception], Awaitable[None]]
 
 RECHECK_SECONDS: Final = 0.25
 """How often a user's pending call is reauthorized. It is polled because expiry and leader loss are not writes."""
+
+_CANCELLATION_SECONDS: Final = 5.0
 
 _END: Final = object()
 
@@ -51,18 +54,19 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
     if handler.response_streaming:
         behaviour = handler.stream_stream if handler.request_streaming else handler.unary_stream
 
-        async def streaming(request: Any, context: Any) -> AsyncIterator[Any]:
+        # Not a generator: gRPC would drop it without closing it if the caller leaves, and log a failed write.
+        async def streaming(request: Any, context: Any) -> None:
             try:
                 check, is_polled = await before(context)
                 async with aclosing(behaviour(request, context)) as responses:
                     if is_polled:
                         while (response := await _await_with_checks(anext(responses, _END), check)) is not _END:
                             check()
-                            yield response
+                            await _write(context, response)
                     else:
                         async for response in responses:
                             check()
-                            yield response
+                            await _write(context, response)
                 succeeded()
             except Exception as error:  # noqa: BLE001 - handed on, never swallowed
                 await failed(request, context, error)
@@ -86,6 +90,15 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
 
     factory = grpc.stream_unary_rpc_method_handler if handler.request_streaming else grpc.unary_unary_rpc_method_handler
     return factory(unary, **serializers)
+
+
+async def _write(context: Any, response: Any) -> None:
+    try:
+        await context.write(response)
+    except grpc.aio.BaseError as error:
+        # The call is over, and gRPC is about to cancel this task. That must not interrupt the servicer's cleanup.
+        await asyncio.sleep(_CANCELLATION_SECONDS)
+        raise asyncio.CancelledError from error
 
 
 async def _await_with_checks(work: Awaitable[T], check: Check) -> T:

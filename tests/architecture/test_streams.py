@@ -67,3 +67,24 @@ def test_the_soak_abandons_every_streaming_method() -> None:
 def test_the_soak_abandons_every_streaming_route_of_the_docker_api() -> None:
     """Add a recipe to tests/lib/soak/streams/docker_calls.py for a new one."""
     assert {" ".join(name.split()[:2]) for name in docker_calls.RECIPES} == docker_calls.streaming_routes()
+
+
+def _yields(node: ast.AST) -> bool:
+    children = [child for child in ast.iter_child_nodes(node) if not isinstance(child, ast.AsyncFunctionDef)]
+    return isinstance(node, ast.Yield) or any(map(_yields, children))
+
+
+def test_no_generator_yields_inside_a_task_group_or_a_timeout() -> None:
+    """Either would cancel the generator's reader, and a task group turns the reader's leaving into an error."""
+    scopes = ("TaskGroup", "unwrapping_task_group", "timeout", "timeout_at")
+    assert [
+        f"{file}:{block.lineno}"
+        for file in DAEMONS
+        for function in nodes_of(file)
+        if isinstance(function, ast.AsyncFunctionDef)
+        and "asynccontextmanager" not in map(dotted, function.decorator_list)
+        for block in ast.walk(function)
+        if isinstance(block, ast.AsyncWith)
+        and any(dotted(getattr(item.context_expr, "func", item)).rpartition(".")[2] in scopes for item in block.items)
+        and _yields(block)
+    ] == []

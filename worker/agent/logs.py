@@ -9,6 +9,7 @@ from functools import partial
 from itertools import islice
 
 from pyswarm.common.dedicated_task import run_in_dedicated_task
+from pyswarm.common.exception_groups import first_error
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.common.rules.log_deduplication import split_into_lines
@@ -91,36 +92,32 @@ class LogPublisher:
                         task.cancel()
 
     async def _serve(self, stub: "logs_pb2_grpc.LogBrokerAsyncStub", subscription: pb.LogSubscription) -> None:
-        try:
-            await stub.PublishLogs(self._messages(subscription))
-        except NotFound:
-            log.debug("the log subscription has no reader any more", subscription=subscription.id)
-        except SwarmError as error:
-            log.warning("failed to publish logs", subscription=subscription.id, reason=error.message)
-
-    async def _messages(self, subscription: pb.LogSubscription) -> AsyncIterator[pb.PublishLogsMessage]:
         ready: asyncio.Queue[pb.LogMessage | None] = asyncio.Queue(MESSAGES_AHEAD_MAX)
-
-        async def read_all() -> None:
+        try:
             async with asyncio.TaskGroup() as group:
-                for task_id in subscription.task_ids:
-                    group.create_task(
-                        self._reader.read(task_id, subscription.options, ready.put), name=f"read-{task_id}"
-                    )
-            await ready.put(None)
-
-        async with asyncio.TaskGroup() as group:
-            reader = group.create_task(read_all(), name="read-logs")
-            try:
-                while (message := await ready.get()) is not None:
-                    lines = iter(
-                        [message] if message.note or subscription.options.in_pieces else split_into_lines(message)
-                    )
-                    while messages := [*islice(lines, BATCH_LINES_MAX)]:
-                        yield pb.PublishLogsMessage(subscription_id=subscription.id, messages=messages)
-                yield pb.PublishLogsMessage(subscription_id=subscription.id, done=True)
-            finally:
+                reader = group.create_task(self._read_all(subscription, ready), name="read-logs")
+                await stub.PublishLogs(_messages(subscription, ready))
                 reader.cancel()
+        except* NotFound:
+            log.debug("the log subscription has no reader any more", subscription=subscription.id)
+        except* Exception as errors:  # noqa: BLE001 - one subscription's failure must not stop the agent
+            log.warning("failed to publish logs", subscription=subscription.id, reason=first_error(errors))
+
+    async def _read_all(self, subscription: pb.LogSubscription, ready: asyncio.Queue[pb.LogMessage | None]) -> None:
+        async with asyncio.TaskGroup() as group:
+            for task_id in subscription.task_ids:
+                group.create_task(self._reader.read(task_id, subscription.options, ready.put), name=f"read-{task_id}")
+        await ready.put(None)
+
+
+async def _messages(
+    subscription: pb.LogSubscription, ready: asyncio.Queue[pb.LogMessage | None]
+) -> AsyncIterator[pb.PublishLogsMessage]:
+    while (message := await ready.get()) is not None:
+        lines = iter([message] if message.note or subscription.options.in_pieces else split_into_lines(message))
+        while messages := [*islice(lines, BATCH_LINES_MAX)]:
+            yield pb.PublishLogsMessage(subscription_id=subscription.id, messages=messages)
+    yield pb.PublishLogsMessage(subscription_id=subscription.id, done=True)
 
 
 def _forget(serving: dict[str, set[asyncio.Task[None]]], subscription_id: str, ended: asyncio.Task[None]) -> None:

@@ -21,8 +21,10 @@ CHUNK = bytes(256 * 1024)
 class Runtime(runtime_pb2_grpc.RuntimeServicer):
     def __init__(self) -> None:
         self.left = asyncio.Event()
+        self.tasks: list[asyncio.Task[Any] | None] = []
 
     async def ReadFiles(self, request: pb.FileRequest, context: Any) -> AsyncIterator[pb.ArchiveChunk]:
+        self.tasks.append(asyncio.current_task())
         try:
             yield pb.ArchiveChunk(data=CHUNK)
             if request.path == "idle":
@@ -30,6 +32,8 @@ class Runtime(runtime_pb2_grpc.RuntimeServicer):
             while True:
                 yield pb.ArchiveChunk(data=CHUNK)
         finally:
+            await asyncio.sleep(0.01)  # a cleanup that must not be cancelled in turn
+            self.tasks.append(asyncio.current_task())
             self.left.set()
 
     async def SaveImages(self, request: pb.SaveImagesRequest, context: Any) -> AsyncIterator[pb.ArchiveChunk]:
@@ -103,6 +107,17 @@ async def test_the_servicer_ends_when_its_reader_leaves(stub: Any, runtime: Runt
     kept_error = await leave(stub, pb.FileRequest(path=path))
     await asyncio.wait_for(runtime.left.wait(), 2)
     assert kept_error is None or kept_error.__traceback__ is not None
+
+
+async def test_a_servicer_that_was_sending_cleans_up_in_its_own_task_and_logs_nothing(
+    stub: Any, runtime: Runtime, caplog: pytest.LogCaptureFixture
+):
+    for _ in range(10):
+        runtime.left.clear()
+        await leave_by_break(stub, pb.FileRequest())
+        await asyncio.wait_for(runtime.left.wait(), 2)
+        assert runtime.tasks[-1] is runtime.tasks[-2]
+    assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
 
 
 def core_calls() -> int:
