@@ -194,6 +194,10 @@ class NodePaths:
         return self.run / "names.sock"
 
     @property
+    def supervisor_lock(self) -> Path:
+        return self.run / "pyswarmd.lock"
+
+    @property
     def supervisor_socket(self) -> Path:
         return self.run / "pyswarmd.sock"
 

@@ -86,7 +86,7 @@ async def _restore_sockets(server: SupervisorServer, engine: EngineDaemon) -> No
 
 def _acquire_node_lock(paths: NodePaths) -> None:
     """Hold the node's lock until this process ends. Raises FailedPrecondition when another pyswarmd holds it."""
-    if not lock_file.try_lock(paths.run / "pyswarmd.lock"):
+    if not lock_file.try_lock(paths.supervisor_lock):
         raise FailedPrecondition(
             f"another pyswarmd already supervises {paths.root}", remedy="Use that one, or stop it first."
         )

@@ -11,6 +11,7 @@ from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.interpreter import check_interpreter
+from pyswarm.common.node.lock_file import is_locked
 from pyswarm.common.retry import poll
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 
@@ -95,7 +96,8 @@ async def _wait_until_responding(settings: Settings, process: "subprocess.Popen[
         async with asyncio.timeout(START_TIMEOUT_SECONDS):
             # Poll: asyncio cannot wait for a socket file to appear without a file watch.
             while not await _is_responding(settings):
-                if process is not None and process.poll() is not None:
+                # It also exits if another pyswarmd, which may not answer yet, was started first.
+                if process is not None and process.poll() is not None and not is_locked(settings.paths.supervisor_lock):
                     raise Unavailable(
                         f"pyswarmd exited during startup with exit status {process.returncode}", remedy=f"See {log}."
                     )

@@ -18,3 +18,15 @@ def try_lock(path: Path) -> bool:
         os.close(descriptor)
         return False
     return True
+
+
+def is_locked(path: Path) -> bool:
+    """Whether a process holds the lock. While this checks, `try_lock` fails."""
+    try:
+        with path.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    except FileNotFoundError:
+        return False
+    return False

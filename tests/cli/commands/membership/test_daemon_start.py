@@ -1,8 +1,10 @@
 """`init` and `join` start pyswarmd where it does not run yet."""
 
 import asyncio
+import fcntl
 import os
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -48,6 +50,23 @@ def test_pyswarmd_is_started_once_in_a_new_session(settings: Settings) -> None:
     (pid,) = started_for(settings.paths.root)
     assert os.getsid(pid) == pid
     assert (settings.paths.logs / "pyswarmd.log").exists()
+
+
+def test_a_pyswarmd_that_is_still_starting_is_waited_for(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`pyswarmd & pyswarm init`: the first one has the node's lock, and answers only after the second has exited."""
+    settings.paths.run.mkdir(parents=True)
+    second: list[subprocess.Popen[bytes]] = []
+    start, answers = daemon._start_in_background, iter([False, False, True])
+
+    async def is_responding(_: Settings) -> bool:
+        return bool(second) and second[0].returncode is not None and next(answers)
+
+    monkeypatch.setattr(daemon, "_start_in_background", lambda s: second.append(start(s)) or second[0])
+    monkeypatch.setattr(daemon, "_is_responding", is_responding)
+    with (settings.paths.run / "pyswarmd.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        asyncio.run(ensure_running(settings))
+    assert next(answers, None) is None
 
 
 def test_an_immediate_exit_of_pyswarmd_is_reported_with_its_log(
