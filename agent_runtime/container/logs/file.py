@@ -6,8 +6,10 @@ entry may be missing then, and the next daemon recreates it.
 """
 
 import asyncio
+import errno
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 
@@ -44,6 +46,9 @@ class ContainerLog:
         self._line_overhead_bytes = line_overhead_bytes
         self._accounted_bytes = 0
         self._is_at_line_end = True
+        self._gaps: dict[str, str | None] = {}
+        """By stream: why output was dropped, until the log says so."""
+        self._latest_at = 0.0
         self._file: _LogFile | None = None
         self._followers: set[Callable[[], None]] = set()
         self._compressor = (
@@ -58,12 +63,13 @@ class ContainerLog:
         unwritten data then stays in the pipe.
         """
         upcoming = peek(pipe) if self._line_overhead_bytes else b""
-        file, capacity = self._current_file()
-        if upcoming:
-            capacity = self._fitting_length(upcoming[:capacity])
-        moved = os.splice(pipe, file.descriptor_of(stream), capacity, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
-        self._account(upcoming[:moved])
-        file.add_entry(stream, moved, now)
+        with self._marking_gaps(stream, now):
+            file, capacity = self._current_file()
+            if upcoming:
+                capacity = self._fitting_length(upcoming[:capacity])
+            moved = os.splice(pipe, file.descriptor_of(stream), capacity, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
+            self._account(upcoming[:moved])
+            file.add_entry(stream, moved, now)
         self._wake()
         return moved
 
@@ -72,6 +78,31 @@ class ContainerLog:
 
     def append(self, data: bytes, stream: str, now: float) -> None:
         """Append the container's output. Raises OSError, for example when the disk is full."""
+        with self._marking_gaps(stream, now):
+            self._append(data, stream, now)
+
+    @contextmanager
+    def _marking_gaps(self, stream: str, now: float) -> Iterator[None]:
+        """Callers drop the output that cannot be written. Say so in the log before the stream's next output."""
+        self._latest_at = now
+        try:
+            if stream in self._gaps:
+                self._mark_gap(stream)
+            yield
+        except BlockingIOError:
+            raise
+        except OSError as error:
+            self._gaps[stream] = error.strerror
+            raise
+
+    def _mark_gap(self, stream: str) -> None:
+        mark = f"[pyswarm: output was dropped here: {self._gaps[stream]}]\n".encode()
+        file, _ = self._current_file()
+        if not file.ends_with(stream, mark):
+            self._append(b"\n" + mark if stream in file.unfinished() else mark, stream, self._latest_at)
+        del self._gaps[stream]
+
+    def _append(self, data: bytes, stream: str, now: float) -> None:
         while data:
             file, capacity = self._current_file()
             written = os.write(file.descriptor_of(stream), data[: self._fitting_length(data[:capacity])])
@@ -114,6 +145,10 @@ class ContainerLog:
 
     def close(self) -> None:
         """End the log and wake its followers."""
+        for stream in list(self._gaps):
+            with suppress(OSError):  # the disk is still full; the daemon's log has the loss
+                self._mark_gap(stream)
+        self._gaps.clear()
         self.is_closed = True
         if self._file is not None:
             self._file.close()
@@ -166,7 +201,7 @@ class _LogFile:
         entry = LogChunk(now, self._unindexed_bytes[stream], stream, stream in self._continued).encode()
         if (written := os.write(self._index, entry)) < ENTRY.size:
             os.ftruncate(self._index, os.fstat(self._index).st_size - written)
-            raise OSError(28, "the disk is full")
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self.size += ENTRY.size
         self._continued.discard(stream)
         self._unindexed_bytes[stream] = 0
@@ -194,6 +229,10 @@ class _LogFile:
                 self.size -= extra  # counted both when the file was opened and when the entry is added
                 self.add_entry(stream, extra, status.st_mtime)
         return True
+
+    def ends_with(self, stream: str, data: bytes) -> bool:
+        descriptor = self.descriptor_of(stream)
+        return os.pread(descriptor, len(data), max(0, os.fstat(descriptor).st_size - len(data))) == data
 
     def unfinished(self) -> frozenset[str]:
         """Return the streams that are in the middle of a line."""

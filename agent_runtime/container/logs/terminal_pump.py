@@ -33,6 +33,7 @@ class TerminalPump:
         self._clock = clock
         self._loop = asyncio.get_running_loop()
         self._is_open = True
+        self._is_failing = False
         self._ended = asyncio.Event()
         self._resume()
 
@@ -58,8 +59,11 @@ class TerminalPump:
             return 0
         try:
             self._target.append(data, "stdout", self._clock.now())
+            self._is_failing = False
         except OSError as error:
-            log.error("dropping a container's output", error=error)
+            if not self._is_failing:
+                log.error("dropping a container's output", error=error)
+            self._is_failing = True
         return len(data)
 
     def resize(self, rows: int, columns: int) -> None:

@@ -152,7 +152,34 @@ async def test_a_new_daemon_on_a_full_disk_leaks_no_descriptors(disk: Path) -> N
     assert len(os.listdir("/proc/self/fd")) == before
     (disk / "others").unlink()
     after.append(b"kept\n", "stdout", time.time())
-    assert await read_all(after, tail=2) == [b"without an entry", b"kept"]
+    assert await read_all(after, tail=3) == [b"without an entry", GAP, b"kept"]
+
+
+GAP = b"[pyswarm: output was dropped here: No space left on device]"
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize("goes_on", [True, False])
+async def test_output_that_was_dropped_on_a_full_disk_leaves_a_mark_on_a_line_of_its_own(
+    disk: Path, pipe: tuple[int, int], goes_on: bool
+) -> None:
+    read, write = pipe
+    log, block_bytes = opened(disk / "log"), os.statvfs(disk).f_bsize
+    log.append(b"oh\n", "stderr", 1.0)
+    log.append(b"x" * block_bytes, "stdout", 1.0)
+    free_space = os.statvfs(disk)
+    (disk / "others").write_bytes(bytes(free_space.f_bavail * free_space.f_frsize))
+    for _ in range(3):
+        os.write(write, b"lost\n")
+        with pytest.raises(OSError, match="No space left"):
+            log.take(read, "stdout", 2.0)
+        os.read(read, 100)
+    (disk / "others").unlink()
+    if goes_on:
+        os.write(write, b"kept\n")
+        assert log.take(read, "stdout", 3.0) == 5
+    log.close()
+    assert await read_all(log) == [b"oh", b"x" * block_bytes, GAP, *[b"kept"] * goes_on]
 
 
 async def test_a_file_that_lost_bytes_with_the_machine_is_left_as_it_is(tmp_path: Path) -> None:
