@@ -65,6 +65,13 @@ def send_signal(process: ProcessId, number: int) -> None:
             os.close(pidfd)
 
 
+def signal_group(leader: ProcessId, number: int) -> None:
+    """Signal the process group of this process. Does nothing if it has exited."""
+    if start_ticks(leader.pid) == leader.start_ticks:
+        with suppress(ProcessLookupError):
+            os.killpg(leader.pid, number)
+
+
 def wait_for_exit(pidfd: int, seconds: float | None) -> bool:
     """Return whether the process exits in time."""
     poll = select.poll()

@@ -8,12 +8,14 @@ import fcntl
 import os
 import stat
 import struct
+import termios
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import openat2, statfs_kind
 
 _DEVPTS_MAGIC = 0x1CD1
 _PTMX = os.makedev(5, 2)
+_LOCAL_MODES = 3
 _FLAGS = os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC
 
 
@@ -26,6 +28,21 @@ def open_pair(devpts: int) -> tuple[int, int]:
     except BaseException:
         os.close(master)
         raise
+
+
+def awaits_input(master: int) -> bool:
+    """Whether a program on the terminal waits for input, such as a shell at its prompt. Raises OSError."""
+    slave = fcntl.ioctl(master, n.TIOCGPTPEER, _FLAGS | os.O_NONBLOCK)
+    try:
+        # Line editors and full-screen programs leave canonical mode, and a shell restores it for each command.
+        if not termios.tcgetattr(slave)[_LOCAL_MODES] & termios.ICANON:
+            return True
+        os.read(slave, 0)  # EAGAIN while another reader is blocked: see `atomic_read_lock` in n_tty.c
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(slave)
+    return False
 
 
 def devpts_of(root: int) -> int | None:

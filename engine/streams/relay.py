@@ -76,3 +76,4 @@ class Relay:
         await self._detached.wait()
         if self.outcome is None:
             self._client.wire.close()
+            await self._call.send(pb.ExecInput(hang_up=True))

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -188,6 +189,46 @@ async def test_an_exec_continues_when_its_caller_disconnects(host: RuntimeHost) 
     call.cancel()
     result = await execute(host, *sh("sleep 0.3; ps | grep -c '[w]hile'"))
     assert result.stdout.split() == [b"1"]
+
+
+async def abandoned(host: RuntimeHost, script: str, *, then: Sequence[pb.ExecInput] = (), **config: Any) -> int:
+    """Run a script with open input, disconnect at its first output, and return its pid."""
+    call = host.stub.ExecContainer(iter(inputs(*sh(script), then=then, stdin=True, **config)))
+    pid: int = (await call.read()).pid
+    while b"up" not in (await call.read()).stdout:
+        pass
+    call.cancel()
+    return pid
+
+
+async def test_an_exec_that_got_no_input_reads_its_end_when_the_caller_disconnects(host: RuntimeHost) -> None:
+    await host.gone(await abandoned(host, "echo up; cat && touch /empty"))
+    assert (await execute(host, "ls", "/empty")).code == 0
+
+
+async def test_input_that_broke_off_ends_the_exec_and_is_not_taken_for_complete(host: RuntimeHost) -> None:
+    half = [pb.ExecInput(data=b"up\n")]
+    await host.gone(await abandoned(host, "(cat; touch /half); touch /half", then=half))
+    assert (await execute(host, *sh("ps | grep '[c]at$' || ls /half"))).code == 1
+
+
+async def test_an_exec_whose_input_was_complete_continues_without_its_caller(host: RuntimeHost) -> None:
+    whole = [pb.ExecInput(data=b"all\n"), pb.ExecInput(close=True)]
+    await host.gone(await abandoned(host, "cat; echo up; sleep 0.3; touch /whole", then=whole))
+    assert (await execute(host, "ls", "/whole")).code == 0
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("reader", ["cat", "sh", "vi"])
+async def test_a_terminal_without_a_caller_is_hung_up_once_it_waits_for_input(host: RuntimeHost, reader: str) -> None:
+    await host.gone(await abandoned(host, f"echo up; sleep 2.5; touch /before-{reader}; exec {reader}", tty=True))
+    assert (await execute(host, "ls", f"/before-{reader}")).code == 0
+
+
+@pytest.mark.long
+async def test_a_caller_that_only_awaits_the_exit_status_gets_that_of_the_hangup(host: RuntimeHost) -> None:
+    result = await execute(host, "cat", then=[pb.ExecInput(hang_up=True)], tty=True, stdin=True)
+    assert result.code == 128 + signal.SIGHUP
 
 
 async def test_an_exec_outlives_the_daemon_and_is_not_mistaken_for_a_later_one(host: RuntimeHost) -> None:
