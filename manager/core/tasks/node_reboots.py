@@ -1,6 +1,5 @@
 """Read from the store which node is away for a rolling reboot (pure). manager/features/reboots carries it out."""
 
-from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, RebootPhase, Reboots, RebootState, RebootStep
@@ -44,11 +43,10 @@ def is_awaited(snapshot: Snapshot, node_id: str) -> bool:
 
 
 def rebooting_node_ids(snapshot: Snapshot) -> frozenset[str]:
-    """Return the nodes that are out of service on purpose. A missed deadline stops the operation, and ends this."""
+    """Return the nodes that were asked to reboot and are away. A missed deadline stops the operation, and ends this."""
     step = active_step(snapshot)
-    if step is None or (step.phase is not RebootPhase.REBOOTING and is_lost(snapshot.node(step.node_id))):
-        return frozenset()
-    return frozenset([step.node_id])
+    node = snapshot.node(step.node_id) if step is not None and step.phase is RebootPhase.REBOOTING else None
+    return frozenset() if node is None or node.status.state is NodeState.READY else frozenset([node.id])
 
 
 def is_held_for_reboot(snapshot: Snapshot, node: Node) -> bool:

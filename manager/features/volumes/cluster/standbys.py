@@ -11,7 +11,7 @@ from typing import Final
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.manager.core.isolation import Isolate, no_isolation
-from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
+from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, rebooting_node_ids
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
@@ -118,7 +118,8 @@ class _StandbyChooser:
         return "" if current is None else current.id
 
     def _can_keep_standby(self, volumes: Sequence[ManagedVolume], node: Node) -> bool:
-        if node.id in rebooting_node_ids(self._snapshot):
+        is_held = is_held_for_reboot(self._snapshot, node) and node.status.state is NodeState.READY
+        if is_held or node.id in rebooting_node_ids(self._snapshot):
             return True
         if node.status.state is not NodeState.READY:
             return self._now < max(node.status.changed_at, self._pools.since) + REPLACE_AFTER_SECONDS

@@ -171,9 +171,19 @@ def test_a_node_that_is_lost_before_it_is_asked_to_reboot_is_not_a_planned_absen
     world = serving_world()
     world.start("n2")
     world.run_to(RebootPhase.DRAINING)
-    assert rebooting_node_ids(world.snapshot) == {"n2"}
     world.kill("n2")
     assert not rebooting_node_ids(world.snapshot)
+
+
+def test_alerts_are_held_back_only_while_the_node_is_away():
+    world = serving_world()
+    world.start("n2")
+    held_phases = set()
+    while (operation := world.operation).is_unfinished:
+        assert rebooting_node_ids(world.snapshot) == world.dead
+        held_phases |= {operation.step.phase} if operation.step and world.dead else set()
+        world.tick()
+    assert held_phases == {RebootPhase.REBOOTING}
 
 
 def test_skipping_continues_without_a_worker_that_stays_off():
