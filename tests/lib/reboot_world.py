@@ -1,6 +1,7 @@
 """A `ClusterVolumeWorld` with the planner of rolling reboots, and machines that reboot when they are asked to."""
 
 from collections.abc import Callable, Sequence
+from math import inf
 from typing import Any
 
 from lib.cluster_volume_world import ClusterVolumeWorld
@@ -12,11 +13,12 @@ from pyswarm.manager.features.reboots import requests
 from pyswarm.manager.features.reboots.checks import ClusterHealth
 from pyswarm.manager.features.reboots.planner import plan_reboots
 from pyswarm.manager.store.changes import Change, Create, Update
-from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.objects import Listeners, Node, Task
 from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, RebootPhase, Reboots, RebootState
-from pyswarm.proto.model.states import Availability, Role
+from pyswarm.proto.model.states import Availability, Role, TaskState
 
 BOOT_SECONDS = 40.0
+APP_START_SECONDS = 10.0
 
 
 class RebootWorld(ClusterVolumeWorld):
@@ -126,3 +128,59 @@ class RebootWorld(ClusterVolumeWorld):
         super()._commit(
             [type(c)(replace(c.object, updated_at=now)) if isinstance(c, Create | Update) else c for c in changes]
         )
+
+
+class AwkwardWorld(RebootWorld):
+    """The image `app` has no health check. Ten seconds after its start it listens, or exits unless `db` runs.
+
+    `down_seconds` is how long the service `app` has not been able to answer, from the first time that it did.
+    """
+
+    def __init__(self, nodes: int = 3, *, managers: int = 1) -> None:
+        super().__init__(nodes, managers=managers)
+        self.down_seconds = 0.0
+        self.app_crashes = 0
+        self._started_at: dict[str, float] = {}
+        self._observed_at = inf
+        self._was_serving = True
+
+    @property
+    def is_serving(self) -> bool:
+        """Every running task gets requests, whether it listens or not."""
+        tasks = [task for task in self.running("app") if task.is_wanted]
+        return bool(self.running("db") and tasks) and all(t.status.listeners == Listeners((8000,)) for t in tasks)
+
+    def round(self, *, not_after: float = inf) -> float | None:
+        if self.snapshot.service_by_name("app") and (self._observed_at < inf or self.is_serving):
+            self.down_seconds += 0.0 if self._was_serving else self.clock.now() - self._observed_at
+            self._observed_at, self._was_serving = self.clock.now(), self.is_serving
+        self._started_at = {
+            id: at for id, at in self._started_at.items() if (task := self.snapshot.task(id)) and task.is_live
+        }
+        is_starting = bool(self._started_at)
+        wake_at = super().round(not_after=min(not_after, self.clock.now() + 1) if is_starting else not_after)
+        if wake_at is None and self._started_at:
+            self.clock.advance(1)
+            return self.clock.now()
+        return wake_at
+
+    def _agent_step(self, task: Task) -> bool:
+        if self._image(task) != "app" or task.desired_state is not TaskState.RUNNING or task.state < TaskState.READY:
+            return super()._agent_step(task)
+        is_held = task.port_wait is not None and task.port_wait.is_held
+        if task.state is TaskState.READY:
+            self._started_at[task.id] = self.clock.now()
+            return self._report(task, TaskState.STARTING if is_held else TaskState.RUNNING)
+        if task.state is TaskState.STARTING and not is_held:
+            return self._report(task, TaskState.RUNNING)
+        if self.clock.now() < self._started_at.get(task.id, inf) + APP_START_SECONDS:
+            return False
+        del self._started_at[task.id]
+        if not self.running("db") or "app" in self.broken:
+            self.app_crashes += 1
+            return self._report(task, TaskState.FAILED, "task: non-zero exit (1)")
+        if task.state is TaskState.STARTING:
+            self._report(task, TaskState.RUNNING)
+        running = self.snapshot.task(task.id)
+        assert running is not None
+        return self.apply([Update(replace(running, status=replace(running.status, listeners=Listeners((8000,)))))])

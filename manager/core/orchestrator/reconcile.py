@@ -24,6 +24,7 @@ from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.core.orchestrator.jobs import reconcile_job
 from pyswarm.manager.core.orchestrator.moves.drain import decide_moves, reason_to_move
+from pyswarm.manager.core.orchestrator.moves.drain_order import tasks_that_leave_last
 from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.core.orchestrator.moves.rebalance import can_be_rebalanced, rebalance, should_rebalance
 from pyswarm.manager.core.orchestrator.moves.volume_moves import (
@@ -70,6 +71,7 @@ from pyswarm.manager.core.orchestrator.updates.start_first_capacity import Start
 from pyswarm.manager.core.orchestrator.volume_records import record_folder_locations, record_volume_locations
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
 from pyswarm.manager.core.tasks.conditions import is_node_fault, was_stopped_for_volume
+from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import (
     accepts_new_tasks,
@@ -146,7 +148,8 @@ class _Pass:
         self.service_after = service
         self.has_adopted_version = False
         self.extra: list[Change] = []
-        self.recheck_times: list[float] = []
+        self.leaving_last = tasks_that_leave_last(snapshot, service, self.table.slots.values(), now=now)
+        self.recheck_times = list(self.leaving_last.values())
         self.reasons: list[str] = []
 
     def plan(self) -> Plan:
@@ -242,7 +245,12 @@ class _Pass:
                 self.eviction_reasons[key] = why
         return why
 
+    def _leaves_last(self, slot: Slot) -> bool:
+        return any(task.id in self.leaving_last for task in slot.live)
+
     def _is_moving(self, task: Task) -> bool:
+        if task.id in self.leaving_last:
+            return True
         if self.has_cluster_volumes:
             return self._waits_for_volume_move(task)
         # A task that is tied to its data cannot be replaced elsewhere, so it leaves only when it must.
@@ -358,8 +366,10 @@ class _Pass:
         slots = self._slots()
         for key, slot in slots.items():
             node = self.snapshot.node(str(key))
-            if not self._is_slot_eligible(slot) and not is_lost(node):
-                why = "its node is no longer eligible for this service" + (f" (index {node.version})" if node else "")
+            if self._is_slot_eligible(slot) or node is None or is_lost(node) or self._leaves_last(slot):
+                continue
+            if not (is_drained(node) and is_held_for_reboot(self.snapshot, node)):  # which keeps the slot's history
+                why = f"its node is no longer eligible for this service (index {node.version})"
                 for task in slot.tasks:
                     self._set_desired_state(task, TaskState.REMOVE, why)
         for node in self.snapshot.nodes():
@@ -393,7 +403,7 @@ class _Pass:
         if self.has_cluster_volumes:
             return  # the tasks follow their volumes (volume_moves.py)
         slots = self._slots()
-        step = decide_moves(self.snapshot, self.service, slots, now=self.now)
+        step = decide_moves(self.snapshot, self.service, slots, staying_ids=self.leaving_last, now=self.now)
         for task in step.unmark:
             self._put(replace(self.tasks[task.id], move=None))
         for task, why in step.stop:
@@ -495,6 +505,8 @@ class _Pass:
             return ""
         if removal:
             return removal
+        if self._leaves_last(slot):
+            return "its task can run only on a node that is drained"
         newest = slot.newest
         if is_node_fault(newest) and (retry_at := retry_after_node_fault(slot, newest, now=self.now)) > self.now:
             self.recheck_times.append(retry_at)
@@ -515,8 +527,8 @@ class _Pass:
                     self._set_desired_state(task, TaskState.RUNNING)
 
     def _await_ports(self) -> None:
-        if self.service.spec_version == 1 or self.service_after.spec_version != self.service.spec_version:
-            return  # nothing was ever replaced, or a rollback has just begun
+        if self.service_after.spec_version != self.service.spec_version:
+            return  # a rollback has just begun
         waits = PortWaits(self.snapshot, self.service_after, self._slots(), now=self.now)
         for task in waits.changed_tasks(self.created):
             if task.id in self.created:

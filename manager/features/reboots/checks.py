@@ -1,6 +1,6 @@
 """Which nodes can be rebooted, in which order, and whether the cluster can spare one now (pure)."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Final, NamedTuple
 
 from pyswarm.common.rules.agent_features import REBOOTS
@@ -10,8 +10,10 @@ from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.quorum import is_current_voter, is_majority
 from pyswarm.common.rules.slot_health import STABLE_SECONDS, SlotHealth, is_ready, stable_at
-from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.common.rules.task_waits import waits_for_volume_operation
+from pyswarm.common.specs.cluster_volumes import cluster_options, has_cluster_mount
 from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.orchestrator.moves.drain_order import DrainOrder
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -61,7 +63,7 @@ def turn_order(health: ClusterHealth, node: Node) -> tuple[bool, bool, str, str]
     return node.id in health.voter_ids, node.id == health.leader_id, node_name(node), node.id
 
 
-def refusal(snapshot: Snapshot, node: Node, health: ClusterHealth) -> Obstacle | None:
+def refusal(snapshot: Snapshot, node: Node, health: ClusterHealth, *, now: float) -> Obstacle | None:
     """Return why the node cannot be rebooted, however long the operation waits."""
     if REBOOTS not in node.description.features or not node.description.instance_id:
         return Obstacle(
@@ -81,10 +83,11 @@ def refusal(snapshot: Snapshot, node: Node, health: ClusterHealth) -> Obstacle |
                 "Drain it, reboot it by hand and run `pyswarm unlock` on it.",
             )
     if node.spec.availability is Availability.PAUSE and not is_held_for_reboot(snapshot, node):
-        services = filter(None, (snapshot.service(t.service_id) for t in snapshot.tasks_of_node(node.id) if t.is_live))
-        if name := min((service.spec.name for service in services if _has_data(service)), default=""):
+        order = DrainOrder(snapshot, node, now=now)
+        replicas = ((service, task) for service, task in order.tasks() if task.is_live and service.spec.mode.replicated)
+        if name := min((s.spec.name for s, task in replicas if _has_data(s) or order.is_bound(s, task)), default=""):
             return Obstacle(
-                f"it is paused, so service {name} could not start again with its data there",
+                f"it is paused, so service {name} could not start again there, and cannot move",
                 f"Run `pyswarm node update --availability active {node.id}` first.",
             )
     return None
@@ -167,6 +170,19 @@ def stability_obstacles(
             yield service_obstacle(service, "has tasks that have not kept running for a minute")
 
 
+def has_stranded_task(snapshot: Snapshot, node: Node, excused_ids: Container[str], *, now: float) -> bool:
+    """Whether a task of the drained node has ended, and its slot stays empty until the node takes tasks again."""
+    order, assessor = DrainOrder(snapshot, node, now=now), Assessor(snapshot, now=now)
+    ended = [(service, task) for service, task in order.tasks() if not task.is_live and service.id not in excused_ids]
+    for service, task in {s.id: (s, task) for s, task in ended if s.spec.mode.replicated}.values():
+        if has_cluster_mount(service.spec.task_template) or order.is_bound(service, task):
+            empty = (s.task for s in assessor.assess(service).slots if s.node_id == node.id and not s.is_filled)
+            if any(t.state is TaskState.PENDING and t.status.err and not waits_for_volume_operation(t) for t in empty):
+                return True
+    failed = (task for service, task in ended if service.spec.mode.is_per_node and task.state.is_failure)
+    return any(task.status.timestamp >= node.availability_since for task in failed)
+
+
 def service_obstacle(service: Service, state: str) -> Obstacle:
     return Obstacle(f"service {service.spec.name} {state}", f"`pyswarm why {service.spec.name}` explains it.")
 
@@ -185,10 +201,8 @@ def _is_stuck(slot: SlotHealth) -> bool:
 
 
 def _has_data(service: Service) -> bool:
-    has_mounts = follows_volumes(service.spec.task_template) or bool(
-        preferred_host_paths(service.spec) or protected_folders(service.spec)
-    )
-    return has_mounts and service.spec.mode.replicated is not None
+    spec = service.spec
+    return follows_volumes(spec.task_template) or bool(preferred_host_paths(spec) or protected_folders(spec))
 
 
 def _has_stale_standby(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, now: float) -> bool:

@@ -24,6 +24,7 @@ from pyswarm.proto.model.reboots import REBOOTS_ID, Reboots, RebootState
 POLL_SECONDS: Final = 1.0
 """A running operation depends on Raft's progress and on pool reports, which are not in the store."""
 
+PAUSE_SECONDS_MIN: Final = 0.1
 WINDOW_POLL_SECONDS: Final = 30.0
 
 HealthReader = Callable[[Snapshot], ClusterHealth]
@@ -73,12 +74,14 @@ class RebootLoop:
                 new_id=self._entropy.new_id,
             )
             # The checks read every task, so a large cluster is polled less often.
-            pause_seconds = max(POLL_SECONDS, 4 * (self._clock.monotonic() - decided_at))
+            pause_seconds = max(PAUSE_SECONDS_MIN, 4 * (self._clock.monotonic() - decided_at))
             await self._writer.write(plan.changes)
             log_decision(plan, subject="rolling reboot")
             if hands_over:
                 await self._consensus.transfer_leadership()
+                pause_seconds += POLL_SECONDS
             if is_running or plan.changes:
                 await asyncio.sleep(pause_seconds)
+                await self._store.wait_for_change(snapshot.version, ["task", "node"], timeout_seconds=POLL_SECONDS)
             else:
                 await self._store.wait_for_change(snapshot.version, ["reboots"], timeout_seconds=WINDOW_POLL_SECONDS)

@@ -4,8 +4,10 @@ One node at a time goes through the phases of `RebootPhase`. Each step is one co
 node, so any leader can continue. checks.py says what to wait for, and requests.py starts, resumes and cancels.
 """
 
-from collections.abc import Callable, Iterator
+import math
+from collections.abc import Callable
 from itertools import chain
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -14,9 +16,10 @@ from pyswarm.common.rules.host_data import host_data_paths
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.operations.nodes import volume_operation_on
-from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline, starts_first
+from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline, starts_first, tasks_left_on
+from pyswarm.manager.core.orchestrator.moves.drain_order import DrainOrder
 from pyswarm.manager.core.orchestrator.moves.rebalance import SETTLED_SECONDS, rebalance
-from pyswarm.manager.core.orchestrator.slots import slots_of
+from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
 from pyswarm.manager.core.tasks.node_reboots import holds
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost
 from pyswarm.manager.features.reboots.checks import (
@@ -24,6 +27,7 @@ from pyswarm.manager.features.reboots.checks import (
     Obstacle,
     cluster_obstacles,
     degraded_service_ids,
+    has_stranded_task,
     last_replicas_refusal,
     node_obstacles,
     refusal,
@@ -58,8 +62,8 @@ QUIET_SECONDS: Final = 15.0
 EVICTION_MARGIN_SECONDS: Final = 10.0
 """A drain whose replacements do not run is given up this long before its timeout would stop the old tasks."""
 
-REBALANCED_TASKS_MAX: Final = 200
-"""Keeps the last commit small."""
+TASK_CHANGES_MAX: Final = 200
+"""Keeps a commit small."""
 
 CONTINUE_REMEDY: Final = "Then run `pyswarm node reboot --resume`, or end the operation with --cancel."
 _RETURN_REMEDY: Final = (
@@ -111,7 +115,22 @@ def _next_turn(
     services = filter(None, map(snapshot.service, operation.moved_service_ids))
     marks, _ = rebalance(snapshot, filter(_is_free_to_move, services), now=now)
     completed = replace(operation, state=RebootState.COMPLETED, ended_at=now, pending_node_ids=(), results=results)
-    return _commit(reboots, completed, "the rolling reboot is complete", *marks.changes[:REBALANCED_TASKS_MAX])
+    return _commit(reboots, completed, "the rolling reboot is complete", *marks.changes[:TASK_CHANGES_MAX])
+
+
+def _shortened_backoffs(snapshot: Snapshot, step: RebootStep, *, now: float) -> tuple[Update, ...]:
+    """End the backoff of tasks that crashed while those of the node, such as a database that they need, were away."""
+    tasks = (task for task in snapshot.tasks_of_node(step.node_id) if task.created_at < step.since + SETTLED_SECONDS)
+    # A task is also written when it begins to listen.
+    back_at = max((task.updated_at for task in tasks if task.state is TaskState.RUNNING), default=0.0)
+    updates = []
+    for service in snapshot.services() if now < back_at + 2 * SETTLED_SECONDS else ():
+        for task in snapshot.tasks_of_service(service.id):
+            start_after = max(now, task.created_at + service.spec.task_template.restart_policy.delay_seconds)
+            is_backing_off = task.desired_state is TaskState.READY and task.start_after > start_after
+            if is_backing_off and task.created_at < back_at + SETTLED_SECONDS:
+                updates.append(Update(replace(task, start_after=start_after)))
+    return tuple(updates)
 
 
 def _is_free_to_move(service: Service) -> bool:
@@ -143,6 +162,7 @@ class _Turn:
         self._snapshot, self._reboots, self._node, self._health = snapshot, reboots, node, health
         self._operation, self._step = reboots.operation, reboots.operation.step
         self._now, self._leader_since, self._new_id = now, leader_since, new_id
+        self._order = DrainOrder(snapshot, node, now=now)
         self._must_hand_over = False
 
     def decide(self) -> RebootDecision:
@@ -180,7 +200,7 @@ class _Turn:
             return "the window ended"
         if self._operation.if_required and not node.description.reboot_reason:
             return NOT_REQUIRED
-        obstacle = refusal(self._snapshot, node, self._health) or last_replicas_refusal(
+        obstacle = refusal(self._snapshot, node, self._health, now=self._now) or last_replicas_refusal(
             self._snapshot, node, self._operation.degraded_service_ids, now=self._now
         )
         return "" if obstacle is None else f"{obstacle.reason}. {obstacle.remedy}"
@@ -188,44 +208,52 @@ class _Turn:
     # -- the phases
 
     def _prepare(self) -> Plan:
+        node, is_paused = self._node, self._step.phase is RebootPhase.PAUSED
         obstacles = cluster_obstacles(self._snapshot, self._operation, self._health, now=self._now)
         if obstacle := self._own_obstacle() or next(obstacles, None) or self._leadership_obstacle():
+            if is_paused and node.spec.availability is not self._step.earlier_availability:
+                return self._release()
             return self._wait(obstacle)
-        tasks = [task for task in self._snapshot.tasks_of_node(self._node.id) if task.is_live]
+        # A global job's task that has yet to be assigned never will be, on a paused node.
+        tasks = [t for t in self._snapshot.tasks_of_node(node.id) if t.is_live and t.state >= TaskState.ASSIGNED]
         services = self._services_of(tasks)
         job = next((service for service in services if service.spec.mode.is_job), None)
-        if job is not None and not is_drained(self._node):
-            if self._step.phase is RebootPhase.PAUSED:
+        if job is not None and not is_drained(node):
+            if is_paused and node.spec.availability is Availability.PAUSE:
                 return self._wait(service_obstacle(job, "is a job that still runs on the node"))
             return self._enter_with(RebootPhase.PAUSED, Availability.PAUSE)
         moved_ids = {*self._operation.moved_service_ids, *(s.id for s in services if s.spec.mode.replicated)}
         self._operation = replace(self._operation, moved_service_ids=tuple(sorted(moved_ids)))
-        if is_drained(self._node):
+        if is_drained(node):
             return self._enter(RebootPhase.DRAINING, earlier_availability=Availability.DRAIN)
         return self._enter_with(RebootPhase.DRAINING, Availability.DRAIN)
 
     def _drain(self) -> Plan:
-        node, now = self._node, self._now
-        remaining = [
-            t for t in self._snapshot.tasks_of_node(node.id) if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING
-        ]
-        starting = next(self._starting_services(), None)
-        obstacle = self._own_obstacle() or next(node_obstacles(self._snapshot, self._operation, self._health), None)
-        to_move = self._services_of([task for task in remaining if task.is_live])
-        if to_move and holds(self._step, node) and now < drain_deadline(node):
-            if obstacle is None and starting is None and self._is_quiet():
+        """Wait for the tasks that can move. Then stop the others, and reboot as soon as they have stopped."""
+        snapshot, node, now = self._snapshot, self._node, self._now
+        obstacle = self._own_obstacle() or next(node_obstacles(snapshot, self._operation, self._health), None)
+        is_held, deadline = holds(self._step, node), self._eviction_deadline()
+        excused_ids = frozenset(self._operation.degraded_service_ids)
+        if is_held and (obstacle or now < deadline) and has_stranded_task(snapshot, node, excused_ids, now=now):
+            return self._release()
+        start_times = self._order.start_times(self._operation.moved_service_ids)
+        starts = [(at, service) for service, at in start_times if service.id not in excused_ids]
+        started_at, slowest = max(starts, key=itemgetter(0), default=(0.0, None))
+        if obstacle is None and slowest is not None and now < min(started_at, deadline):
+            obstacle = service_obstacle(slowest, "is starting on another node")
+        obstacle = obstacle or self._leadership_obstacle()
+        if is_held and now < deadline and any(task.is_live for _, task in self._order.tasks()):
+            if obstacle is None and (not self._order.has_movable_tasks() or self._is_quiet()):
                 return self._end_drain()
-            # The drain timeout does not apply to a task while its cluster volumes are being moved.
-            endangered = next((s for s in to_move if not has_cluster_mount(s.spec.task_template)), None)
             margin_seconds = min(EVICTION_MARGIN_SECONDS, node.spec.drain_timeout_seconds / 10)
-            if endangered and (obstacle or starting) and now >= drain_deadline(node) - margin_seconds:
-                cause = service_obstacle(starting or endangered, "did not move within the node's drain timeout")
-                return self._stop(cause.reason, f"{cause.remedy} {CONTINUE_REMEDY}")
-        if obstacle is None and remaining:
+            # A replacement that runs, and is only being watched, is no reason to give up.
+            if obstacle is not None and now >= deadline - margin_seconds and not now < started_at < math.inf:
+                if slowest is not None and now < started_at:
+                    obstacle = service_obstacle(slowest, "did not move within the node's drain timeout")
+                return self._stop(obstacle.reason, f"{obstacle.remedy} {CONTINUE_REMEDY}")
+        if obstacle is None and tasks_left_on(snapshot, node.id):
             obstacle = Obstacle("tasks are still leaving the node", f"`pyswarm node ps {node.id}` lists them.")
-        if obstacle is None and starting is not None:
-            obstacle = service_obstacle(starting, "is starting on another node")
-        if obstacle := obstacle or self._leadership_obstacle():
+        if obstacle is not None:
             return self._wait(obstacle, WAIT_SECONDS + node.spec.drain_timeout_seconds)
         unchanged = Expect("node", node.id, node.version)
         instance_id = node.description.instance_id
@@ -245,6 +273,8 @@ class _Turn:
         return self._stop(f"it {state} after {self._operation.timeout_seconds:g} s", _RETURN_REMEDY)
 
     def _recover(self) -> Plan:
+        if restarts := _shortened_backoffs(self._snapshot, self._step, now=self._now):
+            return Plan(restarts[:TASK_CHANGES_MAX], why=f"the tasks of node {self._step.hostname} are back")
         # Services may still fail, and the other nodes need time to learn the node's new tasks.
         if 0 <= self._now - self._step.since < SETTLED_SECONDS:
             return Plan()
@@ -280,24 +310,17 @@ class _Turn:
     def _services_of(self, tasks: list[Task]) -> list[Service]:
         return list(filter(None, map(self._snapshot.service, sorted({task.service_id for task in tasks}))))
 
-    def _moved_services(self) -> Iterator[Service]:
-        service_ids = {*self._operation.moved_service_ids} - {*self._operation.degraded_service_ids}
-        return filter(None, map(self._snapshot.service, sorted(service_ids)))
-
-    def _starting_services(self) -> Iterator[Service]:
-        """Yield the services with a slot whose newest task has found a node, and is starting or has failed there."""
-        for service in self._moved_services():
-            slots = slots_of(service, self._snapshot.tasks_of_service(service.id)).values()
-            if any(self._is_starting(slot.newest) for slot in slots):
-                yield service
-
-    def _is_starting(self, task: Task) -> bool:
-        has_failed = task.state.is_failure and task.created_at >= self._step.since
-        return has_failed or (task.is_wanted and TaskState.PENDING < task.state < TaskState.RUNNING)
+    def _eviction_deadline(self) -> float:
+        """Return when the first of the node's tasks is stopped regardless. Only some wait for the moves of volumes."""
+        live = ((service, task) for service, task in self._order.tasks() if task.is_live)
+        if all(has_cluster_mount(s.spec.task_template) or self._order.leaves_last(s, task) for s, task in live):
+            return eviction_deadline(self._snapshot, self._node)
+        return drain_deadline(self._node)
 
     def _is_quiet(self) -> bool:
-        tasks = (task for service in self._moved_services() for task in self._snapshot.tasks_of_service(service.id))
-        changed_at = max(self._step.since, self._leader_since, *(task.updated_at for task in tasks))
+        service_ids = {*self._operation.moved_service_ids} - {*self._operation.degraded_service_ids}
+        tasks = chain.from_iterable(map(self._snapshot.tasks_of_service, service_ids))
+        changed_at = max(self._node.availability_since, self._leader_since, *(task.updated_at for task in tasks))
         return self._now - changed_at >= QUIET_SECONDS
 
     def _is_overdue(self, seconds: float) -> bool:
@@ -306,7 +329,7 @@ class _Turn:
     # -- changes
 
     def _enter(self, phase: RebootPhase, *changes: Change, **fields: Any) -> Plan:
-        step = replace(self._step, phase=phase, since=self._now, **fields)
+        step = replace(self._step, phase=phase, **{"since": self._now, **fields})
         why = f"node {step.hostname} is {phase.name.lower()}"
         return _commit(self._reboots, replace(self._operation, step=step, message=""), why, *changes)
 
@@ -314,14 +337,22 @@ class _Turn:
         node, now = self._node, self._now
         earlier = self._step.earlier_availability if holds(self._step, node) else node.spec.availability
         changed = replace(node, spec=replace(node.spec, availability=availability), availability_since=now)
-        return self._enter(phase, Update(changed), earlier_availability=earlier, availability_since=now)
+        # A turn may alternate between pausing and draining, so both have one deadline.
+        since = now if self._step.phase is RebootPhase.CHECKING else self._step.since
+        return self._enter(phase, Update(changed), since=since, earlier_availability=earlier, availability_since=now)
+
+    def _release(self) -> Plan:
+        """Let the node take tasks again, because the pause or the drain may prevent what the turn waits for."""
+        return self._enter_with(RebootPhase.PAUSED, self._step.earlier_availability)
 
     def _end_drain(self) -> Plan:
         """Let the drain timeout pass now. The remaining tasks then stop as usual, and wait for the node."""
-        since = self._now - self._node.spec.drain_timeout_seconds - 1
-        operation = replace(self._operation, step=replace(self._step, availability_since=since))
+        node = self._node
+        while eviction_deadline(self._snapshot, node) >= self._now:  # finished moves of volumes have extended it
+            node = replace(node, availability_since=node.availability_since - node.spec.drain_timeout_seconds - 1)
+        operation = replace(self._operation, step=replace(self._step, availability_since=node.availability_since))
         why = f"the tasks left on node {self._step.hostname} cannot run elsewhere"
-        return _commit(self._reboots, operation, why, Update(replace(self._node, availability_since=since)))
+        return _commit(self._reboots, operation, why, Update(node))
 
     def _wait(self, obstacle: Obstacle, seconds: float = WAIT_SECONDS) -> Plan:
         if not self._is_overdue(seconds):

@@ -165,7 +165,7 @@ def _start_refusal(
 ) -> Obstacle | None:
     if is_lost(node):
         return Obstacle("it is down", f"`pyswarm why {node.id}` explains it.")
-    return refusal(snapshot, node, health) or last_replicas_refusal(snapshot, node, degraded_ids, now=now)
+    return refusal(snapshot, node, health, now=now) or last_replicas_refusal(snapshot, node, degraded_ids, now=now)
 
 
 def _check_idle(snapshot: Snapshot, now: float) -> None:

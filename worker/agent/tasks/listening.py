@@ -67,7 +67,7 @@ class ListenerWatch:
         """Start polling, unless it has already started or ended."""
         if not (self._may_begin and self._container.is_running):
             return
-        if has_target_ports(self._record.accepted):
+        if has_target_ports(self._record.accepted) or self._record.accepted.task.port_wait is not None:
             self._may_begin = False
             if await self._poll(self._record.status.listeners) is not None:
                 self._watcher = group.create_task(self._watch(), name="listeners")

@@ -6,7 +6,7 @@ service's move configuration limits how many slots are disrupted at once, whatev
 in any case once its timeout is over (reconcile.py); a marked task that could not be moved in time stays where it is.
 """
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -42,8 +42,10 @@ class MoveStep(Struct, frozen=True):
     recheck_times: tuple[float, ...] = ()
 
 
-def decide_moves(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, now: float) -> MoveStep:
-    """Return the next step of all moves of a service."""
+def decide_moves(
+    snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], *, staying_ids: Container[str] = (), now: float
+) -> MoveStep:
+    """Return the next step of all moves of a service. The tasks in `staying_ids` do not move yet (drain_order.py)."""
     stop: list[tuple[Task, str]] = []
     unmark: list[Task] = []
     recheck_times: list[float] = []
@@ -75,7 +77,7 @@ def decide_moves(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, S
             elif not staying and not has_stopping_task(snapshot, slot.tasks):
                 start_after = _may_start_at(service, slot, now)
                 recheck_times += [] if start_after is None else [start_after]
-                if start_after is not None and start_after <= now:
+                if start_after is not None and start_after <= now and slot.live[0].id not in staying_ids:
                     waiting.append((slot, reason))
     started, stable_times = _within_budget(snapshot, service, slots, waiting, now) if waiting else ([], [])
     if not starts_first(service):

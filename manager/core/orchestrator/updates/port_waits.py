@@ -7,6 +7,8 @@ running. A missing port never stops a task: a database may listen on loopback wh
 The update fails if the program listens in the wrong place: on loopback, or on a new port instead. If it does not listen
 at all it may be slow, or open the port on demand, so the update goes on after a while. Only a held task that lacks the
 port of a route waits until the progress deadline, because going on would take the site down.
+
+The replacement in a start-first move is held in the same way, also if its service has no published port or route.
 """
 
 import math
@@ -24,6 +26,7 @@ from pyswarm.common.rules.served_ports import (
     published_tcp_ports,
     routed_ports,
 )
+from pyswarm.manager.core.orchestrator.moves.drain import reason_to_move
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -83,14 +86,14 @@ class PortWaits:
     def changed_tasks(self, created_ids: Collection[str]) -> Iterator[Task]:
         """Yield the new tasks that get a wait, and the tasks whose hold or wait ends."""
         is_updating = self._service.update_status.state in UNFINISHED_UPDATES
-        begins_waits = is_updating and self._targets and can_store(self._snapshot, "Task.port_wait")
+        may_wait = can_store(self._snapshot, "Task.port_wait")
         for slot in self._slots.values():
             for task in slot.live:
                 wait = task.port_wait
                 if wait is not None:
-                    wait = self._updated_wait(task, wait)
-                elif begins_waits and task.id in created_ids:
-                    wait = self._new_wait(slot)
+                    wait = self._updated_wait(slot, task, wait)
+                elif may_wait and task.id in created_ids:
+                    wait = self._new_wait(slot) if is_updating and self._targets else self._wait_for_move(slot)
                 if wait is not task.port_wait:
                     yield replace(task, port_wait=wait)
 
@@ -104,6 +107,17 @@ class PortWaits:
         # The members of a stable set find each other by their names, which a held task may not have.
         is_held = not self._service.spec.stable_slots and self._is_served_by_another_task(ports)
         return PortWait(ports, other_ports, is_held=is_held)
+
+    def _wait_for_move(self, slot: Slot) -> PortWait | None:
+        if (moving := self._moving_task(slot)) is None or moving.status.listeners is None:
+            return None
+        ports, other_ports = self._ports_for_successor(moving)
+        if not self._targets:
+            ports, other_ports = other_ports[:1], other_ports[1:]
+        return PortWait(ports, other_ports, is_held=True) if ports else None
+
+    def _moving_task(self, slot: Slot) -> Task | None:
+        return next((task for task in slot.live[:-1] if reason_to_move(self._snapshot, task, now=self._now)), None)
 
     def _predecessor(self, slot: Slot) -> Task | None:
         """Return the task that shows which ports a slot's new task must serve."""
@@ -151,14 +165,17 @@ class PortWaits:
             )
         return self._is_served[ports]
 
-    def _updated_wait(self, task: Task, wait: PortWait) -> PortWait:
+    def _updated_wait(self, slot: Slot, task: Task, wait: PortWait) -> PortWait:
         deadline = port_deadline(self._service, task)
+        is_private_move = not self._targets and _is_held(task) and self._moving_task(slot) is not None
+        if is_private_move and task.state is TaskState.STARTING:
+            deadline = PortDeadline(task.status.timestamp + PORT_WAIT_SECONDS)
         if deadline is not None and not deadline.fails:
             if deadline.at <= self._now:
                 return replace(wait, is_held=False, is_over=True)
             if math.isfinite(deadline.at):
                 self.recheck_times.append(deadline.at)
-        if _is_held(task):
+        if _is_held(task) and not is_private_move:
             is_corrected = deadline is None and not self._targets.issuperset(wait.ports)
             # Without another task that serves, holding this one would only close its other ports too.
             if is_corrected or not self._is_served_by_another_task(wait.ports):

@@ -1,0 +1,139 @@
+"""The order of a drain: tasks that can move go first, and those that are bound to the node stop last (pure).
+
+An application may need its database to start. So a bound task keeps running until the replacements of the others have
+started, or until the drain's timeout. In a rolling reboot it runs until features/reboots/planner.py ends the drain.
+drain.py moves the tasks.
+"""
+
+import math
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+from pyswarm.common.rules.host_data import preferred_host_paths
+from pyswarm.common.rules.host_folders import has_created_folder, protected_folders
+from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS
+from pyswarm.common.rules.slot_health import is_periodic
+from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.common.rules.task_waits import waits_for_volume_operation
+from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.manager.core.allocator.network_usage import networks_of
+from pyswarm.manager.core.orchestrator.moves.drain import starts_first
+from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
+from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
+from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
+from pyswarm.manager.core.scheduler.filters import CONDITIONS, refusal
+from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.tasks.node_reboots import is_awaited, is_held_for_reboot
+from pyswarm.manager.core.tasks.placement import accepts_new_tasks, is_drained, is_lost, satisfies
+from pyswarm.manager.core.volumes.locations import is_pinned_to_data
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node, Service, Task, revision_id
+from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.states import TaskState
+
+RECHECK_SECONDS: Final = 1.0
+"""A bound task waits for other services, whose events do not mark its own as dirty."""
+
+LISTENING_SECONDS: Final = 4.0
+SILENT_SECONDS: Final = 30.0
+"""A task without a health check has started once it has listened, or else has run, for this long."""
+
+
+def tasks_that_leave_last(
+    snapshot: Snapshot, service: Service, slots: Collection[Slot], *, now: float
+) -> dict[str, float]:
+    """Return the ids of the service's tasks that stay on a drained node for now, each with the time to ask again."""
+    tasks = {task.id: task for slot in slots for task in slot.live if task.state is TaskState.RUNNING}
+    nodes = filter(None, map(snapshot.node, {task.node_id for task in tasks.values()}))
+    recheck_times: dict[str, float] = {}
+    for node in (node for node in nodes if is_drained(node) and not is_lost(node)):
+        order, deadline = DrainOrder(snapshot, node, now=now), eviction_deadline(snapshot, node)
+        running = (task for task in snapshot.tasks_of_node(node.id) if task.id in tasks)
+        if now >= deadline or not (ids := [task.id for task in running if order.leaves_last(service, task)]):
+            continue
+        if is_held_for_reboot(snapshot, node) and math.isfinite(deadline):
+            recheck_times |= dict.fromkeys(ids, deadline)
+        elif math.isinf(deadline) or order.has_movable_tasks() or any(at > now for _, at in order.start_times()):
+            recheck_times |= dict.fromkeys(ids, min(deadline, now + RECHECK_SECONDS))
+    return recheck_times
+
+
+class DrainOrder:
+    """Judges the tasks of one node in one snapshot. Jobs are left out, because a drain stops them at once."""
+
+    def __init__(self, snapshot: Snapshot, node: Node, *, now: float) -> None:
+        self._snapshot, self._node, self._now = snapshot, node, now
+        self._table = NodeTable(Snapshot.of(version=1))
+        self._fits: dict[str, bool] = {}
+
+    def leaves_last(self, service: Service, task: Task) -> bool:
+        """A task that starts first, or follows its cluster volumes, stays anyway for as long as no node takes it."""
+        stops_first = not (starts_first(service) or has_cluster_mount(service.spec.task_template))
+        return self._is_tied(service, task) or (stops_first and not self._fits_elsewhere(service))
+
+    def is_bound(self, service: Service, task: Task) -> bool:
+        """Whether the task's slot can be filled only on this node."""
+        return self._is_tied(service, task) or not self._fits_elsewhere(service)
+
+    def has_movable_tasks(self) -> bool:
+        return any(task.is_live and not self.is_bound(service, task) for service, task in self.tasks())
+
+    def start_times(self, service_ids: Iterable[str] = ()) -> Iterator[tuple[Service, float]]:
+        """Yield when each task that was created in this drain will have started; infinity if that is not known yet.
+
+        `service_ids` may name more services that had tasks here: a crash loop pushes those out of the task history.
+        """
+        since = self._node.availability_since
+        tasks = (task for _, task in self.tasks() if task.state <= TaskState.RUNNING or task.status.timestamp >= since)
+        for service in filter(
+            None, map(self._snapshot.service, sorted({*service_ids, *(t.service_id for t in tasks)}))
+        ):
+            if service.spec.mode.is_per_node or is_periodic(service) or is_pinned_to_data(self._snapshot, service):
+                continue
+            for slot in slots_of(service, self._snapshot.tasks_of_service(service.id)).values():
+                if slot.newest.created_at >= since:
+                    started_at = self._started_at(slot.newest)
+                    has_crashed = any(task.state.is_failure and task.created_at >= since for task in slot.tasks)
+                    yield service, math.inf if has_crashed and started_at > self._now else started_at
+
+    def tasks(self) -> Iterator[tuple[Service, Task]]:
+        for task in self._snapshot.tasks_of_node(self._node.id):
+            if (service := self._snapshot.service(task.service_id)) is not None and not service.spec.mode.is_job:
+                yield service, task
+
+    def _started_at(self, task: Task) -> float:
+        if task.state is TaskState.PENDING and task.status.err:
+            is_temporary = waits_for_volume_operation(task) or task_reason(task.status).code == ReasonCode.WRITER
+            return math.inf if is_temporary else 0.0
+        if task.state is TaskState.RUNNING and not task.status.is_checked:
+            running_at = past_timestamp(task.status.running_at, now=self._now)
+            if task.status.listeners is None or not task.status.listeners.ports:
+                return running_at + SILENT_SECONDS
+            # A task is written when its listeners change.
+            return min(max(running_at, task.updated_at) + LISTENING_SECONDS, running_at + PORT_WAIT_SECONDS)
+        is_starting = task.is_live and TaskState.PENDING <= task.state < TaskState.RUNNING
+        return math.inf if is_starting or task.state.is_failure else 0.0
+
+    def _is_tied(self, service: Service, task: Task) -> bool:
+        snapshot, spec = self._snapshot, service.spec
+        if spec.mode.is_per_node or is_pinned_to_data(snapshot, service) or has_created_folder(task):
+            return True
+        return bool(preferred_host_paths(spec) and (protected_folders(spec) or is_awaited(snapshot, self._node.id)))
+
+    def _fits_elsewhere(self, service: Service) -> bool:
+        if service.id not in self._fits:
+            constraints = service.spec.task_template.placement.constraints
+            nodes = (n for n in self._snapshot.nodes() if accepts_new_tasks(n) and satisfies(n, constraints))
+            self._fits[service.id] = any(self._takes(node, service) for node in nodes if node.id != self._node.id)
+        return self._fits[service.id]
+
+    def _takes(self, node: Node, service: Service) -> bool:
+        """Affinities are not checked. A node's conditions do not count, because the scheduler may tolerate them."""
+        revision = self._snapshot.revision(revision_id(service.id, service.spec_version))
+        networks = networks_of(self._snapshot, service.spec.task_template)
+        self._table.encrypted.update(network.id for network in networks if network.spec.is_encrypted)
+        if node.id not in self._table.infos:
+            self._table.node_changed(node, self._snapshot)
+            self._table.read_cluster_images(self._snapshot)
+        reason = "" if revision is None else refusal(self._table.infos[node.id], revision)
+        return not reason or reason.startswith(CONDITIONS[0])
