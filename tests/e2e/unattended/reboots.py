@@ -1,7 +1,6 @@
 """Rolling reboots of a lab whose hosts really restart, with a routed service and PostgreSQL under load."""
 
 import http.client
-import os
 import subprocess
 import time
 from collections.abc import Iterator
@@ -19,11 +18,11 @@ from lib.images.debian_image import debian_image, push_to_lab
 from lib.laptop import Laptop
 from lib.notification_receivers import HttpReceiver
 from lib.postgres import BIN, DATA, PORT, POSTGRES, RowWriter
+from lib.rebooting_lab import rebooting_lab
 from lib.route_lab import RouteLab
 from lib.route_load import lossless_load
 from lib.volume_lab import wait_for_standby
 
-from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.proto.model.states import Availability, NodeState
 from pyswarm.proto.v1 import control_pb2, control_pb2_grpc
@@ -31,23 +30,6 @@ from pyswarm.worker.kernel import namespaces
 
 URL = "http://shop.test/"
 REBOOT = ("node", "reboot")
-
-
-@contextmanager
-def rebooting_lab(directory: Path, *, managers: int, workers: int, script: Path | None = None) -> Iterator[Cluster]:
-    """With `script`, w1 runs that instead of the lab's reboot command."""
-    lab = Lab.create(f"b{os.getpid():x}", managers=managers, workers=workers, labs=directory)
-    try:
-        for host in lab.hosts.values():
-            host.can_reboot = True
-        if script is not None:
-            lab.host("w1").can_reboot = False
-            lab.host("w1").extra_config = f'reboot.command = ["sh", "{script}"]\n'
-        lab.start_network()
-        lab.form_cluster()
-        yield Cluster(lab)
-    finally:
-        lab.down()
 
 
 class LoadBalancer:
