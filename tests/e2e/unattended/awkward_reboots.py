@@ -13,8 +13,10 @@ from threading import Event
 
 import grpc
 import pytest
-from lib.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
+from lib import release
+from lib.awkward_app import IMAGE, PORT, PROGRAM, SETTINGS, awkward_stack
 from lib.images.debian_image import USER_ID, debian_image, push_to_lab
+from lib.postgres import DATA
 from lib.project_lab import Developer
 from lib.rebooting_lab import rebooting_lab
 from lib.route_lab import RouteLab
@@ -22,6 +24,7 @@ from lib.route_lab import RouteLab
 from pyswarm.proto.v1 import reboots_pb2 as pb
 from pyswarm.proto.v1 import reboots_pb2_grpc
 
+RELEASE = "6106a13d"
 URL = "http://shop.test/rows"
 PAUSE_SECONDS = 0.1
 REQUEST_SECONDS = 2.0
@@ -129,3 +132,35 @@ def test_the_site_is_down_no_longer_than_the_restarts_of_the_node_and_the_applic
         print(f"site down {down_seconds:.1f} s, node {node_seconds:.1f} s, application {application_seconds:.1f} s")
         assert "Failed" not in developer.ok("service", "ps", "shop_web")
         assert down_seconds <= node_seconds + application_seconds + REQUEST_SECONDS
+
+
+@pytest.mark.timeout(900)
+def test_a_new_leader_completes_the_reboot_of_an_old_node_that_release_0_4_left_stuck(
+    tmp_path_factory: pytest.TempPathFactory,
+):
+    assert release.is_in_history(RELEASE), f"this clone lacks commit {RELEASE}: `git fetch --unshallow`"
+    old = release.built(RELEASE, tmp_path_factory.mktemp("old"))
+    with rebooting_lab(tmp_path_factory.mktemp("b"), managers=1, workers=1, version=old) as cluster:
+        lab, image = cluster.lab, push_to_lab(cluster.lab, debian_image(IMAGE), "awkward:1")
+        curl = lab.switch.command("curl", "-fsm2", "--noproxy", "*", f"http://{lab.host('m1').address}:{PORT}/starts")
+
+        def has_started() -> bool:
+            return subprocess.run(curl, capture_output=True, check=False).returncode == 0
+
+        cluster.pyswarm("node", "update", "--availability=pause", "m1")
+        cluster.pyswarm("network", "create", "shop")
+        create = ("service", "create", "-d", "--network=shop")
+        cluster.pyswarm(*create, "--name=db", f"--mount=source=data,target={DATA}", image)
+        web = ("--name=web", "--user=0", "--env=VERSION=v1", f"--publish={PORT}:{PORT}", f"--entrypoint={PROGRAM[0]}")
+        cluster.pyswarm(*create, *web, image, *PROGRAM[1:], "web")
+        cluster.until(has_started, "the application to start", 240)
+        cluster.pyswarm("node", "update", "--availability=active", "m1")
+        first_boot = lab.host("w1").init
+
+        cluster.pyswarm("node", "reboot", "--yes", "--detach", "w1")
+        cluster.until(lambda: any(r.host == "m1" and r.error for r in cluster.replicas("web")), "a crash on m1", 180)
+        assert not cluster.running("db")
+        release.upgrade(release.importable(release.REPOSITORY, tmp_path_factory.mktemp("new")), cluster, "m1")
+        print(cluster.pyswarm("node", "reboot", "--watch", on="m1", timeout_seconds=500))
+        lab.refresh()
+        assert (has_started(), lab.host("w1").init != first_boot) == (True, True)
