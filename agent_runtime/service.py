@@ -49,7 +49,7 @@ class RuntimeService(rpc.RuntimeServicer):
         self._files = FileCopier(parts.locks, parts.preparer, parts.mounted)
         self._statistics = StatsCollector(parts.inventory, parts.cgroups, SYSTEM_CLOCK)
         self._volumes = NodeVolumes(parts.volumes, Plugins(str(parts.paths.volumes)), parts.inventory, parts.host)
-        self._disk = Disk(parts.images, parts.inventory, self._volumes)
+        self._disk = Disk(parts.images, parts.inventory, self._volumes, parts.paths.kept_images_file)
         self._collector = collector
 
     async def GetVersion(self, request: pb.GetVersionRequest, context: Any) -> pb.RuntimeVersion:
@@ -154,7 +154,7 @@ class RuntimeService(rpc.RuntimeServicer):
         return pb.TagImageResponse()
 
     async def RemoveImage(self, request: pb.RemoveImageRequest, context: Any) -> pb.RemoveImageResponse:
-        images = await self._images.detailed(request.reference, with_sizes=False) if request.reference else []
+        images = await self._images.detailed(request.reference, with_sizes=True) if request.reference else []
         try:
             untagged, deleted = await self._images.remove(
                 request.reference, force=request.force, in_use=self._inventory.uses_image
@@ -164,7 +164,9 @@ class RuntimeService(rpc.RuntimeServicer):
             raise used_by(request.reference, {record.id: record.config for record in records}) from error
         for action in ["untag"] * len(untagged) + ["delete"] * len(deleted):
             self._emit_image_event(action, images[0].id, images[0].id)
-        return pb.RemoveImageResponse(untagged=untagged, deleted=deleted)
+        sizes = zip(images[0].details.chains, images[0].details.layer_bytes, strict=True) if deleted else ()
+        freed_bytes = sum(size for chain, size in sizes if not self._images.writer.layers.has(chain))
+        return pb.RemoveImageResponse(untagged=untagged, deleted=deleted, freed_bytes=freed_bytes)
 
     def _emit_reference_event(self, action: str, name: str) -> None:
         reference = parse_reference(name)

@@ -170,7 +170,7 @@ EXAMPLES: Mapping[str, str] = {
     "raft rotate-key": "pyswarm raft rotate-key",
     "raft status": "pyswarm raft status",
     "system df": "pyswarm system df -v",
-    "system prune": "pyswarm system prune --force",
+    "system prune": "pyswarm system prune --safe",
     "inspect": "pyswarm inspect --type service web",
     "context create": "pyswarm context create prod --invitation SWMINV-1-… --via ssh://me@bastion 10.0.0.1",
     "context export": "pyswarm context export prod --docker ~/.docker/prod",

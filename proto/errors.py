@@ -42,8 +42,8 @@ CLOCK_REMEDY: Final = (
 )
 
 DISK_FULL_REMEDY: Final = (
-    "Free disk space on that node: `pyswarm system df` there shows what pyswarm uses, and `pyswarm "
-    "system prune` removes what nothing uses."
+    "Free disk space on that node: `pyswarm system prune --safe` there removes only what can be built or fetched "
+    "again, and `pyswarm system df` shows what else pyswarm uses. With --nodes, both cover the whole cluster."
 )
 
 

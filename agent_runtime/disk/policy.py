@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from pyswarm.common.node.resource_pressure import RESERVE_CLEAR_FACTOR, build_floor_bytes, reserve_bytes
+from pyswarm.common.rules.image_retention import ASSIGNMENT_SECONDS
 from pyswarm.common.rules.kept_files import RETENTION_DAYS
 
 DEFAULT_MARK_PERCENT: Final = 85
 SLACK_PERCENT: Final = 5
 """Usage is reduced to this many points below the mark, so that not every pull evicts something."""
 
-_MINUTE: Final = 60.0
 _HOUR: Final = 3600.0
 _DAY: Final = 24 * _HOUR
 
@@ -57,11 +57,10 @@ class _Rule(NamedTuple):
     near_reserve: float
 
 
-# The minute covers the time between a build or pull and the assignment or container that then protects the image.
 _RULES: Final = {
-    Kind.CLUSTER_COPY: _Rule(_DAY, _HOUR, _MINUTE),
+    Kind.CLUSTER_COPY: _Rule(_DAY, _HOUR, ASSIGNMENT_SECONDS),
     Kind.BUILD_CACHE: _Rule(7 * _DAY, _HOUR, -inf),
-    Kind.TASK_COPY: _Rule(30 * _DAY, _HOUR, _MINUTE),
+    Kind.TASK_COPY: _Rule(30 * _DAY, _HOUR, ASSIGNMENT_SECONDS),
     Kind.PULLED_IMAGE: _Rule(inf, _HOUR, _HOUR),
     Kind.SPARE_KEPT_FILES: _Rule(RETENTION_DAYS * _DAY, inf, inf),
     Kind.KEPT_FILES: _Rule(RETENTION_DAYS * _DAY, inf, inf),
@@ -154,7 +153,7 @@ def keep_reason(item: Item, snapshot: DiskSnapshot, pressure: Pressure) -> str:
         return "nothing is removed here"
     unused_seconds = _RULES[item.kind][pressure]
     if snapshot.now - item.used_at < unused_seconds:
-        return f"used within the last {'minute' if unused_seconds <= _MINUTE else 'hour'}"
+        return f"used within the last {'minute' if unused_seconds < _HOUR else 'hour'}"
     return ""
 
 

@@ -13,12 +13,15 @@ from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.trees import tree_bytes
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.volume import CONTAINER_VOLUMES
+from pyswarm.common.node.kept_images import read_kept_images
+from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER, image_retention_reason
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 
 class Disk:
-    def __init__(self, images: ImageStore, inventory: Inventory, volumes: NodeVolumes) -> None:
+    def __init__(self, images: ImageStore, inventory: Inventory, volumes: NodeVolumes, kept_file: Path) -> None:
+        self._kept_file = kept_file
         self._images = images
         self._inventory = inventory
         self._volumes = volumes
@@ -44,8 +47,10 @@ class Disk:
         self._layers = cached | await asyncio.to_thread(_sizes, unmeasured)
         all_volumes = await self._volumes.all()
         volumes = {vol.name: Path(vol.directory) for vol in all_volumes if not vol.options and not vol.driver}
+        kept = read_kept_images(self._kept_file) or {}
+        held = {i.id for i in images if image_retention_reason(i.digest, i.references, kept) == FOR_THE_CLUSTER}
         return pb.DiskUsage(
-            images=[pb.ImageLayers(id=image.id, layers=[str(layer) for layer in image.layers]) for image in images],
+            images=[pb.ImageLayers(id=i.id, layers=map(str, i.layers), is_held=i.id in held) for i in images],
             layers=self._layers,
             volumes=await asyncio.to_thread(_sizes, volumes),
         )

@@ -16,7 +16,7 @@ from pyswarm.cli.client.worker import have_served
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.cli.view.images.local_images import StoredImage, split_reference
+from pyswarm.cli.view.images.local_images import StoredImage, listed_names
 from pyswarm.cli.view.volumes.local_volumes import StoredVolume, stored_volume
 from pyswarm.common.docker_api import image_list
 from pyswarm.common.docker_api.filters import Filters
@@ -52,9 +52,8 @@ class RuntimeClient:
     async def matching_images(self, filters: Filters, *, now: float) -> list[StoredImage]:
         """Return the matching images, each with only its matching names. Raises InvalidArgument, NotFound."""
         images = await self.image_details()
-        for image in images:
-            # The list shows an image that a task pulled as TAG@DIGEST under its tag.
-            image.references[:] = dict.fromkeys(_listed_name(name) for name in image.references)
+        for image, names in zip(images, listed_names(images), strict=True):
+            image.references[:] = names
         return [_image(image) for image in image_list.filter_images(images, filters, now)]
 
     async def image_config(self, image_id: str) -> dict[str, Any]:
@@ -115,11 +114,14 @@ class RuntimeClient:
         """Return disk usage. This walks every file, so there is no deadline."""
         return await self._stub.GetDiskUsage(pb.GetDiskUsageRequest(with_leaving=True))
 
-    async def remove(self, reference: str, *, force: bool) -> tuple[list[str], list[str]]:
-        """Remove a name, and the image if it was the last name; return (names untagged, digests deleted)."""
+    async def remove(self, reference: str, *, force: bool) -> pb.RemoveImageResponse:
+        """Remove a name, and the image if it was the last name."""
         request = pb.RemoveImageRequest(reference=reference, force=force)
-        response = await self._stub.RemoveImage(request, timeout=CALL_TIMEOUT_SECONDS)
-        return list(response.untagged), list(response.deleted)
+        return await self._stub.RemoveImage(request, timeout=CALL_TIMEOUT_SECONDS)
+
+    async def collect_garbage(self) -> pb.CollectGarbageResponse:
+        """Remove what can be built or fetched again. This deletes many files, so there is no deadline."""
+        return await self._stub.CollectGarbage(pb.CollectGarbageRequest())
 
     async def volumes(self, filters: Filters | None = None) -> list[StoredVolume]:
         from pyswarm.common.docker_api.volume_json import filter_volumes
@@ -197,10 +199,6 @@ async def report_event(settings: Settings, event: pb.ContainerEvent) -> None:
         with suppress(Unavailable, OlderRuntime):
             async with connect_runtime(settings) as runtime:
                 await runtime.add_event(event)
-
-
-def _listed_name(name: str) -> str:
-    return name.partition("@")[0] if split_reference(name)[1] else name
 
 
 def _image(message: pb.Image) -> StoredImage:

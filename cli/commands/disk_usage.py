@@ -28,6 +28,7 @@ from pyswarm.cli.view.images.build_cache import CACHE_COLUMNS, cache_rows
 from pyswarm.cli.view.images.image_gc import GC_COLUMNS, GcPlan, gc_note, gc_rows
 from pyswarm.cli.view.table import render_list
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.rules.disk_totals import cache_totals
 from pyswarm.proto.errors import InvalidArgument
 
@@ -79,18 +80,25 @@ async def _usage(settings: Settings) -> tuple[Usage, GcPlan | None]:
     async with connect_runtime(settings) as runtime, connect_containers(settings) as containers:
         response = await runtime.disk_usage()
         usage = Usage(
-            await runtime.images(),
+            await runtime.matching_images(Filters(), now=SYSTEM_CLOCK.now()),
             await containers.containers(),
             await runtime.volumes(),
             {image.id: list(image.layers) for image in response.images},
             dict(response.layers),
             dict(response.containers),
             dict(response.volumes),
+            [image.id for image in response.images if image.is_held],
         )
     if not response.HasField("leaving"):
         return usage, None
     gc_plan = response.leaving
     freed_bytes = {candidate.id: candidate.frees_bytes for candidate in gc_plan.turns}
     return usage, GcPlan(
-        gc_plan.mark_percent, gc_plan.used_bytes, gc_plan.free_bytes, freed_bytes, gc_plan.stays, gc_plan.used_at
+        gc_plan.mark_percent,
+        gc_plan.used_bytes,
+        gc_plan.free_bytes,
+        freed_bytes,
+        gc_plan.stays,
+        gc_plan.used_at,
+        gc_plan.cache_bytes,
     )

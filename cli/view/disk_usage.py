@@ -51,6 +51,7 @@ class Usage(Struct, frozen=True):
     layer_bytes: Mapping[str, int]
     container_bytes: Mapping[str, int]
     volume_bytes: Mapping[str, int]
+    held_image_ids: Sequence[str] = ()
 
     def bytes_of(self, layers: Iterable[str]) -> int:
         return sum(self.layer_bytes.get(layer, 0) for layer in layers)
@@ -59,7 +60,12 @@ class Usage(Struct, frozen=True):
 def kind_rows(usage: Usage) -> list[Row]:
     """Return a row for each type of object: its count, how many are in use, and their size."""
     totals = (
-        image_totals(usage.layers_of, usage.layer_bytes, (container.image_id for container in usage.containers)),
+        image_totals(
+            usage.layers_of,
+            usage.layer_bytes,
+            (container.image_id for container in usage.containers),
+            held_ids=usage.held_image_ids,
+        ),
         container_totals({container.id: container.state for container in usage.containers}, usage.container_bytes),
         volume_totals({volume.name: volume.containers for volume in usage.volumes}, usage.volume_bytes),
     )

@@ -3,7 +3,7 @@
 Images are the runtime's messages, with their details.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Final
@@ -67,18 +67,6 @@ def filter_images(images: Sequence[pb.Image], filters: Filters, now: float) -> l
     ]
     named = [image for image in matching if "reference" not in filters or image.references or image.details.digests]
     return sorted(named, key=lambda image: (-image.created_at, image.id))
-
-
-def freed_bytes(images: Iterable[pb.Image], deleted: Collection[str]) -> int:
-    """Return the size of the layers that only the `deleted` images use."""
-    deleted_sizes: dict[str, int] = {}
-    retained: set[str] = set()
-    for image in images:
-        if image.id in deleted:
-            deleted_sizes.update(zip(image.details.chains, image.details.layer_bytes, strict=False))
-        else:
-            retained.update(image.details.chains)
-    return sum(size for chain, size in deleted_sizes.items() if chain not in retained)
 
 
 def is_dangling(image: pb.Image) -> bool:

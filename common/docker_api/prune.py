@@ -11,7 +11,7 @@ from pyswarm.common.docker_api.container_state import ContainerView
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.image_list import is_dangling
 from pyswarm.common.docker_api.time_bounds import until_filter
-from pyswarm.common.rules.image_retention import FOR_THE_CLUSTER, image_retention_reason
+from pyswarm.common.rules.image_retention import ASSIGNMENT_SECONDS, FOR_THE_CLUSTER, image_retention_reason
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.common.values.container_name import task_id_of
 from pyswarm.proto.errors import InvalidArgument
@@ -54,19 +54,34 @@ def select_containers(
 
 
 def select_images(
-    images: Iterable[pb.Image], filters: Filters, *, used_ids: Collection[str], kept: Mapping[str, str], now: float
+    images: Iterable[pb.Image],
+    filters: Filters,
+    *,
+    used_ids: Collection[str],
+    kept: Mapping[str, str] | None,
+    now: float,
 ) -> list[pb.Image]:
-    """Select unused images without a name, or all unused ones with `dangling=false`.
+    """Select unused images without a name and those that tasks have left behind, or all unused with `dangling=false`.
 
-    `kept` lists the node's retained images. Those stored for the cluster are spared, as they may exist in no registry.
+    `kept` lists the node's retained images, or is None if the managers have sent no list. An image that is or may be
+    stored for the cluster is always spared, as it may exist in no registry.
     """
     include_named, until = filters.flag("dangling") is False, until_filter(filters, now)
+
+    def is_prunable(image: pb.Image) -> bool:
+        reason = image_retention_reason(image.digest, image.references, kept or {})
+        may_be_held = image.is_private and (kept is None or now - image.details.tagged_at < ASSIGNMENT_SECONDS)
+        if reason == FOR_THE_CLUSTER or may_be_held:
+            return False
+        # In dockerd too, an image whose names all have a digest is dangling.
+        is_replaced = kept is not None and all("@" in name for name in image.references)
+        return include_named or (not reason and (is_dangling(image) or is_replaced))
+
     return [
         image
         for image in images
         if image.id not in used_ids
-        and image_retention_reason(image.digest, image.references, kept) != FOR_THE_CLUSTER
-        and (include_named or is_dangling(image))
+        and is_prunable(image)
         and image.created_at < until
         and filters.labels(image.details.labels)
     ]

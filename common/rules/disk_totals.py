@@ -20,11 +20,18 @@ class Totals(NamedTuple):
 
 
 def image_totals(
-    layers_of: Mapping[str, Sequence[str]], layer_bytes: Mapping[str, int], used_image_ids: Iterable[str]
+    layers_of: Mapping[str, Sequence[str]],
+    layer_bytes: Mapping[str, int],
+    used_image_ids: Iterable[str],
+    *,
+    held_ids: Iterable[str],
 ) -> Totals:
-    """Total the images, counting a shared layer once. `layers_of` is keyed by image id."""
+    """Total the images, counting a shared layer once. `layers_of` is keyed by image id.
+
+    The images that the node holds for the cluster are not reclaimable, even if no container uses them.
+    """
     used = layers_of.keys() & used_image_ids
-    used_layers = {layer for image_id in used for layer in layers_of[image_id]}
+    used_layers = {layer for image_id in used | (layers_of.keys() & held_ids) for layer in layers_of[image_id]}
     return Totals("Images", len(layers_of), len(used), *_size_and_reclaimable(layer_bytes, used_layers))
 
 

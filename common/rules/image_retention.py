@@ -13,6 +13,9 @@ FOR_A_ROLLBACK: Final = "rollback"
 FOR_THE_CLUSTER: Final = "cluster"
 """The node is one of the image's holders: there may be no registry to pull it from again."""
 
+ASSIGNMENT_SECONDS: Final = 60.0
+"""A new copy is spared for this long, which covers the time until an assignment or a container protects it."""
+
 
 def retention_key(reference: str) -> str:
     """Return an image's digest, or its whole reference where that has none. Raises InvalidReference."""

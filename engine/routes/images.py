@@ -90,14 +90,13 @@ async def prune(request: Request) -> Response:
     node, filters = request.node, request.filters(*IMAGE_FILTERS)
     images = await all_images(node)
     used = {c.image_id for c in (await node.runtime.ListContainers(pb.ListContainersRequest())).containers}
-    kept = read_kept_images(node.paths.kept_images_file) or {}
-    removals = []
+    kept = read_kept_images(node.paths.kept_images_file)
+    removals, reclaimed = [], 0
     for image in select_images(images, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
         with suppress(NotFound, FailedPrecondition):  # removed meanwhile, or a container now uses it
             await _untag_all_but_one(node, image)
             removed = await node.runtime.RemoveImage(pb.RemoveImageRequest(reference=image.id), timeout=FOREVER_SECONDS)
             removals += removal_json(image, removed)
-    deleted = {removal["Deleted"] for removal in removals if "Deleted" in removal}
-    reclaimed = image_list.freed_bytes(images, deleted)
+            reclaimed += removed.freed_bytes
     await node.runtime.TellEvent(prune_event("image", reclaimed))
     return json_response({"ImagesDeleted": removals or None, "SpaceReclaimed": reclaimed})

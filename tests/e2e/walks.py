@@ -319,7 +319,7 @@ def test_each_procedure_reports_a_full_disk_and_works_once_space_is_freed(site: 
 
     def refused_until_space_is_freed(name: str, *words: str) -> None:
         with here.full_disk(name):
-            assert "`pyswarm system prune`" in here.type(name, *words).stderr
+            assert "`pyswarm system prune --safe`" in here.type(name, *words).stderr
         here.do(name, *words)
 
     with here.full_disk("m1"):

@@ -33,6 +33,9 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     if operation.HasField("folder"):
         status = await volume_jobs_pb2_grpc.VolumeDataStub(runtime).QueryFolder(operation.folder)
         return pb.NodeStorageAnswer(folder=status).SerializeToString()
+    if operation.prune:
+        pruned = await stub.CollectGarbage(runtime_pb2.CollectGarbageRequest())
+        return pb.NodeStorageAnswer(pruned=pruned).SerializeToString()
     if operation.image:
         config = await stub.GetImageConfig(runtime_pb2.GetImageConfigRequest(reference=operation.image))
         paths = declared_volumes(msgspec.json.decode(config.json))
@@ -107,8 +110,9 @@ def storage_totals(
     usage: runtime_pb2.DiskUsage,
 ) -> list[pb.StorageTotals]:
     layers_of = {image.id: image.layers for image in usage.images}
+    held_ids = [image.id for image in usage.images if image.is_held]
     totals = (
-        image_totals(layers_of, usage.layers, (container.image_id for container in containers)),
+        image_totals(layers_of, usage.layers, (container.image_id for container in containers), held_ids=held_ids),
         container_totals({c.id: ContainerView(c).state for c in containers}, usage.containers),
         volume_totals({vol.name: vol.containers for vol in volumes}, usage.volumes),
         cache_totals(cache),

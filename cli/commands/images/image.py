@@ -205,10 +205,10 @@ def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str])
         return
 
     async def remove_one(runtime: RuntimeClient, name: str) -> None:
-        untagged, deleted = await runtime.remove(name, force=force)
-        for text in untagged:
+        removed = await runtime.remove(name, force=force)
+        for text in removed.untagged:
             click.echo(f"Untagged: {text}")
-        for text in deleted:
+        for text in removed.deleted:
             click.echo(f"Deleted: {text}")
 
     echo_each_failure(run_for_names(connect_runtime(settings), names, remove_one))

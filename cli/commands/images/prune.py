@@ -8,6 +8,7 @@ from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime, report_event
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.images.build_cache import cache_records
 from pyswarm.cli.commands.shared import echo_each_failure, parse_filters, prune_filter_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -18,6 +19,7 @@ from pyswarm.common.docker_api.prune import (
     select_images,
 )
 from pyswarm.common.node.kept_images import read_kept_images
+from pyswarm.common.rules.disk_totals import cache_totals
 from pyswarm.common.values.human import size
 from pyswarm.proto.errors import SwarmError
 
@@ -34,27 +36,32 @@ def prune(settings: Settings, everything: bool, force: bool, filters: Sequence[s
         click.confirm(f"This will remove {description}. Continue?", abort=True, err=True)
     freed, failures = run(remove_images(settings, parsed_filters, everything=everything))
     click.echo(f"Total reclaimed space: {size(freed)}")
+    if cached_bytes := cache_totals(run(cache_records(settings))).reclaimable_bytes:
+        click.echo(f"The build cache holds another {size(cached_bytes)}: `pyswarm builder prune` frees it.", err=True)
     echo_each_failure(failures)
 
 
 async def remove_images(settings: Settings, filters: Filters, *, everything: bool) -> tuple[int, list[SwarmError]]:
-    """Remove the matching images; return the size of the deleted ones, and the failures."""
+    """Remove the matching images; return the bytes that this freed, and the failures."""
     freed, lines = 0, ["Deleted Images:"]
     failures: list[SwarmError] = []
     async with connect_containers(settings) as containers, connect_runtime(settings) as runtime:
         used_ids, images = await containers.used_images(), await runtime.image_details()
-        held_images = read_kept_images(settings.paths.kept_images_file) or {}
+        held_images = read_kept_images(settings.paths.kept_images_file)
         filters = filters.with_value("dangling", "false" if everything else "true")
         for image in select_images(images, filters, used_ids=used_ids, kept=held_images, now=SYSTEM_CLOCK.now()):
             try:
                 # Removing an id with several names needs force. Without force, a container created meanwhile still
                 # protects the image.
-                untagged, deleted = await runtime.remove(image.id, force=len(image.references) > 1)
+                removed = await runtime.remove(image.id, force=len(image.references) > 1)
             except SwarmError as error:
                 failures.append(error)
                 continue
-            lines += [*(f"untagged: {name}" for name in untagged), *(f"deleted: {id}" for id in deleted)]
-            freed += image.size_bytes if deleted else 0
+            lines += [
+                *(f"untagged: {name}" for name in removed.untagged),
+                *(f"deleted: {id}" for id in removed.deleted),
+            ]
+            freed += removed.freed_bytes
     await report_event(settings, prune_event("image", freed))
     if lines[1:]:
         click.echo("\n".join([*lines, ""]))

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from pyswarm.cli.client.backup_overview import read_backup_overview
-from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.node_storage import query_nodes
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.volumes import VolumesClient
@@ -87,13 +87,18 @@ def show_disk_usage_of_nodes(settings: Settings, filter_texts: Sequence[str], *,
 async def query_storage(settings: Settings, filters: Filters, **wanted: bool) -> NodeResults:
     """Ask the nodes of the filter `node`, or else all. `wanted` are the options of `query_nodes`."""
     async with connect(settings) as client:
-        selected = [await client.node(name) for name in filters.values("node")] or _native_nodes(await client.nodes())
-        nodes = {node.id: node for node in sorted(selected, key=lambda node: natural_key(node_name(node)))}
+        nodes = await select_nodes(client, filters)
         reports, failures = await query_nodes(client.channel, list(nodes), **wanted)
     return NodeResults(
         [(node, reports[id]) for id, node in nodes.items() if id in reports],
         [(node, failures[id]) for id, node in nodes.items() if id in failures],
     )
+
+
+async def select_nodes(client: ControlClient, filters: Filters) -> dict[str, Node]:
+    """Return the nodes of the filter `node`, or else all that have pyswarm's runtime, by id and sorted by name."""
+    selected = [await client.node(name) for name in filters.values("node")] or _native_nodes(await client.nodes())
+    return {node.id: node for node in sorted(selected, key=lambda node: natural_key(node_name(node)))}
 
 
 async def _managed_volumes(settings: Settings) -> tuple[Sequence[VolumeReport], dict[str, str]]:

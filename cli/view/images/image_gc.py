@@ -1,4 +1,4 @@
-"""`system df`: which images garbage collection will remove, and when (pure)."""
+"""`system df` and `system prune --safe`: what garbage collection removes, and when (pure)."""
 
 from collections.abc import Mapping, Sequence
 
@@ -7,6 +7,7 @@ from msgspec import Struct
 from pyswarm.cli.view.images.local_images import IMAGE_COLUMNS, StoredImage, image_rows
 from pyswarm.cli.view.table import Row, column
 from pyswarm.common.values.human import ago, size
+from pyswarm.proto.v1.runtime_pb2 import CollectGarbageResponse
 
 GC_COLUMNS = (*IMAGE_COLUMNS[:3], column("LAST USED", "LastUsed"), column("ON A FULL DISK", "OnAFullDisk"))
 _SETTING = "images.remove-above-percent in config.toml"
@@ -24,23 +25,31 @@ class GcPlan(Struct, frozen=True):
     freed_bytes: Mapping[str, int]
     keep_reasons: Mapping[str, str]
     used_at: Mapping[str, float]
+    cache_bytes: int = 0
 
 
 def gc_note(plan: GcPlan) -> str:
-    total = max(1, plan.used_bytes + plan.free_bytes)
-    state = f"The disk is {-(-100 * plan.used_bytes // total)}% full."
-    if not plan.threshold_percent:
-        return f"{state} Image garbage collection is disabled ({_SETTING})."
+    total = plan.used_bytes + plan.free_bytes
+    state = f"The disk is {_used_percent(plan.used_bytes, plan.free_bytes)}% full."
     headroom = total * plan.threshold_percent // 100 - plan.used_bytes
     when = f"after another {size(headroom)}" if headroom > 0 else "which is exceeded"
-    removable = (
-        f"{len(plan.freed_bytes)} can be removed, freeing {size(sum(plan.freed_bytes.values()))}"
-        if plan.freed_bytes
-        else "none can be removed now"
+    automatic = (
+        f"Old images and build cache are removed at {plan.threshold_percent}% ({_SETTING}), {when}."
+        if plan.threshold_percent
+        else f"Image garbage collection is disabled ({_SETTING})."
     )
+    freed_bytes = sum(plan.freed_bytes.values()) + plan.cache_bytes
     return (
-        f"{state} Old images are removed at {plan.threshold_percent}% ({_SETTING}), {when}: {removable}. "
+        f"{state} {automatic} `pyswarm system prune --safe` would free {size(freed_bytes)} now. "
         "Run `pyswarm system df -v` for details."
+    )
+
+
+def pruned_summary(pruned: CollectGarbageResponse) -> str:
+    percent = _used_percent(pruned.used_bytes, pruned.free_bytes)
+    return (
+        f"Freed {size(pruned.freed_bytes)} (images: {pruned.images}, build cache records: {pruned.cache_records}). "
+        f"The disk is {percent}% full."
     )
 
 
@@ -64,3 +73,8 @@ def gc_rows(plan: GcPlan, images: Sequence[StoredImage], *, now: float) -> list[
         }
         for row in rows
     ]
+
+
+def _used_percent(used_bytes: int, free_bytes: int) -> int:
+    """Rounded up, as by `df`."""
+    return -(-100 * used_bytes // max(1, used_bytes + free_bytes))

@@ -12,6 +12,7 @@ from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago, size
 from pyswarm.common.values.image_reference import parse_reference, without_digest
 from pyswarm.proto.errors import InvalidArgument, NotFound
+from pyswarm.proto.v1 import runtime_pb2 as pb
 
 IMAGE_COLUMNS = (
     column("REPOSITORY", "Repository"),
@@ -47,6 +48,23 @@ def image_rows(images: Sequence[StoredImage], *, now: float, no_trunc: bool = Fa
         for reference in image.references or ("",)
     )
     return list({(row["ID"], row["Repository"], row["Tag"], row["Digest"]): row for row in rows}.values())
+
+
+def listed_names(images: Sequence[pb.Image]) -> list[list[str]]:
+    """Return the names under which each image is listed.
+
+    Tasks pull TAG@DIGEST, so many images can have one tag. It is shown only for the image that it resolves to on this
+    node. The others are listed as REPOSITORY@DIGEST, with the tag `<none>`.
+    """
+    oldest_first = sorted(images, key=lambda image: image.details.tagged_at)
+    owners = {name.partition("@")[0]: image.id for image in oldest_first for name in image.references}
+    owners |= {name: image.id for image in images for name in image.references}
+
+    def listed(name: str, image_id: str) -> str:
+        (repository, tag), (tagged, _, digest) = split_reference(name), name.partition("@")
+        return tagged if tag and owners[tagged] == image_id else f"{repository}@{digest}"
+
+    return [list(dict.fromkeys(listed(name, image.id) for name in image.references)) for image in images]
 
 
 def filter_cluster_images(rows: Sequence[Row], filters: Filters) -> list[Row]:

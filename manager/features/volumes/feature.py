@@ -29,7 +29,7 @@ def volumes(parts: ManagerParts, pools: PoolReports) -> Feature:
         name="volumes",
         services=[
             partial(add_VolumesServicer_to_server, servicer),
-            partial(add_NodeStorageServicer_to_server, NodeStorageServicer(store, query_node)),
+            partial(add_NodeStorageServicer_to_server, NodeStorageServicer(store, query_node, parts.recorder)),
             partial(add_StackVolumesServicer_to_server, stack_volumes),
         ],
         node_services=[partial(add_VolumeReportsServicer_to_server, reports)],

@@ -46,6 +46,7 @@ LEAVING = pb.ImageGcPlan(
     free_bytes=40_000_000,
     turns=[pb.ImageGcCandidate(id=JOB, frees_bytes=500_000)],
     stays={WEB: "needed by a container"},
+    cache_bytes=1000,
 )
 
 
@@ -90,8 +91,8 @@ def test_df_prints_dockers_table_of_reclaimable_space(pyswarm: Any) -> None:
 
 def test_df_reports_when_old_images_are_garbage_collected(pyswarm: Any) -> None:
     note = pyswarm.run("system", "df").err
-    assert "The disk is 60% full. Old images are removed at 85% (images.remove-above-percent in config.toml)" in note
-    assert "config.toml), after another 25MB: 1 can be removed, freeing 500kB" in note
+    assert "The disk is 60% full. Old images and build cache are removed at 85% (images.remove-above-percent" in note
+    assert "config.toml), after another 25MB. `pyswarm system prune --safe` would free 501kB now" in note
 
 
 def test_verbose_df_shows_shared_image_sizes_and_volume_users(pyswarm: Any) -> None:
@@ -117,3 +118,8 @@ def test_a_runtime_from_before_the_builder_has_no_build_cache(pyswarm: Any, monk
     monkeypatch.setattr(FakeBuilder, "is_known", False)
     assert pyswarm.ok("system", "df").splitlines()[-1].split() == ["Build", "Cache", "0", "0", "0B", "0B"]
     assert pyswarm.ok("builder", "prune", "-f") == "Total reclaimed space: 0B\n"
+
+
+@pytest.mark.parametrize("options", ["--safe --all", "--nodes --volumes", "--safe --filter until=1h"])
+def test_a_safe_prune_refuses_options_that_it_would_ignore(pyswarm: Any, options: str) -> None:
+    assert "remove only what can be made again" in pyswarm.fails("system", "prune", *options.split())

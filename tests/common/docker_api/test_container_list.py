@@ -148,14 +148,28 @@ def test_an_image_is_listed_with_the_names_that_were_asked_for_and_a_pinned_one_
     assert [summary_json(NAMELESS, version)["RepoTags"] for version in ((1, 42), (1, 43))] == [["<none>:<none>"], []]
 
 
-def test_a_prune_spares_names_and_users_and_counts_a_shared_layer_only_when_it_goes() -> None:
+def test_a_prune_spares_names_and_users() -> None:
     every = [*IMAGES.values()]
-    assert select_images(every, Filters(), used_ids=(), kept={}, now=0) == [NAMELESS]
+    assert select_images(every, Filters(), used_ids=(), kept=None, now=0) == [NAMELESS]
     assert select_images(every, filters("dangling=false"), used_ids={BASE.id, PINNED.id}, kept={}, now=0) == [
         CHILD,
         NAMELESS,
     ]
-    assert [image_list.freed_bytes(every, gone) for gone in ({CHILD.id}, {CHILD.id, BASE.id})] == [7, 12]
+
+
+def test_a_prune_removes_what_tasks_left_behind_but_nothing_that_the_cluster_may_need() -> None:
+    built = type(PINNED)(id="built", digest=DIGEST, is_private=True, details={"tagged_at": 1000})
+
+    def pruned(image, kept, now=2000, everything=False) -> bool:
+        criteria = filters("dangling=false") if everything else Filters()
+        return bool(select_images([image], criteria, used_ids=(), kept=kept, now=now))
+
+    assert pruned(PINNED, {})
+    assert pruned(built, {})
+    assert not any(pruned(PINNED, {DIGEST: reason}) for reason in ("task", "rollback", "cluster"))
+    assert not pruned(built, {DIGEST: "cluster"}, everything=True)
+    assert not pruned(built, None, everything=True)
+    assert not pruned(built, {}, now=1001, everything=True)
 
 
 @pytest.mark.parametrize(

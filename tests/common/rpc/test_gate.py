@@ -342,7 +342,7 @@ async def test_a_full_disk_is_not_an_internal_error_in_any_call(world: World, fi
     async with connect(world.address, world.certificates("w1", Role.WORKER)) as channel:
         with pytest.raises(ResourceExhausted, match=named) as failed:
             await renew(channel)
-    assert "`pyswarm system prune`" in failed.value.remedy
+    assert "`pyswarm system prune --safe`" in failed.value.remedy
 
 
 async def test_an_internal_error_is_logged_with_its_traceback_and_named(world: World, caplog: pytest.LogCaptureFixture):

@@ -7,26 +7,30 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.image_mounts import SEED_DIGEST_LABEL
 from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.audit.operations import shorten
+from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.core.dispatcher.assignments import service_volumes_on
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.hidden_names import HIDDEN
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
-from pyswarm.proto.errors import PermissionDenied, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import node_storage_pb2_grpc
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSets
-from pyswarm.proto.v1.runtime_pb2 import Volume
+from pyswarm.proto.v1.runtime_pb2 import CollectGarbageResponse, Volume
 
 
 class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
-    def __init__(self, store: Store, query_node: Callable[[str, bytes], Awaitable[bytes]]) -> None:
+    def __init__(self, store: Store, query_node: Callable[[str, bytes], Awaitable[bytes]], recorder: Recorder) -> None:
         """`query_node` sends a serialized request to the agent of the node with that id, and returns its answer."""
         self._store = store
+        self._recorder = recorder
         self._query_node = query_node
 
     async def GetNodeStorage(self, request: pb.GetNodeStorageRequest, context: Any) -> pb.NodeStorageReport:
@@ -50,6 +54,19 @@ class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
             return pb.NodeStorageReport(totals=report.totals)
         # A node can have thousands of volumes, which is too slow for the event loop.
         return await asyncio.to_thread(visible_volumes, self._store.view, rights, request.node_id, report)
+
+    async def PruneNode(self, request: pb.PruneNodeRequest, context: Any) -> CollectGarbageResponse:
+        if (node := self._store.view.node(request.node_id)) is None:
+            raise NotFound(f"no such node: {shorten(request.node_id)}", remedy="`pyswarm node ls` lists the nodes.")
+        await self._recorder.record("node.prune", node_name(node))
+        query = pb.NodeStorageQuery(prune=True).SerializeToString()
+        answer = pb.NodeStorageAnswer.FromString(await self._query_node(node.id, query))
+        if not answer.HasField("pruned"):
+            raise FailedPrecondition(
+                f"it runs pyswarm {node.description.engine_version}, which cannot be pruned through a manager",
+                remedy=f"Upgrade {node_name(node)}, or run `pyswarm image prune` and `pyswarm builder prune` there.",
+            )
+        return answer.pruned
 
 
 def visible_volumes(

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from lib.fakes.control import serving
 
-from pyswarm.cli.view.images.local_images import StoredImage, image_rows
+from pyswarm.cli.view.images.local_images import StoredImage, image_rows, listed_names
 from pyswarm.common.clock import SystemClock
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -96,7 +96,7 @@ class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
         if request.reference == "used" and not request.force:
             raise FailedPrecondition("image used is used by a container", remedy="Use --force.")
         self.removed.append((request.reference, request.force))
-        return pb.RemoveImageResponse(untagged=[request.reference], deleted=[WEB.id])
+        return pb.RemoveImageResponse(untagged=[request.reference], deleted=[WEB.id], freed_bytes=7)
 
 
 @pytest.fixture
@@ -263,9 +263,9 @@ def test_rm_prints_what_it_removed(pyswarm: Any, runtime: FakeRuntime) -> None:
 
 def test_prune_removes_dangling_or_unused_images(pyswarm: Any, runtime: FakeRuntime) -> None:
     nameless = runtime.images[1].id
-    assert pyswarm.ok("image", "prune", "-f").endswith("Total reclaimed space: 10B\n")
+    assert pyswarm.ok("image", "prune", "-f").endswith("Total reclaimed space: 7B\n")
     assert runtime.removed == [(nameless, False)]
-    assert pyswarm.ok("image", "prune", "-af", "--filter", "until=500").endswith("Total reclaimed space: 10B\n")
+    assert pyswarm.ok("image", "prune", "-af", "--filter", "until=500").endswith("Total reclaimed space: 7B\n")
     pyswarm.ok("image", "prune", "--all", input="y\n")
     assert runtime.removed[2:] == [(WEB.id, True), (nameless, False)]
     runtime.used = [WEB.id, nameless]
@@ -280,3 +280,12 @@ def test_a_tag_that_was_pulled_with_and_without_its_digest_is_listed_once() -> N
     digest = "sha256:" + "a" * 64
     image = StoredImage("sha256:" + "b" * 64, digest, ("example.org/web:1", f"example.org/web:1@{digest}"), 1, 0.0)
     assert [(row["Repository"], row["Tag"]) for row in image_rows([image], now=1.0)] == [("example.org/web", "1")]
+
+
+def test_only_the_image_that_a_tag_resolves_to_is_listed_with_it() -> None:
+    def listed(*names: str) -> list[list[str]]:
+        images = [pb.Image(id=name, references=[name], details={"tagged_at": at}) for at, name in enumerate(names)]
+        return listed_names(images)
+
+    assert listed("web:1@a", "web:1@b", "web@c") == [["web@a"], ["web:1"], ["web@c"]]
+    assert listed("web:1", "web:1@b") == [["web:1"], ["web@b"]]
