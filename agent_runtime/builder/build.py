@@ -88,6 +88,8 @@ class Builder:
                 if isinstance(build_plan, Plan):
                     break
                 await bases.get(build_plan.images)
+            for base_image in bases.images.values():
+                self.parts.inventory.record_image_use(base_image.id)
             for warning in build_plan.warnings:
                 await session.send(warning=warning)
             actions = (step.action for stage in build_plan.stages.values() for step in stage.steps)

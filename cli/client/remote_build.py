@@ -76,7 +76,8 @@ class RemoteBuilder:
                         result = await serve_build(session.start, request, offered, on_output)
                     return RemoteBuildResult(result, stream.stored_images(), stream.node_name)
                 except ResourceExhausted as error:
-                    if error.reason != Reason.DISK_FULL or build.full_node_id or not stream.node_id:
+                    # A context that is a stream cannot be read again.
+                    if error.reason != Reason.DISK_FULL or build.full_node_id or offered.archive or not stream.node_id:
                         raise
                     build.full_node_id = stream.node_id
                     on_output(build_pb2.BuildOutput(warning=f"{stream.node_name} ran out of disk space; trying again"))

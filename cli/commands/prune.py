@@ -111,7 +111,8 @@ def prune_system(
         # The manager may be down because the disk is full, so remove images anyway.
         failures.append(error)
     if volumes and (unused := unused_volumes(settings, criteria)):
-        failures += remove_volumes(settings, unused)
+        freed_by_volumes, volume_failures = remove_volumes(settings, unused)
+        freed, failures = freed + freed_by_volumes, failures + volume_failures
     freed_by_images, image_failures = run(remove_images(settings, criteria, everything=everything))
     request = build_cache_request(criteria, everything=everything, keep_bytes=0, now=SYSTEM_CLOCK.now())
     click.echo(f"Total reclaimed space: {size(freed + freed_by_images + run(prune_cache(settings, request)))}")

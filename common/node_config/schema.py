@@ -275,7 +275,7 @@ class NodeSettings:
             checks.percent,
             85,
             "a whole number from 1 to 99; 0 for never",
-            "the disk usage, in percent, above which build cache and unused images that can be fetched again are removed",
+            "the disk usage, in percent, above which build cache and images that can be fetched again are removed",
             section="images",
         ),
     ]

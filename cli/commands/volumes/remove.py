@@ -67,7 +67,8 @@ def prune(settings: Settings, with_named: bool, force: bool, filters: Sequence[s
         return
     if not force:
         click.confirm(f"This will permanently remove: {', '.join(unused)}. Continue?", abort=True, err=True)
-    echo_each_failure(remove_volumes(settings, unused))
+    _, failures = remove_volumes(settings, unused)
+    echo_each_failure(failures)
 
 
 def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: bool) -> None:
@@ -126,10 +127,10 @@ def unused_volumes(settings: Settings, filters: Filters) -> list[str]:
     return selection.removed
 
 
-def remove_volumes(settings: Settings, names: Sequence[str]) -> list[SwarmError]:
-    """Remove the volumes and print their names; return the failures."""
+def remove_volumes(settings: Settings, names: Sequence[str]) -> tuple[int, list[SwarmError]]:
+    """Remove the volumes and print their names; return the bytes reclaimed and the failures."""
 
-    async def remove_all() -> list[SwarmError]:
+    async def remove_all() -> tuple[int, list[SwarmError]]:
         async with connect_runtime(settings) as runtime:
             sizes, removed = (await runtime.disk_usage()).volumes, []
 
@@ -139,8 +140,9 @@ def remove_volumes(settings: Settings, names: Sequence[str]) -> list[SwarmError]
                 click.echo(name)
 
             failures = await collect_failures(names, remove_one)
-        await report_event(settings, prune_event("volume", sum(sizes.get(name, 0) for name in removed)))
-        return failures
+        freed = sum(sizes.get(name, 0) for name in removed)
+        await report_event(settings, prune_event("volume", freed))
+        return freed, failures
 
     click.echo("Deleted Volumes:")
     return run(remove_all())
