@@ -54,10 +54,15 @@ class Node:
         self.store = ImageStore(self.folder)
         self.pinned_file = self.folder / "kept.json"
         self.inventory = Inventory(self)
-        self.inventory.events.emit_for = lambda _kind, _action, image_id, _attributes: self.removed_ids.append(image_id)
+        self.inventory.events.emit_for = self._on_event
+        self.has_removed = asyncio.Event()
         self.collector = collector_of(
             self.store, self.folder, self.inventory, lambda: self.disk, self, self.mark_percent
         )
+
+    def _on_event(self, _kind: str, _action: str, image_id: str, _attributes: object) -> None:
+        self.removed_ids.append(image_id)
+        self.has_removed.set()
 
     def run_container(self, image: MadeImage) -> None:
         record = SimpleNamespace(created=SimpleNamespace(image_ids=[image.id]))
@@ -267,7 +272,6 @@ async def test_the_running_collector_frees_space(node: Node, cause: str, monkeyp
                 raise disk_error(OSError(errno.ENOSPC, "full"), "a layer")
     async with asyncio.TaskGroup() as tasks, asyncio.timeout(30):
         running = tasks.create_task(node.collector.run())
-        while not node.removed_ids:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await node.has_removed.wait()
         running.cancel()
     assert node.removed_ids == [old.id]
