@@ -29,7 +29,7 @@ _PROOF = "reads on"
 _STARTS_AT_ONCE = 8
 _START_SECONDS = 60.0
 _STALL_SECONDS = 0.5
-_SILENCE_SECONDS = 1.0
+_PROOF_SECONDS = 3.0
 
 _PROCESSES = multiprocessing.get_context("fork")
 
@@ -131,7 +131,8 @@ async def _abandon(world: World, recipes: Mapping[str, Recipe], way: str) -> dic
 async def _prove_midway(call: OpenCall, recipe: Recipe) -> None:
     received = 0
     with suppress(TimeoutError):
-        while received < recipe.remaining_bytes:
-            size = await asyncio.wait_for(call.read(), _SILENCE_SECONDS)
-            assert size is not None, f"it ended after only {received} more bytes"
-            received += size
+        async with asyncio.timeout(_PROOF_SECONDS):
+            while received < recipe.remaining_bytes:
+                size = await call.read()
+                assert size is not None, f"it ended after only {received} more bytes"
+                received += size

@@ -7,6 +7,7 @@ import os
 import select
 import socket
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from dataclasses import replace
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
@@ -194,3 +195,7 @@ async def _buildkit_session(world: World) -> HttpCall:
     await call.until(_HTTP2_PREFACE)
     await call.write(_EMPTY_SETTINGS_FRAME)
     return call
+
+
+for _name in ("GET /services/{name}/logs", "POST /exec/{name}/start output"):
+    RECIPES[_name] = replace(RECIPES[_name], is_costly=True)

@@ -261,7 +261,7 @@ add("Control.Write", "api", lambda _: {"writes": [{"remove_config": {"id": "miss
 add("Users.WatchCaller", "manager")
 add("Audit.ListRecords", "manager", lambda _: {"follow": True})
 add("ClusterImages.WatchClusterImage", "manager", lambda w: {"reference": w.cluster_image})
-add("Logs.SubscribeLogs", "api", lambda w: {"task_ids": [w.task_id], "options": _FOLLOW})
+add("Logs.SubscribeLogs", "api", lambda w: {"task_ids": [w.task_id], "options": _FOLLOW | {"tail": 300}})
 add("Routes.SubscribeRouteLogs", "api", lambda _: {"options": {"follow": True}}, until=None, need=Need.CLUSTER)
 add("LogBroker.ListenSubscriptions", "api as an agent", until=None)
 
