@@ -9,10 +9,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from lib import release
 from lib.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
 from lib.cluster import Cluster
 from lib.images.debian_image import USER_ID, debian_image, push_to_lab
-from lib.project_lab import Developer
+from lib.own_node import busybox_image
+from lib.project_lab import BUSYBOX, Developer
 from lib.route_lab import RouteClient, RouteLab
 
 from pyswarm.deploy.lab.lab import Lab
@@ -20,6 +22,7 @@ from pyswarm.deploy.lab.topology import REGISTRY
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(1500)]
 
+RELEASE = "6106a13d"
 SITE = "https://shop.test"
 LAYER_BYTES = 100_000
 
@@ -31,8 +34,6 @@ def lab() -> Iterator[Lab]:
         lab = Lab.create(f"a{os.getpid():x}", managers=1, workers=1, labs=Path(labs))
         try:
             lab.start_network()
-            boot_with_mirror(lab)
-            lab.form_cluster()
             yield lab
         finally:
             lab.down()
@@ -75,7 +76,6 @@ def deploy(developer: Developer, base: str, version: str) -> None:
             "compose.yaml": json.dumps(stack),
             "base/Dockerfile": f"FROM {base}\nLABEL built=yes\n",
             "web/Dockerfile": f"FROM {base}\nCOPY release /release\n",
-            "web/release": version,
             "static/logo": "logo",
         }
     )
@@ -95,6 +95,8 @@ def wait_for_page(cluster: Cluster, client: RouteClient, path: str, text: str) -
 
 def test_the_site_comes_back_on_new_machines_with_its_data_and_can_be_rolled_back(lab: Lab, tmp_path: Path) -> None:
     cluster, target, key_file = Cluster(lab), lab.directory / "target", str(lab.directory / "backup.key")
+    boot_with_mirror(lab)
+    lab.form_cluster()
     routes, developer = RouteLab(cluster), Developer(cluster, tmp_path / "home", "shop")
     cluster.pyswarm("user", "update", "dev-shop", "--domain=shop.test")
     push_to_lab(lab, debian_image(IMAGE), "library/awkward:1")
@@ -164,3 +166,39 @@ def test_the_site_comes_back_on_new_machines_with_its_data_and_can_be_rolled_bac
     requests = (lab.directory / "registry/registry.log").read_text()
     assert "GET /v2/library/awkward/manifests/1" in requests, "the mirror does not record requests"
     assert "/v2/library/shop" not in requests
+
+
+def test_the_last_releases_backup_restores_and_its_workers_provide_and_fetch_images(lab: Lab, tmp_path: Path) -> None:
+    cluster, target, key_file = Cluster(lab), str(lab.directory / "target"), str(lab.directory / "backup.key")
+    (tmp_path / "old").mkdir()
+    old = release.built(RELEASE, tmp_path / "old")
+
+    def restore_with_old_worker(manager: str, worker: str) -> None:
+        """The manager is drained, so only the worker builds, holds and runs images."""
+        lab.set_hosts([manager, worker])
+        release.install(old, lab.host(worker))
+        boot_with_mirror(lab)
+        shown(lab, "restore", "--target", target, "--key-file", key_file)
+        shown(lab, "node", "update", "--availability=drain", manager)
+        if lost := {node["Hostname"] for node in lab.nodes()} - {manager}:
+            shown(lab, "node", "rm", "--force", *lost)
+        lab.form_cluster()
+
+    lab.set_hosts(["m1"])
+    release.install(old, lab.host("m1"))
+    lab.form_cluster()
+    shown(lab, "volume", "target", "create", "--key-file", key_file, "offsite", target)
+
+    restore_with_old_worker("m2", "w2")
+    push_to_lab(lab, busybox_image(), "busybox:1")
+    developer = Developer(cluster, tmp_path / "home", "shop")
+    services = {"web": {"build": ".", "command": "httpd -f"}}
+    developer.write(
+        {"compose.yaml": json.dumps({"services": services}), "Dockerfile": f"FROM {BUSYBOX}\nCOPY . /app\n"}
+    )
+    developer.ok("up")
+    assert "m2" not in shown(lab, "image", "ls", "--cluster")
+    shown(lab, "volume", "target", "resume", "offsite")
+
+    restore_with_old_worker("m3", "w3")
+    cluster.until(lambda: [task.host for task in cluster.running("shop_web")] == ["w3"], "the task to run", 120)
