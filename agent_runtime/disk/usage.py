@@ -37,8 +37,8 @@ class Disk:
         return usage
 
     async def _image_and_volume_usage(self) -> pb.DiskUsage:
-        images = []
-        for image in await self._images.images():
+        images, listed = [], await self._images.images()
+        for image in listed:
             with suppress(NotFound):  # removed concurrently
                 images.append(await self._images.resolve(image.id))
         layers = {str(layer): layer for image in images for layer in image.layers}
@@ -48,7 +48,7 @@ class Disk:
         all_volumes = await self._volumes.all()
         volumes = {vol.name: Path(vol.directory) for vol in all_volumes if not vol.options and not vol.driver}
         kept = read_kept_images(self._kept_file) or {}
-        held = {i.id for i in images if image_retention_reason(i.digest, i.references, kept) == FOR_THE_CLUSTER}
+        held = {i.id for i in listed if image_retention_reason(i.digest, i.references, kept) == FOR_THE_CLUSTER}
         return pb.DiskUsage(
             images=[pb.ImageLayers(id=i.id, layers=map(str, i.layers), is_held=i.id in held) for i in images],
             layers=self._layers,

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
@@ -21,19 +21,26 @@ QUERY_TIMEOUT_SECONDS: Final = 70.0
 Answer = TypeVar("Answer")
 
 
+class StorageReports(NamedTuple):
+    """Both mappings are keyed by node id."""
+
+    reports: dict[str, pb.NodeStorageReport]
+    failures: dict[str, SwarmError]
+
+
 async def query_nodes(
     channel: Any, node_ids: Sequence[str], *, totals: bool = False, volume_sizes: bool = False, kept_files: bool = False
-) -> tuple[dict[str, pb.NodeStorageReport], dict[str, SwarmError]]:
-    """Return the reports and the failures, by node id."""
+) -> StorageReports:
+    """Query each node. Errors that are not specific to a node, such as a refusal or a lost quorum, are raised."""
     request = partial(pb.GetNodeStorageRequest, totals=totals, volume_sizes=volume_sizes, kept_files=kept_files)
     method = service_stub(channel, pb, "NodeStorage").GetNodeStorage
-    return await _call_for_each(node_ids, method, request, "query the storage of")
+    return StorageReports(*await _call_for_each(node_ids, method, request, "query the storage of"))
 
 
 async def prune_nodes(
     channel: Any, node_ids: Sequence[str]
 ) -> tuple[dict[str, CollectGarbageResponse], dict[str, SwarmError]]:
-    """Return what each node has freed and the failures, by node id."""
+    """Return what each node has freed and the failures, by node id. Raises as `query_nodes` does."""
     method = service_stub(channel, pb, "NodeStorage").PruneNode
     return await _call_for_each(node_ids, method, pb.PruneNodeRequest, "prune")
 
@@ -41,7 +48,6 @@ async def prune_nodes(
 async def _call_for_each(
     node_ids: Sequence[str], method: Callable[..., Awaitable[Answer]], request: Callable[..., object], action: str
 ) -> tuple[dict[str, Answer], dict[str, SwarmError]]:
-    """Errors that are not specific to a node, such as a refusal or a lost quorum, are raised."""
     answers: dict[str, Answer] = {}
     failures: dict[str, SwarmError] = {}
 

@@ -114,8 +114,13 @@ class RuntimeClient:
         """Return disk usage. This walks every file, so there is no deadline."""
         return await self._stub.GetDiskUsage(pb.GetDiskUsageRequest(with_leaving=True))
 
-    async def remove(self, reference: str, *, force: bool) -> pb.RemoveImageResponse:
-        """Remove a name, and the image if it was the last name."""
+    async def remove(self, reference: str, *, force: bool) -> tuple[list[str], list[str]]:
+        """Remove a name, and the image if it was the last name; return (names untagged, digests deleted)."""
+        response = await self.remove_and_measure(reference, force=force)
+        return list(response.untagged), list(response.deleted)
+
+    async def remove_and_measure(self, reference: str, *, force: bool) -> pb.RemoveImageResponse:
+        """Like `remove`, but the result also has the bytes that were freed."""
         request = pb.RemoveImageRequest(reference=reference, force=force)
         return await self._stub.RemoveImage(request, timeout=CALL_TIMEOUT_SECONDS)
 

@@ -205,10 +205,10 @@ def remove(settings: Settings, cluster: bool, force: bool, names: Sequence[str])
         return
 
     async def remove_one(runtime: RuntimeClient, name: str) -> None:
-        removed = await runtime.remove(name, force=force)
-        for text in removed.untagged:
+        untagged, deleted = await runtime.remove(name, force=force)
+        for text in untagged:
             click.echo(f"Untagged: {text}")
-        for text in removed.deleted:
+        for text in deleted:
             click.echo(f"Deleted: {text}")
 
     echo_each_failure(run_for_names(connect_runtime(settings), names, remove_one))

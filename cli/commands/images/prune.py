@@ -53,7 +53,7 @@ async def remove_images(settings: Settings, filters: Filters, *, everything: boo
             try:
                 # Removing an id with several names needs force. Without force, a container created meanwhile still
                 # protects the image.
-                removed = await runtime.remove(image.id, force=len(image.references) > 1)
+                removed = await runtime.remove_and_measure(image.id, force=len(image.references) > 1)
             except SwarmError as error:
                 failures.append(error)
                 continue
