@@ -17,7 +17,15 @@ from pyswarm.cli.contexts.dialer import Connection, open_dialer
 from pyswarm.cli.contexts.store import Context, load_context
 from pyswarm.cli.settings import SelectedContext
 from pyswarm.common.rpc.access import rule_of
-from pyswarm.proto.errors import NoLeader, OutcomeUnknown, PermissionDenied, Reason, Unavailable, Unreachable
+from pyswarm.proto.errors import (
+    NoLeader,
+    OutcomeUnknown,
+    PermissionDenied,
+    Reason,
+    SwarmError,
+    Unavailable,
+    Unreachable,
+)
 from pyswarm.proto.model.users import UserRole
 
 T = TypeVar("T")
@@ -35,6 +43,7 @@ class FailoverChannel:
         self._lock = asyncio.Lock()
         self._current: Connection | None = None
         self._failed: Address | None = None
+        self._connect_error: SwarmError | None = None
         self._calls: Counter[Connection] = Counter()
         self._watched: Connection | None = None
 
@@ -138,8 +147,11 @@ class FailoverChannel:
         self, attempts: "_Attempts", early_read: EarlyRead | None = None
     ) -> AsyncIterator[Connection]:
         """Yield the current connection. An abandoned connection is closed after its last call."""
+        earlier_error = self._connect_error
         with self._connector.sending_early(early_read):
             async with self._lock:
+                if self._current is None and self._connect_error and self._connect_error is not earlier_error:
+                    raise self._connect_error  # this call has waited for that attempt
                 connection = self._current = self._current or await self._connect(attempts)
         self._calls[connection] += 1
         try:
@@ -153,8 +165,12 @@ class FailoverChannel:
     async def _connect(self, attempts: "_Attempts") -> Connection:
         try:
             return await self._connector.connect(try_last=self._failed, excluded=attempts.leaderless)
-        except Unreachable as error:
-            raise attempts.no_leader or error from None
+        except SwarmError as error:
+            if not attempts.leaderless:  # otherwise some managers were not tried
+                self._connect_error = error
+            if attempts.no_leader and isinstance(error, Unreachable):
+                raise attempts.no_leader from None
+            raise
 
     def _abandon(self, connection: Connection) -> None:
         if connection is self._current:

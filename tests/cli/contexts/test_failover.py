@@ -102,6 +102,21 @@ async def test_a_refusal_is_final(managers: TwoManagers) -> None:
     assert managers.second.callers == []
 
 
+async def test_calls_that_wait_for_one_connection_fail_together(managers: TwoManagers, monkeypatch: pytest.MonkeyPatch):
+    """Otherwise the second call of a `gather` dials again while the command ends, and prints a traceback."""
+    errors = [Unreachable("no manager answers"), Unreachable("it dialled again")]
+
+    async def connect(**_: object) -> Connection:
+        await asyncio.sleep(0)
+        raise errors.pop(0)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(managers.connector, "connect", connect)
+        results = await asyncio.gather(nodes(managers.channel), nodes(managers.channel), return_exceptions=True)
+    assert [str(result) for result in results] == ["no manager answers"] * 2
+    assert await renew(managers.channel) == "first:m"
+
+
 async def test_the_context_is_named_once_before_a_write(managers: TwoManagers, capsys: pytest.CaptureFixture[str]):
     await nodes(managers.channel)
     assert capsys.readouterr().err == ""
