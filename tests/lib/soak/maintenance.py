@@ -157,6 +157,7 @@ def _rotate_root(cycle: Cycle) -> None:
     before = cycle.cluster.admin("ca")
     cycle.cluster.admin("ca", "--rotate", "-q")
     assert cycle.cluster.admin("ca") != before, "the root CA is the same after its rotation"
+    _replace_operator(cycle)  # credentials that were not used during a rotation do not know the new root
 
 
 def reboot(cycle: Cycle) -> None:
