@@ -31,7 +31,7 @@ def outcome_of(values: Iterable[int], **rule: int) -> Outcome:
     [
         list(CYCLES),
         [cycle // 10 for cycle in CYCLES],
-        [cycle + 100 * (cycle % 7) for cycle in CYCLES],
+        [cycle + 3 * (cycle % 7) for cycle in CYCLES],
         [max(0, cycle - 25) for cycle in CYCLES],
         list(range(9)),
     ],
@@ -45,6 +45,7 @@ def test_growth_is_a_leak(values: list[int]):
     "values",
     [
         [min(cycle, 28) for cycle in CYCLES],
+        [min(cycle, 28) * 100 + cycle // 13 for cycle in CYCLES],
         [10 + 5 * (cycle > 35) for cycle in CYCLES],
         *([(cycle + phase) % period for cycle in CYCLES] for period in (2, 7, 11) for phase in range(period)),
     ],
@@ -56,9 +57,19 @@ def test_a_cache_that_fills_a_single_step_and_a_sawtooth_are_steady(values: list
 def test_work_in_progress_neither_looks_like_a_leak_nor_hides_one():
     for seed in range(200):
         random = Random(seed)
-        extras = [random.choice((0, 0, 1, 3, 20)) for _ in CYCLES]
+        extras = [random.choice((0, 0, 1, 3, 10)) for _ in CYCLES]
         assert outcome_of(extras) is Outcome.STEADY
         assert outcome_of(cycle + extra for cycle, extra in zip(CYCLES, extras, strict=True)) is Outcome.LEAK
+
+
+def test_scatter_is_no_leak():
+    random = Random(0)
+    assert {outcome_of(random.randrange(10**6) for _ in CYCLES) for _ in range(1000)} == {Outcome.STEADY}
+
+
+def test_a_short_series_must_rise_by_more():
+    assert outcome_of(cycle // 2 for cycle in range(9)) is Outcome.STEADY
+    assert outcome_of(range(9), short_noise=2) is Outcome.STEADY
 
 
 def test_only_rises_above_the_noise_count():

@@ -7,6 +7,7 @@ thread, opens no file and collects no garbage, because each of those would chang
 import os
 import signal
 import sys
+from functools import cache
 
 SIGNAL = signal.SIGRTMIN + 7
 REPORTS_VARIABLE = "SOAK_REPORTS"
@@ -27,7 +28,7 @@ def _on_signal(*_: object) -> None:
 
 
 def _report() -> dict[str, object]:
-    gauges = {"Python blocks": sys.getallocatedblocks()}
+    gauges = {"Python blocks": sys.getallocatedblocks(), "heap": _trim_heap()}
     asyncio = sys.modules.get("asyncio")
     loop = asyncio and asyncio._get_running_loop()
     if not loop:
@@ -45,6 +46,25 @@ def _report() -> dict[str, object]:
         report["store"] = {kind: {"objects": len(each), "bytes": sum(each)} for kind, each in sizes.items()}
         report["history_events"] = store._history._events
     return report
+
+
+def _trim_heap() -> int:
+    """Release free memory, as the daemons do once they are idle. Return the bytes that malloc has handed out."""
+    libc = _libc()
+    libc.malloc_trim(0)
+    usage = libc.mallinfo2()
+    return int(usage.uordblks + usage.hblkhd)
+
+
+@cache
+def _libc():
+    import ctypes
+
+    names = ("arena", "ordblks", "smblks", "hblks", "hblkhd", "usmblks", "fsmblks", "uordblks", "fordblks", "keepcost")
+    libc = ctypes.CDLL(None)
+    fields = [(name, ctypes.c_size_t) for name in names]
+    libc.mallinfo2.restype = type("mallinfo2", (ctypes.Structure,), {"_fields_": fields})
+    return libc
 
 
 def _find_instance(wanted: type, roots: list[object]) -> object:

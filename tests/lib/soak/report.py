@@ -39,7 +39,10 @@ def report(recording: Recording, *, is_verbose: bool = False) -> tuple[str, bool
 
 def _is_notable(finding: Finding) -> bool:
     reading = finding.readings[0]
-    is_headline = reading.gauge in ("memory", "percent used") or reading.subject in ("store/task", "store/image")
+    is_headline = reading.gauge in ("memory", "heap", "percent used") or reading.subject in (
+        "store/task",
+        "store/image",
+    )
     return finding.outcome is Outcome.FILLING or (is_headline and finding.outcome is Outcome.STEADY)
 
 
@@ -58,7 +61,7 @@ def _table(findings: Sequence[Finding]) -> Iterator[str]:
 
 
 def _amount(value: int, gauge: str) -> str:
-    if gauge not in ("memory", "bytes"):
+    if gauge not in ("memory", "heap", "bytes"):
         return str(value)
     return f"{value / 2**20:.1f}M" if value >= 2**20 else f"{value / 2**10:.0f}K"
 

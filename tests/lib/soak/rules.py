@@ -16,10 +16,11 @@ def _records(subject: str, count: int, reason: str) -> tuple[tuple[str, str, Rul
 
 
 _RULES: tuple[tuple[str, str, Rule], ...] = (
-    ("pyswarm-manager", "memory", Rule(noise=2 * MIB, per_history_event=3 * KIB)),
-    ("pyswarm-manager", "Python blocks", Rule(noise=5000, per_history_event=30)),
-    ("*", "memory", Rule(noise=1 * MIB)),
-    ("*", "Python blocks", Rule(noise=2000)),
+    # Resident memory follows the heap's fragmentation. The heap in use and Python's blocks are the finer gauges.
+    ("*", "memory", Rule(noise=4 * MIB, short_noise=24 * MIB, per_history_event=4 * KIB)),
+    ("*", "heap", Rule(noise=1 * MIB, short_noise=6 * MIB, per_history_event=1 * KIB)),
+    ("*", "Python blocks", Rule(noise=2000, short_noise=10_000, per_history_event=50)),
+    ("*", "threads", Rule(noise=1, short_noise=2)),
     ("disk", "percent used", Rule(bound=90, reason="images are removed above 85%")),
     *_records("store/home", 1000, "the volumes of removed services"),
     *_records("store/folders", 1000, "the folders of removed services"),
@@ -28,10 +29,12 @@ _RULES: tuple[tuple[str, str, Rule], ...] = (
     ("runtime/removed-volumes", "entries", Rule(bound=2000, reason="markers of removed volumes")),
     ("worker/tasks", "bytes", Rule(bound=5 * MIB, reason="compacted at 4 MiB of garbage")),
     ("worker/networks.log", "bytes", Rule(bound=512 * KIB, reason="compacted at 256 KiB of garbage")),
+    ("worker/network.json", "bytes", Rule(bound=2 * MIB, reason="compacted at 10,000 lines")),
+    ("run", "bytes", Rule(bound=1 * MIB, reason="the journal of DNS names is compacted")),
     ("manager/raft", "bytes", Rule(bound=96 * MIB, reason="a snapshot after 10,000 entries or 64 MiB")),
     ("log/audit", "bytes", Rule(bound=150 * 10**6, reason="15 files of 10 MB")),
     ("log/*.log*", "bytes", Rule(bound=11 * MIB, reason="rotated at 10 MiB")),
-    ("*", "bytes", Rule(noise=4 * KIB)),
+    ("*", "bytes", Rule(noise=4 * KIB, short_noise=2 * MIB)),
 )
 """Patterns of the subject and the gauge. The first match applies, and without one every rise counts."""
 

@@ -55,12 +55,13 @@ class Sampler:
     def _sample_daemon(self, host: LabHost, name: str, pid: int) -> None:
         status = _status(pid)
         life = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[19]
-        descriptors = _descriptors(pid)
-        memory_kib = sum(int(status[key].split()[0]) for key in ("RssAnon", "RssShmem", "VmSwap"))
-        gauges = {"memory": memory_kib * 1024, "open files": descriptors.total(), "threads": int(status["Threads"])}
         has_probe = int(status["SigCgt"], 16) >> (probe.SIGNAL - 1) & 1
         assert has_probe or name == "spawner", f"{name} on {host.name} has not loaded the probe"
         report = _ask_probe(host, pid, status) if has_probe else {}
+        status = _status(pid)  # the probe has trimmed the heap
+        descriptors = _descriptors(pid)
+        memory_kib = sum(int(status[key].split()[0]) for key in ("RssAnon", "RssShmem", "VmSwap"))
+        gauges = {"memory": memory_kib * 1024, "open files": descriptors.total(), "threads": int(status["Threads"])}
         history_events = report.get("history_events", 0)
         self._add(host.name, name, gauges | report.get("gauges", {}), life=life, history_events=history_events)
         self.details[f"{host.name} {name}"] = {"files": descriptors, "coroutines": report.get("coroutines", {})}

@@ -1,11 +1,14 @@
 """Decide from a run's readings what grows with the number of operations. Pure.
 
 A series is one gauge of one subject, and for a daemon of one process. Its first third is the warm-up, and the rest is
-cut into three windows. It leaks if its floor, the lowest value of a window, rises from each window to the next.
+cut into three windows. A window's floor is its lowest value, which work in progress and sawteeth do not raise.
+The series leaks if all of these hold:
 
-- Work in progress and sawteeth only raise values above the floor.
-- A cache that fills up, or a pool that grows once, raises the floor at most once.
-- What is still filling at the end of a run needs a documented bound (`rules.py`), and must stay below it.
+- The floor rises twice by more than the gauge's noise. A pool that grows once raises it once.
+- The second rise is at least a quarter of the first. A cache that fills up levels off.
+- The last floor is above three quarters of the first window's values. Scatter makes floors rise by chance.
+
+What is still filling at the end of a run needs a documented bound (`rules.py`), and must stay below it.
 """
 
 from collections import defaultdict
@@ -17,6 +20,8 @@ from typing import NamedTuple
 
 WINDOWS = 3
 WINDOW_READINGS_MIN = 2
+LONG_WINDOW_READINGS = 8
+"""The floor of a shorter window is not reliable, and has the `short_noise` of its rule."""
 
 
 class Reading(NamedTuple):
@@ -38,6 +43,7 @@ class Rule:
     """
 
     noise: int = 0
+    short_noise: int = 1
     bound: int | None = None
     reason: str = ""
     per_history_event: int = 0
@@ -80,10 +86,9 @@ def judge_series(readings: Sequence[Reading], rule: Rule) -> Finding:
         return Finding(readings, rule, Outcome.OVER_BOUND, floors)
     if not windows:
         return Finding(readings, rule, Outcome.TOO_SHORT)
-    unexplained_floors = [
-        min(reading.value - reading.history_events * rule.per_history_event for reading in window) for window in windows
-    ]
-    if not (_rises(floors, rule.noise) and _rises(unexplained_floors, rule.noise)):
+    noise = rule.noise if len(windows[0]) >= LONG_WINDOW_READINGS else max(rule.noise, rule.short_noise)
+    unexplained = [[each.value - each.history_events * rule.per_history_event for each in window] for window in windows]
+    if not _grows(unexplained, noise):
         return Finding(readings, rule, Outcome.STEADY, floors)
     return Finding(readings, rule, Outcome.LEAK if rule.bound is None else Outcome.FILLING, floors)
 
@@ -96,8 +101,11 @@ def _windows(readings: Sequence[Reading]) -> list[Sequence[Reading]]:
     return [readings[start : start + length] for start in range(len(readings) % WINDOWS, len(readings), length)]
 
 
-def _rises(floors: Sequence[int], noise: int) -> bool:
-    return all(later - earlier > noise for earlier, later in pairwise(floors))
+def _grows(windows: Sequence[Sequence[int]], noise: int) -> bool:
+    first, middle, last = map(min, windows)
+    upper_quartile = sorted(windows[0])[len(windows[0]) * 3 // 4]
+    keeps_rising = min(middle - first, last - middle) > noise and 4 * (last - middle) >= middle - first
+    return keeps_rising and last > upper_quartile
 
 
 def _stays_above(readings: Sequence[Reading], bound: int) -> bool:
