@@ -59,7 +59,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--size", type=float, default=1.0, help="a factor for the operations in each cycle")
     parser.add_argument("--minutes", type=float, default=math.inf, help="start no cycle after this time")
     parser.add_argument("--only", nargs="+", choices=NAMES, metavar="WORKLOAD", help=", ".join(NAMES))
-    parser.add_argument("--without-fix", default="", choices=REMOVED_FIXES, help="put a known leak back")
+    parser.add_argument("--without-fix", nargs="+", default=(), choices=REMOVED_FIXES, help="put known leaks back")
     parser.add_argument("--save", type=Path, help="for samples and logs; default build/soak/full or build/soak/short")
     parser.add_argument("--judge", type=Path, metavar="FILE", help="run nothing, and judge these samples")
     parser.add_argument("--verbose", action="store_true", help="list every series")

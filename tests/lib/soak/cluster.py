@@ -9,7 +9,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from operator import ne
 from pathlib import Path
@@ -106,10 +106,12 @@ def reports_of(host: LabHost) -> Path:
 
 
 @contextmanager
-def soak_cluster(folder: Path, profile: Profile, clock: SteppedClock, *, without_fix: str) -> Iterator[SoakCluster]:
+def soak_cluster(
+    folder: Path, profile: Profile, clock: SteppedClock, *, without_fix: Collection[str]
+) -> Iterator[SoakCluster]:
     """Yield a cluster that has `BUSYBOX` in its registry. `isolation.py` removes the lab."""
     sources = copy_of_sources(folder / "sources")
-    edit_sources(sources, (_PROMPT_CLUSTER_TIME, *REMOVED_FIXES.get(without_fix, ())))
+    edit_sources(sources, (_PROMPT_CLUSTER_TIME, *(edit for name in without_fix for edit in REMOVED_FIXES[name])))
     compileall.compile_dir(sources, quiet=1)  # otherwise each daemon would compile what it imports
     shutil.copy(probe.__file__, sources / "sitecustomize.py")
     lab = Lab.create(f"s{os.getpid():x}", managers=profile.managers, workers=profile.workers, labs=folder / LABS)

@@ -1,7 +1,7 @@
 """Report a daemon's asyncio tasks, Python objects and store when it gets `SIGNAL`.
 
 The soak installs this file as the hosts' `sitecustomize`, so every Python process there imports it. It starts no
-thread, opens no file and collects no garbage, because each of those would change what is measured.
+thread, keeps no file open and collects no garbage before the end, because that would change what is measured.
 """
 
 import os
@@ -12,6 +12,8 @@ from functools import cache
 SIGNAL = signal.SIGRTMIN + 7
 REPORTS_VARIABLE = "SOAK_REPORTS"
 """Names the directory of the reports. Each is called after the pid that the process has on its host."""
+LAST_SAMPLE_MARK = "last"
+"""With this file in that directory, a report also says how much a full garbage collection frees."""
 
 
 def _on_signal(*_: object) -> None:
@@ -19,6 +21,8 @@ def _on_signal(*_: object) -> None:
 
     try:
         report = _report()
+        if os.path.exists(f"{os.environ[REPORTS_VARIABLE]}/{LAST_SAMPLE_MARK}"):
+            report["garbage"] = _collect_garbage()
     except Exception as error:  # noqa: BLE001 - it would be raised in whatever the daemon is doing; the sampler reports it
         report = {"error": repr(error)}
     path = f"{os.environ[REPORTS_VARIABLE]}/{os.getpid()}"
@@ -46,6 +50,14 @@ def _report() -> dict[str, object]:
         report["store"] = {kind: {"objects": len(each), "bytes": sum(each)} for kind, each in sizes.items()}
         report["history_events"] = store._history._events
     return report
+
+
+def _collect_garbage() -> dict[str, int]:
+    import gc
+
+    blocks, heap = sys.getallocatedblocks(), _trim_heap()
+    gc.collect()
+    return {"Python blocks": blocks - sys.getallocatedblocks(), "heap": heap - _trim_heap()}
 
 
 def _trim_heap() -> int:

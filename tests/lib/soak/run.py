@@ -24,7 +24,7 @@ _SETTLE_SECONDS = 1.0
 
 
 def run_soak(
-    folder: Path, profile: Profile, *, names: Collection[str], save: Path, without_fix: str, minutes: float
+    folder: Path, profile: Profile, *, names: Collection[str], save: Path, without_fix: Collection[str], minutes: float
 ) -> None:
     """Write the journal and the hosts' logs to `save`. No cycle starts after `minutes`."""
     began, clock = time.monotonic(), SteppedClock(folder / "clock")
@@ -82,6 +82,8 @@ def _work(
 
     run("clock", Workload(lambda _: cycle.cluster.advance_clock()))
     run("renewals", Workload(certificates.wait_for_renewals))
+    if "streams" in occasional:  # first, so that the pulls which outlive their clients end before the sample
+        run("streams", occasional["streams"])
     # Daemon threads, so that Ctrl-C does not wait for them.
     threads = [threading.Thread(target=run, args=item, name=item[0], daemon=True) for item in everyday.items()]
     deadline = time.monotonic() + _WORKLOAD_SECONDS
@@ -92,7 +94,8 @@ def _work(
         if thread.is_alive():
             cycle.journal.fail(thread.name, f"it has not ended after {_WORKLOAD_SECONDS:.0f} s")
     for name, workload in occasional.items():
-        run(name, workload)
+        if name != "streams":
+            run(name, workload)
     return {"seconds": dict(seconds)}
 
 

@@ -36,6 +36,8 @@ class Sampler:
         self._cycle = cycle
 
     def sample_host(self, host: LabHost) -> None:
+        if self._cycle == self._cluster.profile.cycles:
+            (reports_of(host) / probe.LAST_SAMPLE_MARK).touch()
         processes = _processes(host)
         for pid, name in processes.items():
             if name in _DAEMONS.values() or name == "spawner":
@@ -64,7 +66,9 @@ class Sampler:
         gauges = {"memory": memory_kib * 1024, "open files": descriptors.total(), "threads": int(status["Threads"])}
         history_events = report.get("history_events", 0)
         self._add(host.name, name, gauges | report.get("gauges", {}), life=life, history_events=history_events)
-        self.details[f"{host.name} {name}"] = {"files": descriptors, "coroutines": report.get("coroutines", {})}
+        self.details[f"{host.name} {name}"] = {"files": descriptors} | {
+            key: report[key] for key in ("coroutines", "garbage") if key in report
+        }
         if host.name == LEADER:
             for kind, usage in report.get("store", {}).items():
                 self._add(host.name, f"store/{kind}", usage)
