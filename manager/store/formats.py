@@ -110,6 +110,7 @@ SINCE: Final[Mapping[str, int]] = {
     "HostCertificate.challenge_records": 4,
     "ProxySpec.dns_wait_seconds": 5,
     "FloatingStatus.interfaces": 5,
+    "NetworkTrouble.silent_peers": 5,
     "Service.is_stopped": 5,
     "Service.pulled_images": 5,
     "TaskStatus.is_checked": 5,

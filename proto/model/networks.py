@@ -126,6 +126,8 @@ class NetworkTrouble(Struct, frozen=True, omit_defaults=True, gc=False):
 
     what: str = ""
     remedy: str = ""
+    silent_peers: tuple[int, ...] = ()
+    """Only in reports: the numbers of the nodes whose death would explain the problem as well as a firewall."""
 
 
 class FloatingAssignment(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -13,6 +13,8 @@ _NAMES_MAX = 3
 _PEERS_FOR_ISOLATION = 2
 """With a single peer, probes cannot tell which of the two nodes is at fault."""
 
+_ISOLATION_CAVEAT = "If they are down or have just returned, this ends by itself. Otherwise:"
+
 
 class Fault(NamedTuple):
     tunnel: Tunnel
@@ -43,7 +45,7 @@ def isolation_problems(
         peer_count, udp_port = len({path.number for path in paths}), port + is_encrypted
         if peer_count >= _PEERS_FOR_ISOLATION and all(path in silent for path in paths):
             # No count: the message is stored in Raft, and should not change whenever a peer comes or goes.
-            remedy = _no_packets_remedy(udp_port, address_remedy)
+            remedy = f"{_ISOLATION_CAVEAT} {_no_packets_remedy(udp_port, address_remedy)}"
             problems.append(NetworkTrouble(f"this node reaches none of its peers on udp {udp_port}", remedy))
     return problems
 
@@ -82,6 +84,7 @@ def _problem(faults: Sequence[Fault], own: Peer, port: int, address_remedy: str)
             return NetworkTrouble(
                 f"{own.hostname} receives no packets from {names} on udp {port}",
                 _no_packets_remedy(port, address_remedy),
+                tuple(sorted({fault.target.peer.number for fault in faults})),
             )
         case Verdict.NO_ANSWERS:
             receives = "receives" if is_one else "receive"

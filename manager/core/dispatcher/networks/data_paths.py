@@ -6,7 +6,7 @@ explains why it gets no tasks with networks.
 """
 
 from base64 import b64decode, b64encode
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from ipaddress import IPv4Network, IPv6Address, ip_address
 from itertools import islice
 from typing import Final
@@ -26,6 +26,7 @@ MTU_MAX: Final = 65_535
 """The size that every IPv4 host accepts (RFC 791), and the largest possible packet."""
 
 KEY_BYTES: Final = 32
+_PEERS_MAX: Final = 100
 PROBLEMS_MAX: Final = 16
 TEXT_MAX: Final = 500
 
@@ -52,11 +53,20 @@ def sanitize_data_path(reported: DataPath) -> DataPath:
 
 
 def sanitize_problems(reported: Iterable[NetworkTrouble]) -> tuple[NetworkTrouble, ...]:
-    """Return the form in which a node's network problems are stored."""
+    """Return a node's network problems with bounded, printable content."""
     return tuple(
-        NetworkTrouble(printable_line(problem.what), printable_line(problem.remedy))
+        NetworkTrouble(printable_line(problem.what), printable_line(problem.remedy), problem.silent_peers[:_PEERS_MAX])
         for problem in islice(reported, PROBLEMS_MAX)
     )
+
+
+def storable_problems(problems: Iterable[NetworkTrouble], alive_numbers: Container[int]) -> tuple[NetworkTrouble, ...]:
+    """Leave out the silence of peers that the leader does not hear either: their ports need no opening.
+
+    A dead node stays a peer until it is marked down, which takes long after an outage or while evictions are held.
+    """
+    kept = (each for each in problems if not each.silent_peers or any(n in alive_numbers for n in each.silent_peers))
+    return tuple(replace(problem, silent_peers=()) for problem in kept)
 
 
 def _address(text: str) -> str:

@@ -5,13 +5,16 @@ read are kept here for as long as the session lasts, and are written when the cl
 """
 
 import asyncio
+from collections.abc import Container
 from itertools import islice
 
 from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
+from pyswarm.common.retry import wait_for_event
 from pyswarm.manager.core.dispatcher.conditions import Conditions, merge_conditions
 from pyswarm.manager.core.dispatcher.floating_address import sanitize_floating_status
+from pyswarm.manager.core.dispatcher.networks.data_paths import storable_problems
 from pyswarm.manager.core.dispatcher.networks.node_numbers import NUMBER_MAX, NodeNumbers
 from pyswarm.manager.core.dispatcher.serving.descriptions import description_for_format
 from pyswarm.manager.core.leader.runner import retry_transient
@@ -24,11 +27,18 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.networks import DataPath, FloatingStatus, NetworkTrouble
 from pyswarm.proto.model.objects import DOCKER_RUNTIME, Node, NodeDescription
+from pyswarm.proto.model.states import NodeState
 
 BATCH_SIZE = 200
 
 WRITE_INTERVAL_SECONDS = 0.1
 """The minimum interval between writes, also after a failed one: a flapping node must not fill the journal."""
+
+RECHECK_SECONDS = 2.0
+"""How often a report of silent peers is compared with the state of those peers."""
+
+RETURN_SECONDS = 15.0
+"""How long after opening a session a node may still be reported as silent, because it has just come back."""
 
 
 class NodeWriter:
@@ -43,6 +53,8 @@ class NodeWriter:
         self._descriptions: dict[str, NodeDescription] = {}
         """The full description of each connected node whose description the cluster's format can store only in part."""
         self._network_problems: dict[str, tuple[NetworkTrouble, ...]] = {}
+        self._opened_at: dict[str, float] = {}
+        self._with_silent_peers: set[str] = set()
         self._floating: dict[str, FloatingStatus | None] = {}
         self._reported: dict[str, Conditions] = {}
         """By node, for open sessions: the conditions that its agent reports."""
@@ -55,6 +67,7 @@ class NodeWriter:
     def opened(self, node_id: str, description: NodeDescription, conditions: Conditions) -> None:
         """Record what a node reports when it opens a session. The caller writes it, through `with_description`."""
         self._reported[node_id] = conditions
+        self._opened_at[node_id] = self._clock.monotonic()
         if description_for_format(description, _format_of(self._store.view)) != description:
             self._descriptions[node_id] = description
 
@@ -72,6 +85,9 @@ class NodeWriter:
 
     def note_network_problems(self, node_id: str, problems: tuple[NetworkTrouble, ...]) -> None:
         self._network_problems[node_id] = problems
+        self._with_silent_peers.discard(node_id)
+        if any(problem.silent_peers for problem in problems):
+            self._with_silent_peers.add(node_id)
         self.mark_dirty(node_id)
 
     def note_floating_status(self, node_id: str, status: FloatingStatus | None) -> None:
@@ -98,6 +114,8 @@ class NodeWriter:
         """Forget what a node reported: its next session reports it again. Its last conditions stay stored."""
         self._descriptions.pop(node_id, None)
         self._network_problems.pop(node_id, None)
+        self._with_silent_peers.discard(node_id)
+        self._opened_at.pop(node_id, None)
         self._floating.pop(node_id, None)
         self._reported.pop(node_id, None)
 
@@ -113,8 +131,9 @@ class NodeWriter:
 
     async def run(self) -> None:
         while True:
-            await self._is_due.wait()
+            await wait_for_event(self._is_due, seconds=RECHECK_SECONDS if self._with_silent_peers else None)
             self._is_due.clear()
+            self._dirty |= dict.fromkeys(self._with_silent_peers)
             while self._dirty:
                 await retry_transient(self._write_batch, "dispatcher")
 
@@ -126,21 +145,28 @@ class NodeWriter:
     def _next_changes(self, snapshot: Snapshot) -> list[Change]:
         """Return the updates for one batch. A node stays dirty until the store matches."""
         changes: list[Change] = []
+        alive_numbers = self._alive_numbers(snapshot) if self._with_silent_peers else set()
         for node_id in tuple(islice(self._dirty, BATCH_SIZE)):
             del self._dirty[node_id]
             node = snapshot.node(node_id)
-            if node is not None and (changed := self._up_to_date(snapshot, node)) != node:
+            if node is not None and (changed := self._up_to_date(snapshot, node, alive_numbers)) != node:
                 changes.append(Update(changed))
                 self._dirty[node_id] = None  # at the end, so that nodes that keep changing do not starve the others
         return changes
 
-    def _up_to_date(self, snapshot: Snapshot, node: Node) -> Node:
+    def _alive_numbers(self, snapshot: Snapshot) -> set[int]:
+        opened_before = self._clock.monotonic() - RETURN_SECONDS
+        nodes = (snapshot.node(id) for id, opened_at in self._opened_at.items() if opened_at <= opened_before)
+        return {node.number for node in nodes if node is not None and node.status.state is NodeState.READY}
+
+    def _up_to_date(self, snapshot: Snapshot, node: Node, alive_numbers: Container[int]) -> Node:
         if (
             node.id in self._network_problems
             and not is_lost(node)
             and can_store(snapshot, "NodeStatus.network_troubles")
         ):
-            node = replace(node, status=replace(node.status, network_troubles=self._network_problems[node.id]))
+            problems = storable_problems(self._network_problems[node.id], alive_numbers)
+            node = replace(node, status=replace(node.status, network_troubles=problems))
         if node.id in self._floating and can_store(snapshot, "Node.floating"):
             floating = self._floating[node.id]
             if floating is not None and not can_store(snapshot, "FloatingStatus.interfaces"):

@@ -429,3 +429,22 @@ async def test_network_problems_are_stored_when_they_change_and_cleared_with_the
         assert len(stored(leader, "n1").status.network_troubles) == 16
         await time_passes(10.0)
         assert (stored(leader, "n1").status.state, stored(leader, "n1").status.network_troubles) == (NodeState.DOWN, ())
+
+
+@on_a_virtual_clock
+async def test_a_silent_peer_is_a_network_problem_only_while_the_leader_has_been_hearing_from_it():
+    patient = replace(UPGRADED, spec=replace(UPGRADED.spec, heartbeat_period_seconds=60))
+    async with leader_of([patient, a_peer_node(1), a_peer_node(2)]) as leader:
+
+        async def problems_after(seconds: float) -> tuple[NetworkTrouble, ...]:
+            await time_passes(seconds)
+            assert stored(leader, "n1").status.state is stored(leader, "n2").status.state is NodeState.READY
+            return stored(leader, "n1").status.network_troubles
+
+        agent = await connected(leader, "n1")
+        problem = types_pb2.NetworkTrouble(what="n2 is not heard", silent_peers=[2])
+        agent.line.send(pb.SessionRequest(troubles=pb.NetworkProblems(troubles=[problem])))
+        assert not await problems_after(20)
+        await connected(leader, "n2")
+        assert not await problems_after(5)
+        assert await problems_after(15) == (NetworkTrouble("n2 is not heard"),)
