@@ -5,7 +5,7 @@ from typing import Final
 
 from pyswarm.cli.doctor.facts import Facts, Finding
 from pyswarm.cli.view.cluster.alerts import delivery_problem, next_step
-from pyswarm.common.rules.route_inheritance import inheritance_warnings
+from pyswarm.common.validation.route_inheritance import inheritance_warnings
 from pyswarm.proto.v1.alerts_pb2 import AlertStatus
 
 _RULES_BY_CHECK: Final[Mapping[str, tuple[str, ...]]] = {

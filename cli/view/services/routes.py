@@ -12,7 +12,7 @@ from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rules.route_inheritance import inheritance_warnings, is_closed
+from pyswarm.common.validation.route_inheritance import inheritance_warnings, is_closed
 from pyswarm.common.values.human import human_duration
 from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.routes import ANY_HOST, EXPIRING_DAYS

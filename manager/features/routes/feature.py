@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from functools import partial
 
-from pyswarm.common.rules.route_inheritance import is_closed
+from pyswarm.common.validation.route_inheritance import is_closed
 from pyswarm.manager.api.feature import Feature, StackWrite
 from pyswarm.manager.core.references.proxy_network import proxy_settings, routed_services
 from pyswarm.manager.features.parts import ManagerParts

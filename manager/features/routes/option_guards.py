@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.route_inheritance import is_closed
+from pyswarm.common.validation.route_inheritance import is_closed
 from pyswarm.common.values.route_options import lost_protection
 from pyswarm.common.values.routes import format_address, route_key
 from pyswarm.manager.features.routes.table import all_routes, routes_after

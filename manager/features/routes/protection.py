@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.route_inheritance import inheritance_warnings
+from pyswarm.common.validation.route_inheritance import inheritance_warnings
 from pyswarm.common.values.routes import format_address, route_key
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.tasks.managed_objects import is_managed

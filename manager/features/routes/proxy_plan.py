@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.rules.route_inheritance import NOBODY
+from pyswarm.common.validation.route_inheritance import NOBODY
 from pyswarm.manager.core.isolation import Isolate
 from pyswarm.manager.core.operations.network_removal import network_removal_changes
 from pyswarm.manager.core.operations.secrets import with_preconditions

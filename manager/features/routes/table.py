@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.route_inheritance import with_inherited_options
+from pyswarm.common.validation.route_inheritance import with_inherited_options
 from pyswarm.manager.core.references.proxy_network import routed_services
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service

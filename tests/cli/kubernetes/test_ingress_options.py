@@ -35,6 +35,7 @@ def routes(*objects: Object) -> list[str]:
         ({"affinity": "cookie", "proxy-body-size": "8m"}, "max-body-size=8m sticky"),
         ({"proxy-read-timeout": "7200", "proxy-send-timeout": "60"}, "timeout=2h websocket-timeout=2h"),
         ({"timeout-server": "90000", "timeout-tunnel": "1d"}, "timeout=1m30s websocket-timeout=1d"),
+        ({"inherit": "false"}, "inherit=false"),
         ({"backend-protocol": "GRPC"}, "backend=h2c"),
         ({"server-ssl": "true", "server-proto": "h2"}, "backend=h2"),
         ({"hsts": "true", "hsts-max-age": "86400"}, "hsts=1d"),

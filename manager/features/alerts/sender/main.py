@@ -4,7 +4,7 @@ import os
 import re
 import ssl
 import sys
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 import requests
@@ -47,13 +47,13 @@ def execute(job: DeliveryJob) -> DeliveryResult:
         )
 
 
-def _json(message: Message) -> dict[str, object]:
+def _json(message: Message) -> dict[str, Any]:
     """Return what Apprise's json:// posts."""
     text, notify_type = render(message, JSON), _NOTIFY_TYPES[message.severity]
     return {"version": "1.0", "title": text.title, "message": text.body, "attachments": [], "type": notify_type}
 
 
-def _card(message: Message) -> dict[str, object]:
+def _card(message: Message) -> dict[str, Any]:
     """Return what Apprise's workflows:// posts: an Adaptive Card."""
     text = _MARKDOWN_SYNTAX.sub(r"\\\g<0>", render(message, TEAMS).body)
     card = {
@@ -67,7 +67,7 @@ def _card(message: Message) -> dict[str, object]:
     return {"type": "message", "attachments": [attachment]}
 
 
-def _request(url: str, payload: dict[str, object] | None) -> DeliveryResult:
+def _request(url: str, payload: dict[str, Any] | None) -> DeliveryResult:
     """Post to the URL as it is, whose query Apprise would rewrite. Without a payload, send a GET."""
     with requests.request(
         "POST" if payload else "GET",

@@ -113,23 +113,17 @@ _SERVICES_BY_DOMAIN: Final = {
 }
 """These do not understand the JSON webhook. Apprise translates their URLs, or the error shows the right form."""
 
-_REWRITES: Final = (
-    (r"^https://(?:\w+\.)?discord(?:app)?\.com/api(?:/v\d+)?/webhooks/", "discord://"),
-    (r"^(discord://.*[?&])thread_id=", r"\1thread="),
-    (r"^https://hooks\.slack-gov\.com/services/([\w/]+)$", r"slack://\1?mode=gov-hook"),
-    (r"^https://api\.telegram\.org/bot([^/]+)/sendMessage\?chat_id=", r"tgram://\1/?to="),
-    (r"^(tgram://.*&)message_thread_id=", r"\1topic="),
-    # Any host can run Mattermost, but its ids are 26 characters of z-base-32.
-    (r"^http(s?://[^?]+/hooks/[13-9a-km-uw-z]{26})$", r"mmost\1"),
-    (r"^(mmosts?://[^?]+)/hooks/(?=\w)", r"\1/"),
-)
-"""From the URLs that the services give out to those of Apprise, where it does not translate them itself."""
-
 
 def apprise_url(url: str) -> str:
-    for pattern, replacement in _REWRITES:
-        url = re.sub(pattern, replacement, url)
-    return url
+    """Translate the URLs that services give out, where Apprise does not do so itself."""
+    url = re.sub(r"^https://(?:\w+\.)?discord(?:app)?\.com/api(?:/v\d+)?/webhooks/", "discord://", url)
+    url = re.sub(r"^(discord://.*[?&])thread_id=", r"\1thread=", url)
+    url = re.sub(r"^https://hooks\.slack-gov\.com/services/([\w/]+)$", r"slack://\1?mode=gov-hook", url)
+    url = re.sub(r"^https://api\.telegram\.org/bot([^/]+)/sendMessage\?chat_id=", r"tgram://\1/?to=", url)
+    url = re.sub(r"^(tgram://.*&)message_thread_id=", r"\1topic=", url)
+    # Any host can run Mattermost, but its ids are 26 characters of z-base-32.
+    url = re.sub(r"^http(s?://[^?]+/hooks/[13-9a-km-uw-z]{26})$", r"mmost\1", url)
+    return re.sub(r"^(mmosts?://[^?]+)/hooks/(?=\w)", r"\1/", url)
 
 
 def is_signed_workflow(url: str, service: Service) -> bool:

@@ -6,7 +6,7 @@ from lib.route_api import RouteApi
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.values import parse_route
-from pyswarm.common.rules.route_inheritance import NOBODY, inheritance_warnings, with_inherited_options
+from pyswarm.common.validation.route_inheritance import NOBODY, inheritance_warnings, with_inherited_options
 from pyswarm.common.values.route_options import format_options
 from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.routes.option_guards import with_current_protection

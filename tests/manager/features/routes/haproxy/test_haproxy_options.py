@@ -17,7 +17,7 @@ from lib.haproxy import LoopbackProxy, self_signed
 from lib.timeouts import eventually
 
 from pyswarm.cli.flags.values import parse_route
-from pyswarm.common.rules.route_inheritance import with_inherited_options
+from pyswarm.common.validation.route_inheritance import with_inherited_options
 from pyswarm.manager.features.routes.haproxy.config import OPTION_BYTES_MAX, option_bytes
 from pyswarm.manager.features.routes.haproxy.maps import Backend
 from pyswarm.manager.features.routes.htpasswd import parse_htpasswd
