@@ -25,6 +25,7 @@ from pyswarm.proto.v1 import reboots_pb2 as pb
 from pyswarm.proto.v1 import reboots_pb2_grpc
 
 RELEASE = "6106a13d"
+SERVICES = ("shop_db", "shop_web", "shop_proxy")
 URL = "http://shop.test/rows"
 PAUSE_SECONDS = 0.1
 REQUEST_SECONDS = 2.0
@@ -35,7 +36,7 @@ class Observer:
     """Requests a page that needs the database, and follows the reboot. It avoids the node whose turn it is."""
 
     def __init__(self, routes: RouteLab) -> None:
-        self._socket = routes.lab.host("m1").manager_socket
+        self._lab = routes.lab
         self._clients = {name: routes.client(name) for name in routes.lab.hosts}
         self._hostname = ""
         self.requests: list[tuple[float, bool]] = []
@@ -74,7 +75,10 @@ class Observer:
 
     def _follow(self, stop: Event) -> None:
         while not stop.wait(PAUSE_SECONDS):
-            with suppress(grpc.RpcError), grpc.insecure_channel(f"unix:{self._socket}") as channel:
+            self._lab.refresh()
+            if not (manager := self._lab.host("m1")).is_running:
+                continue
+            with suppress(grpc.RpcError), grpc.insecure_channel(f"unix:{manager.manager_socket}") as channel:
                 status = reboots_pb2_grpc.RollingRebootsStub(channel).GetReboot(pb.GetRebootRequest(), timeout=1)
                 step = status.operation.step
                 self._hostname = step.hostname or self._hostname
@@ -106,16 +110,16 @@ def test_the_site_is_down_no_longer_than_the_restarts_of_the_node_and_the_applic
         with observer.observing():
             cluster.until(lambda: observer.is_site_up, "the site to answer")
             stopped_at = time.monotonic()
-            developer.ok("service", "scale", "--detach", "shop_db=0", "shop_web=0")
-            cluster.until(lambda: not cluster.running("shop_db") and not cluster.running("shop_web"), "both to stop")
-            developer.ok("service", "scale", "--detach", "shop_db=1", "shop_web=1")
+            developer.ok("service", "scale", "--detach", *(f"{name}=0" for name in SERVICES))
+            cluster.until(lambda: "Running" not in cluster.pyswarm("stack", "ps", "shop"), "the application to stop")
+            developer.ok("service", "scale", "--detach", *(f"{name}=1" for name in SERVICES))
             cluster.until(lambda: observer.is_site_up, "the site to answer again", 120)
             application_seconds = observer.down_seconds(stopped_at)
 
             cluster.pyswarm("node", "update", "--availability=active", "m1")
             for name in lab.hosts:
                 routes.wait_for(routes.client(name), URL)
-            assert {replica.host for name in ("shop_db", "shop_web") for replica in cluster.running(name)} == {home}
+            assert {replica.host for name in SERVICES for replica in cluster.running(name)} == {home}
             admin = cluster.pyswarm("user", "create", "--role=admin", "--credentials", "alice").strip()
             command = lab.switch.command("pyswarm", "node", "reboot", "--all", "--yes")
             first_boots, began_at = [host.init for host in lab.hosts.values()], time.monotonic()
@@ -161,6 +165,7 @@ def test_a_new_leader_completes_the_reboot_of_an_old_node_that_release_0_4_left_
         cluster.until(lambda: any(r.host == "m1" and r.error for r in cluster.replicas("web")), "a crash on m1", 180)
         assert not cluster.running("db")
         release.upgrade(release.importable(release.REPOSITORY, tmp_path_factory.mktemp("new")), cluster, "m1")
+        cluster.until(lambda: cluster.leader() == "m1", "the new manager to lead", 120)
         print(cluster.pyswarm("node", "reboot", "--watch", on="m1", timeout_seconds=500))
         lab.refresh()
         assert (has_started(), lab.host("w1").init != first_boot) == (True, True)
