@@ -86,18 +86,23 @@ class DiskCollector:
 
     async def collect(self) -> list[Removal]:
         """Remove what has expired, and what the disk's usage requires. Raises SwarmError, OSError."""
-        return await self._collect(self._mark_percent, everything=False)
+        has_room = not pressure_of(self._measure(), self._mark_percent)
+        if has_room:
+            self._images.record_needs()
+        return await self._collect(self._mark_percent, everything=False, confirms_copies=has_room)
 
     async def make_room(self) -> None:
         """Remove everything that can be made again, for a build or pull that is running out of space."""
         try:
-            await self._collect(self._mark_percent, everything=True)
+            await self._collect(self._mark_percent, everything=True, confirms_copies=False)
         except (SwarmError, OSError) as error:
             log.warning("failed to free disk space", error=error)
 
     async def prune(self) -> pb.CollectGarbageResponse:
         """Like `make_room`, but at a user's request, which also applies where automatic removal of images is off."""
-        removals = await self._collect(self._mark_percent or DEFAULT_MARK_PERCENT, everything=True)
+        removals = await self._collect(
+            self._mark_percent or DEFAULT_MARK_PERCENT, everything=True, confirms_copies=True
+        )
         disk = self._measure()
         return pb.CollectGarbageResponse(
             images=sum(removal.item.kind in IMAGE_KINDS for removal in removals),
@@ -109,7 +114,7 @@ class DiskCollector:
 
     async def forecast(self) -> pb.ImageGcPlan:
         """Return what `prune` would remove and why the other images would stay, without contacting any registry."""
-        snapshot = await self._snapshot(self._mark_percent or DEFAULT_MARK_PERCENT)
+        snapshot = await self._snapshot(self._mark_percent or DEFAULT_MARK_PERCENT, confirms_copies=True)
         plan = _reproducible(plan_removals(snapshot, Pressure.NEAR_RESERVE, everything=True))
         freed = {removal.item.id: removal.freed_bytes for removal in plan if removal.item.kind in IMAGE_KINDS}
         images = [item for item in snapshot.items if item.kind in IMAGE_KINDS]
@@ -127,12 +132,13 @@ class DiskCollector:
             cache_bytes=sum(removal.freed_bytes for removal in plan if removal.item.kind is Kind.BUILD_CACHE),
         )
 
-    async def _collect(self, mark_percent: int, *, everything: bool) -> list[Removal]:
+    async def _collect(self, mark_percent: int, *, everything: bool, confirms_copies: bool) -> list[Removal]:
+        """`confirms_copies` is off when space is needed, since a node without a registry's login can confirm none."""
         removed: list[Removal] = []
         async with self._lock:
             self._collected_at = self._clock.now()
             while True:
-                snapshot = await self._snapshot(mark_percent)
+                snapshot = await self._snapshot(mark_percent, confirms_copies=confirms_copies)
                 if everything:
                     plan = _reproducible(plan_removals(snapshot, Pressure.NEAR_RESERVE, everything=True))
                 elif self._images.store.has_garbage:
@@ -142,7 +148,8 @@ class DiskCollector:
                     plan = plan_removals(snapshot, pressure_of(snapshot.disk, mark_percent))
                 for kind, group in groupby(plan, lambda removal: removal.item.kind):
                     removals = list(group)
-                    if kind is Kind.PULLED_IMAGE and not await self._images.confirm(each.item for each in removals):
+                    must_confirm = kind is Kind.PULLED_IMAGE or (kind is Kind.TASK_COPY and confirms_copies)
+                    if must_confirm and not await self._images.confirm(each.item for each in removals):
                         break  # plan again without the images that no registry confirmed
                     removed += await self._remove(kind, removals)
                 else:
@@ -165,7 +172,7 @@ class DiskCollector:
         log.info("collected garbage", kind=kind.name.lower(), count=len(removed), bytes=freed_bytes)
         return removed
 
-    async def _snapshot(self, mark_percent: int) -> DiskSnapshot:
+    async def _snapshot(self, mark_percent: int, *, confirms_copies: bool) -> DiskSnapshot:
         sets = await asyncio.to_thread(self._kept_files.all)
         items, part_bytes = await self._cache.disk_items()
         part_bytes |= await self._images.layer_bytes()
@@ -176,7 +183,7 @@ class DiskCollector:
             items.append(Item(kind, kept.id, (kept.id,), kept.kept_at, rank=ranks.get(kept.id, 0)))
         self._images.record_use()
         return DiskSnapshot(
-            items=[*items, *self._images.items()],
+            items=[*items, *self._images.items(confirms_copies=confirms_copies)],
             part_bytes=part_bytes,
             disk=self._measure(),
             mark_percent=mark_percent,

@@ -31,6 +31,13 @@ class NodeImages:
         self._refusals: dict[str, tuple[float, str]] = {}
         """Time and reason, keyed by REPOSITORY@DIGEST, or by the name of a registry that did not answer."""
 
+    def record_needs(self) -> None:
+        """Count the cluster's needs as uses, so that an age limit starts only when the need ends."""
+        retained = read_kept_images(self._kept_file) or {}
+        for image_id, manifests in _by_id(self.store.writer.catalogue).items():
+            if self._need(manifests, retained):
+                self._inventory.record_image_use(image_id)
+
     def record_use(self) -> None:
         """Store which images are in use, so that the next daemon knows it too."""
         catalogue, now, used_at = self.store.writer.catalogue, self._clock.now(), self._inventory.image_used_at
@@ -42,7 +49,8 @@ class NodeImages:
         cutoff = self._clock.monotonic() - _RECHECK_SECONDS
         self._refusals = {key: refusal for key, refusal in self._refusals.items() if refusal[0] > cutoff}
 
-    def items(self) -> Iterator[Item]:
+    def items(self, *, confirms_copies: bool) -> Iterator[Item]:
+        """With `confirms_copies`, a task's copy stays if its registry has failed to confirm that it has the image."""
         catalogue, in_use, retained = self.store.writer.catalogue, self._in_use(), read_kept_images(self._kept_file)
         for image_id, manifests in _by_id(catalogue).items():
             names = sorted(name for names in manifests.values() for name in names)
@@ -52,9 +60,10 @@ class NodeImages:
             if retained is None or not all("@" in name for name in names) or not all(o.is_copy for o in origins):
                 kind, reason = Kind.PULLED_IMAGE, self._why_irreplaceable(names, sources)
             else:
-                kind, reason = Kind.TASK_COPY if any(o.digests for o in origins) else Kind.CLUSTER_COPY, ""
-            needs = (image_retention_reason(digest, [*names, *sources], retained or {}) for digest in manifests)
-            if need := "container" if image_id in in_use else next(filter(None, needs), ""):
+                kind = Kind.TASK_COPY if sources else Kind.CLUSTER_COPY
+                refusal = self._refusal_by_all(sources) if confirms_copies else ""
+                reason = refusal and f"{refusal}; leaves only if space is needed"
+            if need := "container" if image_id in in_use else self._need(manifests, retained or {}):
                 reason = "needed by the cluster" if need == FOR_THE_CLUSTER else f"needed by a {need}"
             use_times = [max(origin.tagged_at, origin.used_at) for origin in origins]
             used_at = max(self._inventory.image_used_at.get(image_id, 0.0), *use_times)
@@ -71,7 +80,7 @@ class NodeImages:
 
     async def remove(self, items: Iterable[Item]) -> set[str]:
         """Remove the images that were not used or tagged meanwhile, and return their ids. Raises ResourceExhausted."""
-        ids = {item.id for item in set(self.items()).intersection(items)}
+        ids = {item.id for item in set(self.items(confirms_copies=False)).intersection(items)}
         await self.store.remove_all(ids)
         for image_id in sorted(ids):
             self._inventory.events.emit_for("image", "delete", image_id, {"name": image_id})
@@ -80,20 +89,31 @@ class NodeImages:
     def _in_use(self) -> set[str]:
         return {image_id for entry in self._inventory for image_id in entry.record.created.image_ids}
 
-    def _sources(self, manifests: Mapping[str, Sequence[str]]) -> list[str]:
-        """Return an image's REPOSITORY@DIGEST names in registries."""
+    def _need(self, manifests: Mapping[str, Sequence[str]], retained: Mapping[str, str]) -> str:
         origins = self.store.writer.catalogue.references.origins
-        pinned = [parse_reference(name) for names in manifests.values() for name in names if "@" in name]
-        sources = {f"{reference.name}@{reference.digest}" for reference in pinned}
-        return sorted(sources.union(*(origins.of(digest).digests for digest in manifests)))
+        needs = (image_retention_reason(d, [*manifests[d], *origins.of(d).digests], retained) for d in manifests)
+        return next(filter(None, needs), "")
+
+    def _sources(self, manifests: Mapping[str, Sequence[str]]) -> list[str]:
+        """Return an image's REPOSITORY@DIGEST names in registries. A copy of a cluster image has none."""
+        sources: set[str] = set()
+        for digest, names in manifests.items():
+            origin = self.store.writer.catalogue.references.origins.of(digest)
+            pinned = [parse_reference(name) for name in names if "@" in name and not origin.is_copy]
+            sources.update(f"{reference.name}@{reference.digest}" for reference in pinned)
+            sources.update(() if origin.is_private else origin.digests)
+        return sorted(sources)
 
     def _why_irreplaceable(self, names: Sequence[str], sources: Sequence[str]) -> str:
         if not sources:
             return "no registry is known to have it"
         if not {source.partition("@")[0] for source in sources}.issuperset(parse_reference(n).name for n in names):
             return "has a name that no registry knows"
+        return self._refusal_by_all(sources)
+
+    def _refusal_by_all(self, sources: Sequence[str]) -> str:
         refusals = list(map(self._refusal_of, sources))
-        return refusals[0] if all(refusals) else ""
+        return refusals[0] if refusals and all(refusals) else ""
 
     async def _is_in_registry(self, sources: Sequence[str]) -> bool:
         for source in sources:

@@ -32,7 +32,7 @@ class Kind(IntEnum):
     BUILD_CACHE = 1
     """A step, a context, a download or a cache mount."""
     TASK_COPY = 2
-    """A registry's image that was fetched for a task."""
+    """A registry's image that was fetched for a task. It goes without the registry's confirmation only for space."""
     PULLED_IMAGE = 3
     """Any other image. Its registry must confirm that it has the image just before the removal."""
     SPARE_KEPT_FILES = 4

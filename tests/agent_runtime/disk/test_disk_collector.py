@@ -275,3 +275,41 @@ async def test_the_running_collector_frees_space(node: Node, cause: str, monkeyp
         await node.has_removed.wait()
         running.cancel()
     assert node.removed_ids == [old.id]
+
+
+async def test_on_a_disk_with_room_a_task_copy_goes_only_if_its_registry_still_has_it(node: Node) -> None:
+    """A service that is scaled to zero has no task that would protect its image."""
+    available = an_image("available")
+    await node.pull(WEB, for_task=True)
+    write_kept_images(node.pinned_file, {})
+    node.disk, node.later = ROOMY, 31 * DAY
+    async with faulty_registry(available) as registry:
+        await node.store.pull(f"{registry.reference}@{available.digest}", lambda _: None)
+        assert (await node.why_it_stays()).endswith("is unreachable; leaves only if space is needed")
+    assert node.removed_ids == [available.id]
+
+    node.disk = FULL
+    assert (await node.collector.prune()).images == 0, "a safe prune removes only what can be fetched again"
+    assert await node.why_it_stays() == ""
+
+
+async def test_an_age_limit_counts_from_when_the_cluster_last_needed_the_image(node: Node) -> None:
+    """The only holder was off for weeks and was removed from the cluster. It now joins again."""
+    image = await node.build("only")
+    await Node(node.folder, disk=ROOMY, later=40 * DAY).collector.collect()
+    write_kept_images(node.pinned_file, {})
+
+    for days, removed_ids in ((40.9, []), (41.1, [image.id])):
+        restarted = Node(node.folder, disk=ROOMY, later=days * DAY)
+        await restarted.collector.collect()
+        assert restarted.removed_ids == removed_ids
+
+
+async def test_no_registry_is_asked_for_an_image_of_the_cluster(node: Node) -> None:
+    image = await node.build("only")
+    (digest,) = node.store.writer.catalogue.references.digests()
+    async with faulty_registry(WEB) as registry:
+        node.store.writer.catalogue.references.assign_names([f"{registry.reference}@{digest}"], digest, for_task=True)
+        node.pinned_file.unlink()
+        assert await node.why_it_stays(image) == "no registry is known to have it"
+        assert not registry.seen
