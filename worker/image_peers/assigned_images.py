@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.common.atomic_file import Sync
@@ -28,8 +29,9 @@ class AssignedImages:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._cluster_only_file = file.with_name(f"cluster-only-{file.name}")
-        self._written = {path: read_kept_images(path) or {} for path in (file, self._cluster_only_file)}
-        self.cluster_only = self._written[self._cluster_only_file]
+        self._written = {path: read_kept_images(path) for path in (file, self._cluster_only_file)}
+        self._lists: dict[Path, dict[str, str]] = {}
+        self.cluster_only = self._written[self._cluster_only_file] or {}
         """The images for which no registry may be asked. After a restart, tasks resume before a manager answers."""
         self.images: dict[str, pb.AssignedImage] = {}
         self.awaited: set[str] = set()
@@ -54,23 +56,36 @@ class AssignedImages:
         removed = set(ids)
         self._set_images({id: assignment for id, assignment in self.images.items() if id not in removed})
 
+    def flush(self) -> bool:
+        """Write the lists that are outdated on disk; return whether that succeeded."""
+        results = [self._write(file, images) for file, images in self._lists.items() if images != self._written[file]]
+        return all(results)
+
     def _set_images(self, images: dict[str, pb.AssignedImage]) -> None:
         self.images = images
         self.awaited.intersection_update(images)
         self.changed.set()
         self.cluster_only = {id: assignment.reference for id, assignment in images.items() if assignment.is_of_cluster}
-        self._write(self._file, {id: assignment.why for id, assignment in images.items() if assignment.why})
-        self._write(self._cluster_only_file, self.cluster_only)
+        reasons = {id: assignment.why for id, assignment in images.items() if assignment.why}
+        self._lists = {self._file: reasons, self._cluster_only_file: self.cluster_only}
+        self.flush()
 
-    def _write(self, file: Path, images: dict[str, str]) -> None:
-        if images != self._written[file]:
-            # After a power failure, a stale list would let garbage collection remove what may be the only copy.
-            has_new_hold = any(why == FOR_THE_CLUSTER != self._written[file].get(id) for id, why in images.items())
-            try:
-                write_kept_images(file, images, sync=Sync.FULL if has_new_hold else Sync.NONE)
-                self._written[file] = images
-            except OSError as error:
-                log.warning("failed to write a list of images", file=file, reason=error)
+    def _write(self, file: Path, images: dict[str, str]) -> bool:
+        # A list that lacks a held image, after a power failure or on a full disk, would let garbage collection remove
+        # what may be the only copy. Without a list it removes no image of the cluster.
+        written = self._written[file] or {}
+        has_new_hold = any(why == FOR_THE_CLUSTER != written.get(id) for id, why in images.items())
+        try:
+            write_kept_images(file, images, sync=Sync.FULL if has_new_hold else Sync.NONE)
+        except OSError as error:
+            log.warning("failed to write a list of images", file=file, reason=error)
+            if has_new_hold:
+                self._written[file] = None
+                with suppress(OSError):  # it is gone already, or nothing can be deleted from this disk
+                    file.unlink()
+            return False
+        self._written[file] = images
+        return True
 
 
 def _has_ticket(assignment: pb.AssignedImage | None) -> bool:

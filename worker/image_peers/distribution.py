@@ -113,7 +113,8 @@ class ImageDistribution:
                     for key in to_hold.keys() - hold_tasks.keys():
                         hold_tasks[key] = group.create_task(hold(to_hold[key]), name=f"keep-{key[0]}")
                     should_serve = bool(self.port) and any(image.may_be_asked_for for image in images)
-                    succeeded = await self._set_serving(enabled=should_serve)
+                    is_written = self.assigned.flush()
+                    succeeded = await self._set_serving(enabled=should_serve) and is_written
                     await wait_for_event(self.assigned.changed, seconds=None if succeeded else RETRY_SECONDS)
         finally:
             await self._set_serving(enabled=False)
