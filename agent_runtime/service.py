@@ -18,6 +18,7 @@ from pyswarm.agent_runtime.disk.collector import DiskCollector
 from pyswarm.agent_runtime.disk.usage import Disk
 from pyswarm.agent_runtime.image.in_use import ImageInUse, used_by
 from pyswarm.agent_runtime.kernel.cgroups.custom import missing_features
+from pyswarm.agent_runtime.kernel.trees import tree_bytes
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.progress import stream_progress
 from pyswarm.agent_runtime.volume.copies.store import disk_errors
@@ -273,6 +274,8 @@ class RuntimeService(rpc.RuntimeServicer):
         usage = await self._disk.usage(containers_only=request.containers_only, ids=request.ids)
         if request.with_leaving:
             usage.leaving.CopyFrom(await self._collector.forecast())
+            usage.retained_copy_bytes = await asyncio.to_thread(tree_bytes, str(self._parts.volumes.copies_root()))
+            usage.kept_file_bytes = await asyncio.to_thread(tree_bytes, str(self._parts.paths.kept_files))
         return usage
 
     async def CollectGarbage(self, request: pb.CollectGarbageRequest, context: Any) -> pb.CollectGarbageResponse:

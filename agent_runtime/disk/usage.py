@@ -64,6 +64,7 @@ def _container_usage(directories: Mapping[str, Path]) -> pb.DiskUsage:
         usage.containers[name] = written + tree_bytes(
             str(directory), exclude=(upper, f"{directory}/{CONTAINER_VOLUMES}")
         )
+        usage.log_bytes += tree_bytes(f"{directory}/log")
         # The runtime's entries in /etc do not count as written by the container. Earlier releases put content there.
         usage.written[name] = max(0, written - _generated_etc_bytes(upper))
     return usage

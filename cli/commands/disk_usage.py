@@ -101,4 +101,7 @@ async def _usage(settings: Settings) -> tuple[Usage, GcPlan | None]:
         gc_plan.stays,
         gc_plan.used_at,
         gc_plan.cache_bytes,
+        log_bytes=response.log_bytes,
+        retained_copy_bytes=response.retained_copy_bytes,
+        kept_file_bytes=response.kept_file_bytes,
     )

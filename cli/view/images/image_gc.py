@@ -11,6 +11,7 @@ from pyswarm.proto.v1.runtime_pb2 import CollectGarbageResponse
 
 GC_COLUMNS = (*IMAGE_COLUMNS[:3], column("LAST USED", "LastUsed"), column("ON A FULL DISK", "OnAFullDisk"))
 _SETTING = "images.remove-above-percent in config.toml"
+_NOTEWORTHY_BYTES = 10**6
 
 
 class GcPlan(Struct, frozen=True):
@@ -26,6 +27,9 @@ class GcPlan(Struct, frozen=True):
     keep_reasons: Mapping[str, str]
     used_at: Mapping[str, float]
     cache_bytes: int = 0
+    log_bytes: int = 0
+    retained_copy_bytes: int = 0
+    kept_file_bytes: int = 0
 
 
 def gc_note(plan: GcPlan) -> str:
@@ -39,10 +43,17 @@ def gc_note(plan: GcPlan) -> str:
         else f"Image garbage collection is disabled ({_SETTING})."
     )
     freed_bytes = sum(plan.freed_bytes.values()) + plan.cache_bytes
-    return (
+    note = (
         f"{state} {automatic} `pyswarm system prune --safe` would free {size(freed_bytes)} now. "
         "Run `pyswarm system df -v` for details."
     )
+    only_copies = [
+        ("Containers' logs", plan.log_bytes, "The log options max-size and max-file limit them."),
+        ("Retained copies of volumes", plan.retained_copy_bytes, "`pyswarm doctor` on a manager lists them."),
+        ("Kept files", plan.kept_file_bytes, "`pyswarm volume kept ls` lists them."),
+    ]
+    lines = [f"  {name}: {size(count)}. {remedy}" for name, count, remedy in only_copies if count >= _NOTEWORTHY_BYTES]
+    return "\n".join([note, "It leaves these, which exist nowhere else:", *lines]) if lines else note
 
 
 def pruned_summary(pruned: CollectGarbageResponse) -> str:

@@ -36,6 +36,9 @@ class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
             layers={"base": 1_000_000, "web": 500_000, "job": 500_000},
             containers={"runs": 3000, "ended": 1000},
             volumes={"data": 0, "old": 5_123_456},
+            log_bytes=30_000_000,
+            retained_copy_bytes=2_000_000_000,
+            kept_file_bytes=12,
             leaving=LEAVING if request.with_leaving else None,
         )
 
@@ -93,6 +96,14 @@ def test_df_reports_when_old_images_are_garbage_collected(pyswarm: Any) -> None:
     note = pyswarm.run("system", "df").err
     assert "The disk is 60% full. Old images and build cache are removed at 85% (images.remove-above-percent" in note
     assert "config.toml), after another 25MB. `pyswarm system prune --safe` would free 501kB now" in note
+
+
+def test_df_names_the_large_things_that_no_prune_removes(pyswarm: Any) -> None:
+    lines = pyswarm.run("system", "df").err.partition("exist nowhere else:\n")[2].splitlines()
+    assert [line.partition(". ")[0] for line in lines] == [
+        "  Containers' logs: 30MB",
+        "  Retained copies of volumes: 2GB",
+    ]
 
 
 def test_verbose_df_shows_shared_image_sizes_and_volume_users(pyswarm: Any) -> None:
