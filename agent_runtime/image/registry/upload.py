@@ -1,6 +1,7 @@
 """Upload blobs and manifests to a repository: the write half of the distribution protocol."""
 
-from collections.abc import AsyncIterator, Callable
+import inspect
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import suppress
 from urllib.parse import quote
 
@@ -49,8 +50,9 @@ class Upload:
         Raises PermissionDenied, Unavailable, and what `body` raises.
         """
         retries, failures = Retries(), list[SwarmError]()
+        bodies: list[AsyncGenerator[bytes, None]] = []
 
-        async def checked_body() -> AsyncIterator[bytes]:
+        async def checked_body() -> AsyncGenerator[bytes, None]:
             # The HTTP client would only report that the body ended early.
             try:
                 async for chunk in body():
@@ -58,6 +60,10 @@ class Upload:
             except SwarmError as error:
                 failures.append(error)
                 raise
+
+        def open_body() -> AsyncIterator[bytes]:
+            bodies.append(checked_body())
+            return bodies[-1]
 
         while True:
             start_url = f"{self._repository}/blobs/uploads/"
@@ -71,7 +77,7 @@ class Upload:
                     subject,
                     NoRetries(),
                     headers=_OCTET_STREAM,
-                    body=checked_body,
+                    body=open_body,
                     ok_statuses=(202, 204),
                 ) as response:
                     location = response.headers.get("Location", location)
@@ -84,6 +90,11 @@ class Upload:
                 if failures:
                     raise failures[0] from error
                 await retries.wait_after(error)
+            finally:
+                # aiohttp closes no body. It cancels one that it is waiting for.
+                while bodies:
+                    if inspect.isasyncgen(unsent := bodies.pop()) and not unsent.ag_running:
+                        await unsent.aclose()
 
     async def small_blob(self, data: bytes) -> None:
         """Upload a blob if the repository lacks it."""
