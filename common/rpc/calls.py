@@ -15,7 +15,7 @@ from weakref import WeakSet
 import grpc
 import grpc.aio
 
-from pyswarm.common.rpc.core_calls import preserve_status, release_call
+from pyswarm.common.rpc.core_calls import preserve_status, read_to_completion, release_call
 from pyswarm.common.rpc.limits import CALL_SECONDS
 from pyswarm.common.rpc.tls_reasons import HUNG_UP, tls_reason
 from pyswarm.proto.codec.errors import from_status
@@ -202,7 +202,11 @@ class _StreamingCall:
 
     async def read(self) -> Any:
         with self._translator.translated_errors(_cancel_count()):
-            return await self._call.read()
+            try:
+                return await read_to_completion(self._call.read())
+            except asyncio.CancelledError:
+                self.cancel()
+                raise
 
     async def write(self, request: Any) -> None:
         with self._translator.translated_errors(_cancel_count()):

@@ -3,7 +3,8 @@
 That object is private to grpcio. If a release changes it, calls go on without the workaround, and a warning says so.
 """
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Awaitable, Callable
 from functools import cache
 from typing import Any
 
@@ -27,6 +28,19 @@ def release_call(call: Any) -> None:
     """
     call.cancel()
     _wrap_core(call, _EndedCall, "a closed channel may keep reconnecting")
+
+
+async def read_to_completion(read: Awaitable[Any]) -> Any:
+    """Await a call's `read`, which goes on if the caller is cancelled, until a message arrives or the call ends.
+
+    gRPC never frees a message that arrives for a cancelled read: `execute_batch` then skips `Tag.event`.
+    """
+    reading = asyncio.ensure_future(read)
+    try:
+        return await asyncio.shield(reading)
+    except asyncio.CancelledError:
+        reading.add_done_callback(lambda _: reading.cancelled() or reading.exception())
+        raise
 
 
 def _wrap_core(call: Any, wrapper: Callable[[Any], object], consequence: str) -> None:

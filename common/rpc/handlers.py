@@ -1,7 +1,7 @@
 """Wrap a gRPC method handler with hooks, for all four kinds of call."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 import grpc
 import grpc.aio
 
+from pyswarm.common.rpc.core_calls import read_to_completion
 from pyswarm.common.rpc.identity import Check
 from pyswarm.proto.errors import SwarmError
 
@@ -40,17 +41,21 @@ def encode_response(handler: Any, response: Any) -> bytes:
     return encoded
 
 
-def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed: Failed) -> Any:
+def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed: Failed, may_be_large: bool) -> Any:
     """Wrap `handler`: call `before(context)` first, and `failed` if either of them raises.
 
     `failed(request, context, error)` ends the call by aborting its context. `before` returns a check, which is run
     again before each message of a stream, and whether to run it periodically too while the call waits. A cancelled call
-    reaches neither `succeeded` nor `failed`.
+    reaches neither `succeeded` nor `failed`. Streamed requests that `may_be_large` are read with `read_to_completion`.
     """
     serializers = {
         "request_deserializer": handler.request_deserializer,
         "response_serializer": handler.response_serializer and partial(encode_response, handler),
     }
+
+    def requests_of(request: Any, context: Any) -> Any:
+        return _requests(context) if handler.request_streaming and may_be_large else request
+
     if handler.response_streaming:
         behaviour = handler.stream_stream if handler.request_streaming else handler.unary_stream
 
@@ -58,7 +63,7 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
         async def streaming(request: Any, context: Any) -> None:
             try:
                 check, is_polled = await before(context)
-                async with aclosing(behaviour(request, context)) as responses:
+                async with aclosing(behaviour(requests_of(request, context), context)) as responses:
                     if is_polled:
                         while (response := await _await_with_checks(anext(responses, _END), check)) is not _END:
                             check()
@@ -81,7 +86,7 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
     async def unary(request: Any, context: Any) -> Any:
         try:
             check, is_polled = await before(context)
-            pending = unary_method(request, context)
+            pending = unary_method(requests_of(request, context), context)
             response = await (_await_with_checks(pending, check) if is_polled else pending)
             succeeded()
             return response
@@ -90,6 +95,11 @@ def wrap(handler: Any, *, before: Before, succeeded: Callable[[], None], failed:
 
     factory = grpc.stream_unary_rpc_method_handler if handler.request_streaming else grpc.unary_unary_rpc_method_handler
     return factory(unary, **serializers)
+
+
+async def _requests(context: Any) -> AsyncIterator[Any]:
+    while (request := await read_to_completion(context.read())) is not grpc.aio.EOF:  # type: ignore[attr-defined]
+        yield request
 
 
 async def _write(context: Any, response: Any) -> None:

@@ -163,7 +163,9 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         def succeeded() -> None:
             self._statuses[0] += 1
 
-        return wrap(handler, before=partial(self._authorize, method), succeeded=succeeded, failed=failed)
+        # A session's requests are nearly all heartbeats, which are too small and too many for a task each.
+        may_be_large, before = method != "/pyswarm.v1.Dispatcher/Session", partial(self._authorize, method)
+        return wrap(handler, before=before, succeeded=succeeded, failed=failed, may_be_large=may_be_large)
 
     async def _authorize(self, method: str, context: Any) -> tuple[Check, bool]:
         """Authorize the call and set its caller. Return a function that rechecks access, and whether to poll it."""

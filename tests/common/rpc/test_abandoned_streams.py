@@ -1,9 +1,10 @@
 """A stream whose reader leaves early is released on both sides at once, without help from the garbage collector."""
 
 import asyncio
+import ctypes
 import gc
 from collections.abc import AsyncIterator, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +47,13 @@ class Runtime(runtime_pb2_grpc.RuntimeServicer):
     async def ExecContainer(self, requests: Any, context: Any) -> AsyncIterator[pb.ExecOutput]:
         await anext(aiter(requests))
         yield pb.ExecOutput(pid=1)
+
+    async def AttachContainer(self, requests: Any, context: Any) -> AsyncIterator[pb.ExecOutput]:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.005):
+                await anext(aiter(requests))
+        yield pb.ExecOutput(pid=1)
+        await asyncio.Event().wait()
 
     async def WriteFiles(self, requests: Any, context: Any) -> pb.WriteFilesResponse:
         await anext(aiter(requests))
@@ -169,3 +177,32 @@ async def test_the_requests_are_no_longer_awaited_once_the_server_has_ended_the_
     else:
         await call
     await asyncio.wait_for(has_ended.wait(), 2)
+
+
+class MallocInfo(ctypes.Structure):
+    _fields_ = [(f"field{number}", ctypes.c_size_t) for number in range(10)]
+
+
+def allocated_bytes() -> int:
+    """Return `hblkhd + uordblks` of mallinfo2(3)."""
+    mallinfo = ctypes.CDLL(None).mallinfo2
+    mallinfo.restype = MallocInfo
+    info = mallinfo()
+    return int(info.field4 + info.field7)
+
+
+async def test_a_message_that_arrives_after_its_read_was_cancelled_is_freed(stub: Any):
+    async def send_too_late() -> None:
+        call = stub.AttachContainer()
+        await call.read()
+        await call.write(pb.ExecInput(data=CHUNK))
+        await stub.WriteFiles(iter([pb.WriteFilesRequest()]))  # the message has arrived by now
+        call.cancel()
+        await stub.WriteFiles(iter([pb.WriteFilesRequest()]))
+        gc.collect(0)
+
+    await send_too_late()
+    before = allocated_bytes()
+    for _ in range(20):
+        await send_too_late()
+    assert allocated_bytes() - before < 10 * len(CHUNK)
