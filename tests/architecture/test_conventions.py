@@ -105,6 +105,7 @@ def test_every_queue_has_a_bound() -> None:
 
 LOOSE_TASKS = Counter(
     {
+        "common/rpc/core_calls.py": 1,  # a read that must outlive its reader; the end of its call ends it
         "manager/core/dispatcher/serving/servicer.py": 1,  # a session that opens while its node waits in line
         "manager/api/generator_task.py": 1,  # an async generator's: a TaskGroup must not be left open across a yield
         "manager/core/dispatcher/serving/session.py": 1,  # as in generator_task.py

@@ -46,6 +46,13 @@ REGISTER = (
         ),
     ),
     Dependency(
+        "common/rpc/handlers.py",
+        (),
+        "grpcio leaks a message whose read was cancelled, and cancels a call's task just after a write has failed.",
+        "The workarounds use public interfaces, and stay correct.",
+        ("common/rpc/test_abandoned_streams.py::test_a_message_that_arrives_after_its_read_was_cancelled_is_freed",),
+    ),
+    Dependency(
         "common/rpc/event_loop.py",
         ("PollerCompletionQueue",),
         "grpcio takes one wake-up per loop iteration, and falls seconds behind on a busy manager.",

@@ -3,6 +3,7 @@
 import asyncio
 import ctypes
 import gc
+import os
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, suppress
 from pathlib import Path
@@ -33,7 +34,7 @@ class Runtime(runtime_pb2_grpc.RuntimeServicer):
             while True:
                 yield pb.ArchiveChunk(data=CHUNK)
         finally:
-            await asyncio.sleep(0.01)  # a cleanup that must not be cancelled in turn
+            await asyncio.to_thread(os.getpid)  # a cleanup that must not be cancelled in turn
             self.tasks.append(asyncio.current_task())
             self.left.set()
 
