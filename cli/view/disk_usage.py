@@ -72,6 +72,14 @@ def kind_rows(usage: Usage) -> list[Row]:
     return [totals_row(total) for total in totals]
 
 
+def ended_task_bytes(usage: Usage) -> int:
+    """Return the size of ended tasks' containers, and of the layers that they use and no other container does."""
+    ended = {c.id for c in usage.containers if c.state == "exited" and not c.is_standalone}
+    users = [(c.id in ended, layer) for c in usage.containers for layer in usage.layers_of.get(c.image_id, ())]
+    layers = {layer for is_ended, layer in users if is_ended} - {layer for is_ended, layer in users if not is_ended}
+    return usage.bytes_of(layers) + sum(usage.container_bytes.get(id, 0) for id in ended)
+
+
 def totals_row(totals: Totals) -> Row:
     # Docker shows no percentage for the build cache.
     has_share = totals.size_bytes and totals.kind != BUILD_CACHE

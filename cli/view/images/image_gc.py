@@ -12,6 +12,10 @@ from pyswarm.proto.v1.runtime_pb2 import CollectGarbageResponse
 GC_COLUMNS = (*IMAGE_COLUMNS[:3], column("LAST USED", "LastUsed"), column("ON A FULL DISK", "OnAFullDisk"))
 _SETTING = "images.remove-above-percent in config.toml"
 _NOTEWORTHY_BYTES = 10**6
+_HISTORY_REMEDY = (
+    "`pyswarm update --task-history-limit 2` on a manager deletes the older ones on all nodes, with their logs and "
+    "anonymous volumes; rollbacks still work."
+)
 
 
 class GcPlan(Struct, frozen=True):
@@ -27,6 +31,7 @@ class GcPlan(Struct, frozen=True):
     keep_reasons: Mapping[str, str]
     used_at: Mapping[str, float]
     cache_bytes: int = 0
+    ended_task_bytes: int = 0
     log_bytes: int = 0
     retained_copy_bytes: int = 0
     kept_file_bytes: int = 0
@@ -47,13 +52,14 @@ def gc_note(plan: GcPlan) -> str:
         f"{state} {automatic} `pyswarm system prune --safe` would free {size(freed_bytes)} now. "
         "Run `pyswarm system df -v` for details."
     )
-    only_copies = [
+    retained = [
+        ("Ended tasks, with the images that only they use", plan.ended_task_bytes, _HISTORY_REMEDY),
         ("Containers' logs", plan.log_bytes, "The log options max-size and max-file limit them."),
         ("Retained copies of volumes", plan.retained_copy_bytes, "`pyswarm doctor` on a manager lists them."),
         ("Kept files", plan.kept_file_bytes, "`pyswarm volume kept ls` lists them."),
     ]
-    lines = [f"  {name}: {size(count)}. {remedy}" for name, count, remedy in only_copies if count >= _NOTEWORTHY_BYTES]
-    return "\n".join([note, "It leaves these, which exist nowhere else:", *lines]) if lines else note
+    lines = [f"  {name}: {size(count)}. {remedy}" for name, count, remedy in retained if count >= _NOTEWORTHY_BYTES]
+    return "\n".join([note, "`--safe` leaves these:", *lines]) if lines else note
 
 
 def pruned_summary(pruned: CollectGarbageResponse) -> str:

@@ -7,6 +7,9 @@ from typing import Any
 import pytest
 from lib.fakes.control import serving
 
+from pyswarm.cli.view.containers.container_rows import StoredContainer
+from pyswarm.cli.view.disk_usage import Usage, ended_task_bytes
+from pyswarm.cli.view.images.image_gc import GcPlan, gc_note
 from pyswarm.common.clock import SystemClock
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2_grpc, types_pb2
@@ -99,11 +102,26 @@ def test_df_reports_when_old_images_are_garbage_collected(pyswarm: Any) -> None:
 
 
 def test_df_names_the_large_things_that_no_prune_removes(pyswarm: Any) -> None:
-    lines = pyswarm.run("system", "df").err.partition("exist nowhere else:\n")[2].splitlines()
+    lines = pyswarm.run("system", "df").err.partition("`--safe` leaves these:\n")[2].splitlines()
     assert [line.partition(". ")[0] for line in lines] == [
         "  Containers' logs: 30MB",
         "  Retained copies of volumes: 2GB",
     ]
+
+
+def test_df_says_how_much_ended_tasks_hold_with_their_images() -> None:
+    """Each of them pins a replaced image, which a safe prune therefore cannot free."""
+    containers = [
+        StoredContainer(id, id, "", (), {}, state, 0, image_id=id, is_standalone=id == "own")
+        for id, state in (("runs", "running"), ("ended", "exited"), ("own", "exited"))
+    ]
+    layers_of = {"runs": ["base"], "ended": ["base", "old"], "own": ["own"], "unused": ["unused"]}
+    layer_bytes = dict.fromkeys(("base", "old", "own", "unused"), 20_000_000)
+    usage = Usage([], containers, [], layers_of, layer_bytes, dict.fromkeys(layers_of, 1_000_000), {})
+
+    note = gc_note(GcPlan(85, 1, 1, {}, {}, {}, ended_task_bytes=ended_task_bytes(usage)))
+
+    assert "Ended tasks, with the images that only they use: 21MB. `pyswarm update --task-history-limit" in note
 
 
 def test_verbose_df_shows_shared_image_sizes_and_volume_users(pyswarm: Any) -> None:
