@@ -14,7 +14,7 @@ from pyswarm.manager.core.tasks.conditions import blocking_types
 from pyswarm.manager.core.volumes.relocation import is_relocation
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Event
-from pyswarm.proto.model.objects import Node, Revision, Scale, Service, Task, VolumeHome
+from pyswarm.proto.model.objects import Cluster, Node, Revision, Scale, Service, Task, VolumeHome
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
 
@@ -62,6 +62,8 @@ class DirtySet:
                 self._mark_services_on((event.old.node_id,), commit.snapshot)
             elif isinstance(subject, ManagedVolume) and is_relocation(event.old, subject):
                 self._mark_services_on(subject.former_node_ids, commit.snapshot)
+            elif isinstance(subject, Cluster) and _changes_history_limit(event.old, subject):
+                self.services |= commit.snapshot.services_with_tasks()
             if self._waiting_on and isinstance(subject, Task):
                 # A task's progress may matter to dependent services even if it does not to its own.
                 self._mark_dependents(commit.snapshot.service(subject.service_id))
@@ -118,6 +120,10 @@ class DirtySet:
 
     def __bool__(self) -> bool:
         return bool(self.services) or bool(self.nodes)
+
+
+def _changes_history_limit(old: object, new: Cluster) -> bool:
+    return isinstance(old, Cluster) and old.spec.task_history_retention_limit != new.spec.task_history_retention_limit
 
 
 def _is_same_for_placement(old: object, new: Node) -> bool:

@@ -41,7 +41,7 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.time_slices import in_batches
 from pyswarm.proto.errors import PermissionDenied, removed_caller
 from pyswarm.proto.model.networks import FloatingAssignment
-from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Service, Task, VolumeHome
+from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Revision, Service, Stack, Task, VolumeHome
 from pyswarm.proto.model.reboots import Reboots
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
@@ -181,6 +181,8 @@ class Dispatcher:
             if replaces_in_place(event) or changes_logins(event):
                 for task in snapshot.tasks_of_service(event.object.id):
                     self._wake(task.node_id)
+        elif isinstance(event.object, Revision | Stack):
+            self.images.recheck_holders()
         elif isinstance(event.object, VolumeHome):
             for location in (event.old, event.object):
                 if isinstance(location, VolumeHome):

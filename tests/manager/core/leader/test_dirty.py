@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from lib.builders import a_node, a_service, a_task
+from lib.builders import a_cluster, a_node, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader.dirty import DirtySet
@@ -79,4 +79,14 @@ def test_a_waiting_service_is_not_marked_for_a_dependency_that_it_no_longer_has(
     snapshot = after(snapshot, dirty, Update(replace(web, spec=ELSEWHERE.spec)))
     dirty.services.clear()
     after(snapshot, dirty, Update(replace(HERE, job_status=JobStatus(iteration=1))))
+    assert dirty.services == {"here"}
+
+
+def test_only_a_change_of_the_history_limit_marks_all_services_with_tasks():
+    cluster = a_cluster()
+    snapshot, dirty = followed(cluster, HERE, ELSEWHERE, a_task("t", service=HERE))
+    snapshot = after(snapshot, dirty, Update(replace(cluster, format=5)))
+    assert not dirty.services
+    lowered = replace(cluster.spec, task_history_retention_limit=1)
+    after(snapshot, dirty, Update(replace(snapshot.cluster, spec=lowered)))
     assert dirty.services == {"here"}

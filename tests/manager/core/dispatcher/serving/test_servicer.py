@@ -27,7 +27,7 @@ from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
-from pyswarm.proto.model.objects import ManagerStatus, NodeDescription, TaskStatus
+from pyswarm.proto.model.objects import ManagerStatus, NodeDescription, Stack, TaskStatus
 from pyswarm.proto.model.states import NodeState, Role, TaskState
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
@@ -421,3 +421,18 @@ async def test_the_sessions_of_a_deposed_leader_end_in_batches(monkeypatch: pyte
         in_a_turn.append(ended - sum(in_a_turn))
         await asyncio.sleep(0)
     assert (ended, max(in_a_turn)) == (7, 2)
+
+
+@pytest.mark.parametrize(
+    "user", [a_revision(WEB, spec_version=99, version=0), Stack("shop")], ids=["revision", "stack"]
+)
+async def test_images_are_rechecked_when_what_retained_them_is_deleted(
+    leader: Leader, user: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_rechecked = asyncio.Event()
+    await leader.write(Create(user))
+    stored = leader.store.view.find(type(user), user.id)
+    await asyncio.sleep(0.01)  # the dispatcher takes the earlier commits
+    monkeypatch.setattr(leader.edge.images, "recheck_holders", is_rechecked.set)
+    await leader.write(Delete(user.__struct_config__.tag, user.id, stored.version))
+    await asyncio.wait_for(is_rechecked.wait(), 5)
