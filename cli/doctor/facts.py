@@ -1,6 +1,6 @@
 """Records for `doctor`: raw observations, and the Finding that a check produces (pure). None means unknown."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Literal, NamedTuple
 
@@ -171,7 +171,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     """On a manager of a cluster that has a leader."""
     alerts_error: Problem | None = None
     """Why the leader did not list the alerts."""
-    destinations: tuple[Destination, ...] | None = None
+    destinations: Sequence[Destination] | None = None
     """On a manager, if the leader listed them."""
     manager_count: int = 0
     pool: Pool = Pool()

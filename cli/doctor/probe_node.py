@@ -3,13 +3,14 @@
 import asyncio
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from pyswarm.cli.client.alerts import list_alerts
 from pyswarm.cli.client.backup_overview import read_backup_overview
-from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.join import is_unknown_call
 from pyswarm.cli.client.notifications import NotificationsClient
 from pyswarm.cli.client.routes import RoutesClient
@@ -35,14 +36,14 @@ from pyswarm.proto.errors import FailedPrecondition, NoLeader, NotFound, Permiss
 from pyswarm.proto.model.conditions import RESTART_REQUIRED, NodeCondition
 from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
-from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.paths import API_PORT, LAYERS_PORT, RAFT_PORT, NodePaths
 from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc, volume_jobs_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1.alerts_pb2 import ListAlertsResponse
-from pyswarm.proto.v1.notifications_pb2 import Destination
 from pyswarm.proto.version import VERSION
+
+T = TypeVar("T")
 
 _EARLIER_SUPERVISOR = {
     "message": f"the daemons run an earlier release, but {VERSION} is installed",
@@ -80,6 +81,8 @@ async def gather_facts(
         *(probe_manager(remote, data_path_port=port, raft_port=raft_ports.get(remote, assumed)) for remote in remotes)
     )
     alerts, alerts_error = await _alerts(settings) if nodes else (None, None)
+    backups = await _read(settings, lambda client: read_backup_overview(client, with_targets=True)) if nodes else None
+    overview = await _read(settings, lambda c: RoutesClient(c.channel).routes_if_supported()) if nodes else None
     return Facts(
         machine=machine,
         node=node,
@@ -89,11 +92,11 @@ async def gather_facts(
         manager_probes=tuple(probes),
         peer_conditions=other_nodes_conditions(nodes, record.node_id) if record is not None else (),
         silent_nodes=describe_silent_nodes(nodes),
-        backups=await _backups(settings) if nodes else BackupOverview(),
-        routes=await _routes(settings) if nodes else (),
+        backups=backups or BackupOverview(),
+        routes=tuple(report.route for report in overview.routes) if overview else (),
         alerts=alerts,
         alerts_error=alerts_error,
-        destinations=await _destinations(settings) if alerts is not None else None,
+        destinations=await _read(settings, lambda c: NotificationsClient(c.channel).destinations()) if alerts else None,
         manager_count=sum(peer.manager_status is not None for peer in nodes),
         pool=await _pool(settings) if machine.is_root else Pool(),
         apparmor=await probe_apparmor(settings, HostAppArmor())
@@ -118,20 +121,12 @@ async def _pool(settings: Settings) -> Pool:
     return Pool(len(report.volumes), report.error, shutil.which("btrfs") is not None, pool_usage(report))
 
 
-async def _backups(settings: Settings) -> BackupOverview:
+async def _read(settings: Settings, request: Callable[[ControlClient], Awaitable[T]]) -> T | None:
     try:
         async with asyncio.timeout(RESPONSE_TIMEOUT_SECONDS), connect(settings) as client:
-            return await read_backup_overview(client, with_targets=True)
+            return await request(client)
     except (SwarmError, TimeoutError):
-        return BackupOverview()  # the checks of this node's daemons and of its managers report why
-
-
-async def _routes(settings: Settings) -> tuple[Route, ...]:
-    try:
-        async with asyncio.timeout(RESPONSE_TIMEOUT_SECONDS), connect(settings) as client:
-            return tuple(each.route for each in (await RoutesClient(client.channel).routes_if_supported()).routes)
-    except (SwarmError, TimeoutError):
-        return ()  # the checks of this node's daemons and of its managers report why
+        return None  # the checks of this node's daemons and of its managers report why
 
 
 async def _alerts(settings: Settings) -> tuple[ListAlertsResponse | None, Problem | None]:
@@ -140,14 +135,6 @@ async def _alerts(settings: Settings) -> tuple[ListAlertsResponse | None, Proble
             return await list_alerts(client.channel), None
     except SwarmError as error:
         return None, _problem(error)
-
-
-async def _destinations(settings: Settings) -> tuple[Destination, ...] | None:
-    try:
-        async with asyncio.timeout(RESPONSE_TIMEOUT_SECONDS), connect(settings) as client:
-            return tuple(await NotificationsClient(client.channel).destinations())
-    except (SwarmError, TimeoutError):
-        return None  # the checks of this node's daemons and of its managers report why
 
 
 async def _node(settings: Settings) -> tuple[NodeRecord | None, Node]:

@@ -126,6 +126,10 @@ def is_wildcard(host: str) -> bool:
     return host.startswith("*.")
 
 
+def wildcard_of(host: str) -> str:
+    return f"*.{host.partition('.')[2]}"
+
+
 def route_key(route: Route) -> tuple[str, str, bool]:
     """Return what identifies a route. Two routes with one key conflict, whatever their protocols."""
     return route.host, route.path, route.is_exact_path

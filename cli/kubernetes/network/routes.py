@@ -19,7 +19,7 @@ from pyswarm.cli.kubernetes.reader import Reader
 from pyswarm.cli.kubernetes.storage.payloads import TLS_KEYS, Payloads
 from pyswarm.cli.kubernetes.workloads.workload import Workload
 from pyswarm.common.validation.routes import needs_own_certificate
-from pyswarm.common.values.routes import ANY_HOST, is_wildcard
+from pyswarm.common.values.routes import ANY_HOST, is_wildcard, wildcard_of
 from pyswarm.proto.model.routes import NO_OPTIONS, RouteOptions
 
 _TlsEntries = Mapping[str, tuple[Ingress, Reader]]
@@ -61,7 +61,7 @@ def ingress_routes(
         if (backend := _backend(path, workloads)) is None:
             continue
         service, target = backend
-        entry = tls.get(path.host) or tls.get(_wildcard_for(path.host))
+        entry = tls.get(path.host) or tls.get(wildcard_of(path.host))
         certificate = _certificate(*entry, payloads) if entry else None
         needs_proxy |= not (entry and not certificate and needs_own_certificate(path.host))
         keys: dict[str, Value] = {
@@ -84,7 +84,7 @@ def _tls_entries(ingresses: Sequence[Ingress]) -> _TlsEntries:
     for ingress in ingresses:
         candidates += [(host, ingress, entry) for host, entry in ingress.tls.items() if host]
         if "" in ingress.tls:
-            unlisted = (host for host in ingress.hosts if ingress.tls.keys().isdisjoint((host, _wildcard_for(host))))
+            unlisted = (host for host in ingress.hosts if ingress.tls.keys().isdisjoint((host, wildcard_of(host))))
             candidates += [(host, ingress, ingress.tls[""]) for host in unlisted]
     entries: dict[str, tuple[Ingress, Reader]] = {}
     for host, ingress, entry in sorted(candidates, key=lambda item: not item[2].has("secretName")):
@@ -94,10 +94,6 @@ def _tls_entries(ingresses: Sequence[Ingress]) -> _TlsEntries:
     return entries
 
 
-def _wildcard_for(host: str) -> str:
-    return f"*.{host.partition('.')[2]}"
-
-
 def _merged_paths(ingresses: Sequence[Ingress]) -> list[IngressPath]:
     """Return one entry for each host and path. Default backends get only the requests that match no rule."""
     rules = _without_duplicates([path for ingress in ingresses for path in _rule_paths(ingress)])
@@ -105,7 +101,7 @@ def _merged_paths(ingresses: Sequence[Ingress]) -> list[IngressPath]:
     defaults = [path for ingress in ingresses for path in _default_paths(ingress) if path.host not in complete_hosts]
     paths = rules + _without_duplicates(defaults)
     paths += _www_redirects(ingresses, paths)
-    routed = {host for path in paths for host in (path.host, _wildcard_for(path.host))}
+    routed = {host for path in paths for host in (path.host, wildcard_of(path.host))}
     for ingress in ingresses:
         for host, entry in ingress.tls.items():
             if host and host not in routed:

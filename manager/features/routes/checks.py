@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from pyswarm.common.validation.routes import lacks_dns_provider
-from pyswarm.common.values.routes import format_address, is_wildcard, route_key
+from pyswarm.common.values.routes import format_address, is_wildcard, route_key, wildcard_of
 from pyswarm.manager.core.allocator.network_usage import networks_of
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import has_routes, proxy_settings
@@ -157,11 +157,11 @@ def _check_owners(routes: Sequence[ServiceRoute], written_ids: Collection[str]) 
     owners_below: defaultdict[str, dict[str, Service]] = defaultdict(dict)
     for route, service in routes:
         owners[route.host].setdefault(service.stack, service)
-        owners_below[_wildcard_of(route.host)].setdefault(service.stack, service)
+        owners_below[wildcard_of(route.host)].setdefault(service.stack, service)
     for route, service in routes:
         if service.id not in written_ids:
             continue
-        host, wildcard = route.host, _wildcard_of(route.host)
+        host, wildcard = route.host, wildcard_of(route.host)
         conflicts = [("is already routed", owners[host])]
         if is_wildcard(host):
             conflicts.append(("covers a host that is routed", owners_below[host]))
@@ -178,10 +178,6 @@ def _check_owners(routes: Sequence[ServiceRoute], written_ids: Collection[str]) 
                     f"which belongs to {owner}",
                     remedy=f"Stacks cannot share a host. Use another one, or remove the route from {name}.",
                 )
-
-
-def _wildcard_of(host: str) -> str:
-    return "*." + host.partition(".")[2]
 
 
 def _check_duplicates(routes: Sequence[ServiceRoute], written_ids: Collection[str]) -> None:

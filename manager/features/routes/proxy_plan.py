@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.validation.route_inheritance import NOBODY
+from pyswarm.common.values.routes import wildcard_of
 from pyswarm.manager.core.isolation import Isolate
 from pyswarm.manager.core.operations.network_removal import network_removal_changes
 from pyswarm.manager.core.operations.secrets import with_preconditions
@@ -210,7 +211,7 @@ def _certificates(
 
 def _with_certificate_state(backend: Backend, certified_hosts: Collection[str]) -> Backend:
     host = backend.route.host
-    is_covered = not host or host in certified_hosts or f"*.{host.partition('.')[2]}" in certified_hosts
+    is_covered = not host or host in certified_hosts or wildcard_of(host) in certified_hosts
     return dataclasses.replace(backend, lacks_certificate=backend.route.protocol == "https" and not is_covered)
 
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.rpc.log_following import OVERLAP_SECONDS
 from pyswarm.common.rules.log_deduplication import chunks_of, with_chunks
-from pyswarm.common.values.routes import ANY_HOST, format_address
+from pyswarm.common.values.routes import ANY_HOST, format_address, wildcard_of
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.core.references.proxy_network import backend_address, routed_services
 from pyswarm.manager.features.routes.haproxy.maps import route_id
@@ -60,7 +60,7 @@ class RequestFilter:
     def _routes_of(self, request: LoggedRequest, timestamp: float) -> list[ServiceRoute]:
         """Without the access log, a line has no path, and so may fit several routes of one service."""
         if request.route_id is None:
-            hosts = (request.host, f"*.{request.host.partition('.')[2]}", "")
+            hosts = (request.host, wildcard_of(request.host), "")
             routes = next(filter(None, (self._by_target.get((request.target, host)) for host in hosts)), [])
         else:
             routes = [self._by_id[request.route_id]] if request.route_id in self._by_id else []

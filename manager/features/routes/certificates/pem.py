@@ -21,6 +21,7 @@ from pyswarm.common.pki.pem_files import (
     parse_certificates,
     parse_private_key,
 )
+from pyswarm.common.values.routes import wildcard_of
 from pyswarm.proto.errors import InvalidArgument
 
 _CURVES: Final = ("secp256r1", "secp384r1", "secp521r1")
@@ -38,7 +39,7 @@ class CertificateBundle(Struct, frozen=True):
 
     def covers(self, host: str) -> bool:
         """Return whether the certificate suits a route's host. Any certificate suits the empty host."""
-        return not host or host in self.names or f"*.{host.partition('.')[2]}" in self.names
+        return not host or host in self.names or wildcard_of(host) in self.names
 
     def __repr__(self) -> str:
         return f"<CertificateBundle {self.names}>"

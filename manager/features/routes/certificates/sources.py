@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common.values.routes import wildcard_of
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import proxy_settings
 from pyswarm.manager.features.routes.certificates.pem import inspect_pem
@@ -54,7 +55,7 @@ def with_shared_certificates(snapshot: Snapshot, routes: Sequence[ServiceRoute])
     shared = {
         route.host: secret
         for route, service in waiting
-        for name in (f"*.{route.host.partition('.')[2]}", route.host)
+        for name in (wildcard_of(route.host), route.host)
         for service_name in ("", service.spec.name)
         if (secret := secrets_by_scope.get((service.stack, service_name, name)))
     }
