@@ -4,13 +4,14 @@ A path names its source instead of taking the nearest one, so removing the sourc
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import product
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.common.validation.route_options import options_problems
-from pyswarm.common.values.route_options import lost_protection
-from pyswarm.common.values.routes import ANY_HOST, enclosing_paths, format_address
+from pyswarm.common.values.route_options import PROTECTION_KEYS, lost_protection
+from pyswarm.common.values.routes import ANY_HOST, enclosing_paths, format_address, wildcard_of
 from pyswarm.proto.model.routes import NO_INHERITANCE, Route
 
 NOBODY: Final = ("0.0.0.0/32",)
@@ -55,12 +56,13 @@ def _warnings(route: Route, prefixes: _Prefixes) -> Iterator[str]:
             f"{_obstacle(route, prefixes) or 'that route belongs to another stack'}\n"
             f"Correct that, or give {address} its own basic_auth and allow, with `inherit: false`."
         )
-    elif (parent := _deciding_parent(route, prefixes)) and (keys := lost_protection(parent.options, route.options)):
+    elif (parent := _deciding_parent(route, prefixes)) and (keys := _missing_protection(route, parent)):
+        value = parent.path or "true"
+        remedy = f"Add `inherit: {value}` to it" if parent.host == route.host else "Repeat the wildcard's options on it"
         yield (
             f"route {address} {'lacks' if route.options.is_protected else 'is open to everyone, without'} "
             f"the {' and '.join(keys)} of {format_address(parent)}\n"
-            f"Add `inherit: {parent.path or 'true'}` to it, or `inherit: false` if that is intended. "
-            f"In --publish-add, write inherit={parent.path or 'true'}."
+            f"{remedy}, or add `inherit: false` if that is intended. In --publish-add, write inherit=VALUE."
         )
 
 
@@ -68,10 +70,19 @@ def _deciding_parent(route: Route, prefixes: _Prefixes) -> Route | None:
     """Return the nearest protected route above this one, unless a route on the way says that it differs on purpose."""
     if route.options.inherit == NO_INHERITANCE or route.options.redirect:
         return None
-    for parent in filter(None, (prefixes.get((route.host, path)) for path in enclosing_paths(route))):
-        if parent.options.is_protected or parent.options.inherit == NO_INHERITANCE:
+    keys = product((route.host, wildcard_of(route.host)), (route.path, *enclosing_paths(route)))
+    for parent in filter(None, map(prefixes.get, keys)):
+        if parent is not route and (parent.options.is_protected or parent.options.inherit == NO_INHERITANCE):
             return parent if parent.options.is_protected and not is_closed(parent) else None
     return None
+
+
+def _missing_protection(route: Route, parent: Route) -> list[str]:
+    """A path that inherits from further up, past `parent`, may have a password, but not the one for this area."""
+    own, required = route.options, parent.options
+    if own.inherits and parent.host == route.host and len(parent.path) > len(own.inherit):
+        return [key for key in PROTECTION_KEYS if getattr(required, key) not in ("", (), getattr(own, key))]
+    return lost_protection(required, own)
 
 
 def _obstacle(route: Route, prefixes: _Prefixes) -> str:

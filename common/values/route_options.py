@@ -109,6 +109,7 @@ VALUE_OPTIONS: Final[Mapping[str, ValueOption]] = {
 """The options with a single value, by their key in stack files. `--publish` has dashes in place of underscores."""
 
 SWITCH_OPTIONS: Final = ("strip_prefix", "sticky", "compress", "cors_preflight")
+PROTECTION_KEYS: Final = ("basic_auth", "allow")
 OPTION_KEYS: Final = (*VALUE_OPTIONS, *SWITCH_OPTIONS, "allow", "response_headers")
 
 
@@ -132,7 +133,7 @@ def option_keys(options: RouteOptions) -> list[str]:
 
 def lost_protection(old: RouteOptions, new: RouteOptions) -> list[str]:
     """Return the keys of the options that restrict access in `old` and are unset in `new`."""
-    keys = [key for key in ("basic_auth", "allow") if getattr(old, key) and not getattr(new, key)]
+    keys = [key for key in PROTECTION_KEYS if getattr(old, key) and not getattr(new, key)]
     return keys or (["inherit"] if old.inherits and not (new.inherits or new.is_protected) else [])
 
 

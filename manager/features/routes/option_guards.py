@@ -3,13 +3,13 @@
 common/specs/newer_fields.py refuses the updates of clients that do not know route options.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
 
 from pyswarm.common.validation.route_inheritance import is_closed
-from pyswarm.common.values.route_options import lost_protection
-from pyswarm.common.values.routes import format_address, route_key
+from pyswarm.common.values.route_options import PROTECTION_KEYS, lost_protection
+from pyswarm.common.values.routes import format_address, route_key, wildcard_of
 from pyswarm.manager.features.routes.table import all_routes, routes_after
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service
@@ -37,17 +37,16 @@ def with_current_protection(
     protected = {route_key(route): route for route, owner in routes if owner.id in ids and route.options.is_protected}
     restored = [route for spec in previous for route in spec.endpoint_spec.routes]
     hosts = {route.host for route in restored} | {route.host for route, owner in routes if owner.id not in ids}
-    current = [route for route, owner in routes if owner.id in ids]
     added_keys = protected.keys() - set(map(route_key, restored))
     current_routes = {service.spec.name: service.spec.endpoint_spec.routes for service in services}
-    # A copy of inherited values would not follow their source.
-    declared = {route_key(r): r for routes in current_routes.values() for r in routes if route_key(r) in protected}
+    declared = {route_key(r): r for routes in current_routes.values() for r in routes}
 
     def routes_of(spec: ServiceSpec) -> Iterator[Route]:
         for route in spec.endpoint_spec.routes:
-            yield _with_protection(route, declared.get(route_key(_matching_route(route, current)), route))
+            key = route_key(_matching_route(route, declared.values()))
+            yield _with_protection(route, declared[key], protected[key]) if key in protected else route
         for route in current_routes.get(spec.name, ()):
-            if route_key(route) in added_keys and hosts & {route.host, f"*.{route.host.partition('.')[2]}", ""}:
+            if route_key(route) in added_keys and hosts & {route.host, wildcard_of(route.host), ""}:
                 yield route
 
     return [
@@ -55,20 +54,21 @@ def with_current_protection(
     ]
 
 
-def _matching_route(restored: Route, routes: Sequence[Route]) -> Route:
+def _matching_route(restored: Route, routes: Iterable[Route]) -> Route:
     """Return the route that now gets the requests of a restored one, or else that one."""
     candidates = [
         route
         for route in routes
-        if route.host in (restored.host, f"*.{restored.host.partition('.')[2]}")
+        if route.host in (restored.host, wildcard_of(restored.host))
         and (route_key(route) == route_key(restored) or not route.is_exact_path)
         and f"{restored.path}/".startswith(f"{route.path}/")
     ]
     return max(candidates, key=lambda r: (r.host == restored.host, len(r.path), r.is_exact_path), default=restored)
 
 
-def _with_protection(route: Route, current: Route) -> Route:
-    basic_auth = current.options.basic_auth or route.options.basic_auth
-    allow = current.options.allow or route.options.allow
-    inherit = current.options.inherit if current.options.inherits else route.options.inherit
-    return replace(route, options=replace(route.options, basic_auth=basic_auth, allow=allow, inherit=inherit))
+def _with_protection(route: Route, declared: Route, effective: Route) -> Route:
+    """An inherited value is not copied, so it follows its source. An earlier own value would replace it, and goes."""
+    source = declared if is_closed(effective) else effective
+    values = {key: getattr(declared.options, key) for key in PROTECTION_KEYS if getattr(source.options, key)}
+    inherit = declared.options.inherit if declared.options.inherits else route.options.inherit
+    return replace(route, options=replace(route.options, inherit=inherit, **values))

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.validation.route_inheritance import inheritance_warnings
-from pyswarm.common.values.routes import format_address, route_key
+from pyswarm.common.values.routes import format_address, route_key, wildcard_of
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.features.routes.haproxy.access import spellings_map
@@ -95,9 +95,10 @@ def protection_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> lis
 
 
 def path_warnings(routes: Sequence[ServiceRoute]) -> dict[Route, str]:
-    """Return the `inheritance_warnings` for the hosts of the written specs. `routes` is from `routes_after`."""
-    hosts = {(route.host, service.stack) for route, service in routes if not service.id}
-    return inheritance_warnings([route for route, service in routes if (route.host, service.stack) in hosts])
+    """Return the `inheritance_warnings` for the hosts that the written specs cover. `routes` is from `routes_after`."""
+    hosts, stacks = {r.host for r, s in routes if not s.id}, {s.stack for _, s in routes if not s.id}
+    warnings = inheritance_warnings([route for route, service in routes if service.stack in stacks])
+    return {route: text for route, text in warnings.items() if hosts & {route.host, wildcard_of(route.host)}}
 
 
 def _password_file(snapshot: Snapshot, name: str, *, subject: str, stack: str = "") -> PasswordFile:

@@ -21,10 +21,13 @@ from pyswarm.proto.model.spec import EndpointSpec, ServiceSpec
 HOST = "allow=10.0.0.0/8"
 BOTH = f"basic-auth=staff,{HOST}"
 REPORTS = "path=/reports,inherit"
+ADMIN = "path=/a,inherit,basic-auth=boss"
+WILDCARD, BELOW = f"host=*.b.test,protocol=http,{HOST}", "host=x.b.test,protocol=http"
 
 
 def routes(*texts: str) -> list[Route]:
-    return [parse_route(f"host=a.test,{text}" + ("" if "redirect" in text else ",target=80")) for text in texts]
+    texts = tuple(text if "host=" in text else f"host=a.test,{text}" for text in texts)
+    return [parse_route(text + ("" if "redirect" in text else ",target=80")) for text in texts]
 
 
 def service(name: str, *texts: str) -> ServiceSpec:
@@ -62,6 +65,15 @@ def test_own_values_replace_inherited_ones(texts: tuple[str, ...], expected: str
         ((BOTH, "path=/reports,basic-auth=boss"), "lacks the allow of a.test\n"),
         (("sticky", f"path=/a,{HOST}", "path=/a/b,inherit"), "Add `inherit: /a`"),
         ((BOTH, REPORTS), ""),
+        ((BOTH, ADMIN, "path=/a/b,inherit"), "lacks the basic_auth of a.test/a\nAdd `inherit: /a`"),
+        ((BOTH, ADMIN, "path=/a/b,inherit=/a,basic-auth=other"), ""),
+        ((BOTH, "path=/a,inherit", "path=/a/b,inherit"), ""),
+        ((WILDCARD, f"{BELOW},path=/reports"), "open to everyone, without the allow of *.b.test\nRepeat"),
+        ((WILDCARD, BELOW), "route x.b.test is open to everyone"),
+        ((f"{WILDCARD},path=/a", f"{BELOW},path=/a"), "without the allow of *.b.test/a\n"),
+        ((WILDCARD, f"{BELOW},inherit=false", f"{BELOW},path=/reports"), ""),
+        ((WILDCARD, f"{BELOW},allow=10.0.0.1"), ""),
+        ((WILDCARD, "host=y.x.b.test"), ""),
         ((BOTH, "path=/a,inherit=false", "path=/a/b"), ""),
         ((BOTH, "path=/old,redirect=b.test"), ""),
         ((f"path=/a,{HOST}", "path=/ab"), ""),
@@ -116,6 +128,13 @@ async def test_every_write_warns_of_an_open_path_also_in_another_service():
     assert not (await api.deploy("shop", *inheriting)).warnings
 
 
+async def test_a_write_of_the_wildcard_or_of_a_host_below_it_warns():
+    api, specs = await RouteApi.start(), (service("shop_web", WILDCARD), service("shop_x", BELOW))
+    sibling = service("shop_y", f"host=y.b.test,protocol=http,{HOST}")
+    (warning,) = (await api.deploy("shop", *specs, sibling)).warnings
+    assert [protection_warnings(api.store.view, [spec]) for spec in (*specs, sibling)] == [[warning], [warning], []]
+
+
 async def test_a_client_that_drops_the_field_cannot_open_the_path():
     api = await RouteApi.start()
     await api.deploy("shop", service("shop_web", HOST, REPORTS))
@@ -135,7 +154,9 @@ async def test_inheriting_waits_for_the_last_manager():
         await api.create(service("shop_web", HOST, REPORTS))
 
 
-@pytest.mark.parametrize("previous", ["path=/reports", "path=/reports,inherit=false", REPORTS])
+@pytest.mark.parametrize(
+    "previous", ["path=/reports", "path=/reports,inherit=false", REPORTS, "path=/reports,allow=0.0.0.0/0"]
+)
 async def test_an_automatic_rollback_keeps_inheriting_and_copies_nothing(previous: str):
     api, spec = await RouteApi.start(), service("shop_web", HOST, REPORTS)
     await api.deploy("shop", spec)
