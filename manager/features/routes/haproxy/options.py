@@ -106,8 +106,8 @@ def _body_limit_rules(options: RouteOptions) -> list[str]:
 
 
 def _slash_rules(segments: int) -> list[str]:
-    """A page's relative links stay below the prefix only if its URL has the slash. Other clients may not follow."""
-    is_page = f"METH_GET {{ req.hdr(accept) -i -m beg text/html }} {{ path -m reg '^(/[^/]+){{{segments}}}$' }}"
+    """A page's relative links need the slash. Scripts are left alone: some accept text/html, but hardly any XHTML."""
+    is_page = f"METH_GET {{ req.hdr(accept) application/xhtml+xml }} {{ path -m reg '^(/[^/]+){{{segments}}}$' }}"
     return [
         f"http-request redirect location %[path]/?%[query] code 302 if {is_page} {{ query -m found }}",
         f"http-request redirect location %[path]/ code 302 if {is_page}",

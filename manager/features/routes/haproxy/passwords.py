@@ -48,13 +48,12 @@ def password_rules(secret_name: str, passwords: PasswordFile | None, options: Ro
     )
     is_new = "!{ var(txn.is_verified) -m bool }"
     shares = {f"proc.hashing_{name}": SECRET_PERCENT, "proc.hashing": TOTAL_PERCENT}
+    or_preflight = f" || {_IS_PREFLIGHT}" if options.cors_preflight else ""
     rules = [
         *(_preflight_rules() if options.cors_preflight else ()),
         # With two headers, HAProxy would check one and cache the other.
         f"{challenge} unless {{ req.fhdr_cnt(authorization) eq 1 }} {{ http_auth_type -i -m str basic }}"
-        f" {{ req.fhdr(authorization),length le {_HEADER_BYTES_MAX} }}"
-        + f" || {_IS_PREFLIGHT}"
-        * options.cors_preflight,
+        f" {{ req.fhdr(authorization),length le {_HEADER_BYTES_MAX} }}{or_preflight}",
         "http-request set-var(txn.credentials)"
         f" req.fhdr(authorization),concat(:{digest(repr(passwords.hashes))}),sha2,hex",
         f"http-request set-var(txn.is_verified) var(txn.credentials),in_table({_CACHE})",
@@ -102,11 +101,11 @@ def _preflight_rules() -> list[str]:
     variables = {header: f"txn.{header.replace('-', '_')}" for header in _PREFLIGHT_HEADERS}
     headers = "".join(f" hdr {header} %[var({variable})]" for header, variable in variables.items())
     return [
-        # Credentials would be cached as correct without a check.
+        # HTTP/2 announces a body in no header. Credentials would be cached as correct without a check.
+        "http-request wait-for-body time 10s at-least 1 if METH_OPTIONS !{ req.fhdr(authorization) -m found }",
         "http-request set-var(txn.is_preflight) bool(1) if METH_OPTIONS !{ req.fhdr(authorization) -m found }"
-        " { req.fhdr(origin) -m found } { req.fhdr(access-control-request-method) -m found }"
-        " !{ req.fhdr(content-length) -m int gt 0 } !{ req.fhdr(transfer-encoding) -m found }"
-        " !{ req.fhdr(upgrade) -m found }",
+        " { req.fhdr(origin) -m found } { req.fhdr(access-control-request-method) -m found } { req.body_len eq 0 }"
+        " !{ req.fhdr(upgrade) -m found } !{ req.hdr_names -i -m reg 'x[-_](http[-_])?method' }",
         f"http-request set-var(txn.is_verified) bool(1) if {_IS_PREFLIGHT}",
         *(f"http-response set-var({name}) res.fhdr({header}) if {_IS_PREFLIGHT}" for header, name in variables.items()),
         f"http-response return status 204{headers} if {_IS_PREFLIGHT}",

@@ -106,6 +106,7 @@ def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackProxy]:
         backend("cors.test", basic_auth="users", cors_preflight=True),
         backend("cors.test", "/denied", basic_auth="users", cors_preflight=True, allow=("192.0.2.0/24",)),
         backend("cors.test", "/strict", basic_auth="users"),
+        backend("cors.test", "/grpc", basic_auth="users", backend="h2c"),  # makes the host offer HTTP/2
         *(Backend(route, "127.0.0.1") for route in with_inherited_options(INHERITING)),
         backend("gzip.test", compress=True),
         backend("upload.test", max_body_bytes=LARGE_LIMIT, websocket_timeout_seconds=0.1),
@@ -182,7 +183,9 @@ def test_the_prefix_is_removed_and_reported(proxy: LoopbackProxy, path: str, tar
 def test_a_browser_is_redirected_below_a_stripped_prefix(proxy: LoopbackProxy, path: str, location: str | None):
     response, _ = request(proxy, "prefix.test", path, Accept="text/html,application/xhtml+xml,*/*;q=0.8")
     assert (response.status, response.headers["Location"]) == (302 if location else 200, location)
-    assert request(proxy, "prefix.test", path, b"form", Accept="text/html")[0].status == 200
+    assert request(proxy, "prefix.test", path, b"form", Accept="text/html,application/xhtml+xml")[0].status == 200
+    java_default = "text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2"
+    assert request(proxy, "prefix.test", path, Accept=java_default)[0].status == 200
 
 
 @pytest.mark.parametrize(
@@ -204,7 +207,7 @@ def test_a_path_inherits_or_is_closed(proxy: LoopbackProxy, host: str, path: str
 def test_a_preflight_gets_the_cors_headers_and_nothing_else(proxy: LoopbackProxy, protocol: str):
     path = "/?access-control-allow-origin=https://app.test&access-control-allow-methods=GET,PUT"
     status, *lines = proxy.curl("cors.test", protocol, *PREFLIGHT, path=path).stdout.strip().splitlines()
-    assert status.split()[1] == "204"
+    assert status.split()[:2] == [protocol.replace("--http", "HTTP/"), "204"]
     assert set(lines) - {"content-length: 0"} == {
         "access-control-allow-origin: https://app.test",
         "access-control-allow-methods: GET,PUT",
@@ -219,7 +222,10 @@ def test_a_preflight_gets_the_cors_headers_and_nothing_else(proxy: LoopbackProxy
         ("/denied", PREFLIGHT, 403),
         ("/", PREFLIGHT[:2], 401),
         ("/", PREFLIGHT[1:], 401),
-        ("/", (*PREFLIGHT, "-dform"), 401),
+        ("/", (*PREFLIGHT, "-dform", "--http1.1"), 401),
+        ("/", (*PREFLIGHT, "-dform", "--http2", "-HContent-Length:"), 401),
+        ("/", (*PREFLIGHT, "-dform", "--http1.1", "-HTransfer-Encoding: chunked"), 401),
+        ("/", (*PREFLIGHT, "-HX-HTTP-Method-Override: DELETE"), 401),
         ("/", (*PREFLIGHT, "-uann:wrong"), 401),
     ],
 )
