@@ -9,7 +9,7 @@ from pyswarm.common.validation.routes import uses_dns
 from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.core.references.proxy_network import proxy_settings
-from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, needed_record
+from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, needed_record, with_record
 from pyswarm.manager.features.routes.certificates.jobs import (
     AcmeAccount,
     AcmeFailed,
@@ -157,7 +157,8 @@ def _after_new_settings(record: HostCertificate, account: AcmeAccount) -> HostCe
     )
     if record.order is None or record.order.directory != account.directory or not is_same_challenge:
         return replace(record, order=None, ordered_at=0.0)
-    return record
+    # The wait for the CA's view of the zone follows a write, and this record is due at once.
+    return record if challenge is None else with_record(record, replace(challenge, is_written=False))
 
 
 def _check_issued(issued: CertificateIssued, host: str, now: float) -> CertificateBundle | AcmeFailed:
