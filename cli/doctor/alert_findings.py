@@ -53,9 +53,10 @@ def _unreported_findings(facts: Facts) -> Iterator[Finding]:
     """These are notes, because a cluster may be watched by other means, such as Prometheus."""
     if facts.destinations is None:
         return
-    if all(destination.is_heartbeat for destination in facts.destinations):
+    heartbeats = [destination.is_heartbeat for destination in facts.destinations if not destination.is_paused]
+    if all(heartbeats):
         yield Finding("notify", "note", "alerts are sent to nobody", "Add a destination: `pyswarm notify add NAME`.")
-    if not any(destination.is_heartbeat for destination in facts.destinations):
+    if not any(heartbeats):
         event = "the only manager dies" if facts.manager_count == 1 else "all managers lose power or their uplink"
         remedy = "Add the ping URL of a monitor outside the cluster: `pyswarm notify add --heartbeat NAME`."
         yield Finding("notify", "note", f"there is no heartbeat, so nobody is told if {event}", remedy)

@@ -103,11 +103,10 @@ def _paragraph(notice: Notice, *, characters_max: int) -> str:
     if critical_effects:  # `why NODE` does not say how to fail a volume over
         lines.append(f"Then: {critical_effects[0].command}")
         remedy = remedy or critical_effects[0].remedy
-    if remedy:
+    if remedy := one_line(remedy):
         # A remedy is never cut, because its end may say what it costs.
-        line = f"Remedy: {one_line(remedy)}"
-        fits = len(remedy) < TEXT_LENGTH_MAX and len("\n".join([*lines, line])) <= characters_max
-        lines.append(line if fits else "Remedy: see pyswarm alerts")
+        fits = len(remedy) <= TEXT_LENGTH_MAX and len("\n".join([*lines, f"Remedy: {remedy}"])) <= characters_max
+        lines.append(f"Remedy: {remedy if fits else 'see pyswarm alerts'}")
     return "\n".join(lines)
 
 

@@ -77,3 +77,9 @@ def test_what_would_reach_nobody_is_a_note(heartbeats: tuple[bool, ...], manager
     facts = replace(FACTS, alerts=ListAlertsResponse(), destinations=destinations, manager_count=managers)
     for finding, message in zip(alert_findings(facts, now=NOW), messages, strict=True):
         assert (finding.level, message in finding.message) == ("note", True)
+
+
+def test_paused_destinations_reach_nobody() -> None:
+    destinations = (Destination(is_paused=True), Destination(is_heartbeat=True, is_paused=True))
+    facts = replace(FACTS, alerts=ListAlertsResponse(), destinations=destinations)
+    assert [finding.level for finding in alert_findings(facts, now=NOW)] == ["note", "note"]

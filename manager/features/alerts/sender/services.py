@@ -121,8 +121,8 @@ def apprise_url(url: str) -> str:
     url = re.sub(r"^https://hooks\.slack-gov\.com/services/([\w/]+)$", r"slack://\1?mode=gov-hook", url)
     url = re.sub(r"^https://api\.telegram\.org/bot([^/]+)/sendMessage\?chat_id=", r"tgram://\1/?to=", url)
     url = re.sub(r"^(tgram://.*&)message_thread_id=", r"\1topic=", url)
-    # Any host can run Mattermost, but its ids are 26 characters of z-base-32.
-    url = re.sub(r"^http(s?://[^?]+/hooks/[13-9a-km-uw-z]{26})$", r"mmost\1", url)
+    # Any host can run Mattermost, but its ids are 26 characters of z-base-32. mmost:// would drop a login.
+    url = re.sub(r"^http(s?://[^?@#]+/hooks/[13-9a-km-uw-z]{26})$", r"mmost\1", url)
     return re.sub(r"^(mmosts?://[^?]+)/hooks/(?=\w)", r"\1/", url)
 
 

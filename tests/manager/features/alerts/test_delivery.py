@@ -173,6 +173,7 @@ TEAMS_PATH = "/workflows/ab12/triggers/{}/paths/invoke/?api-version=1&tenantId=t
         ("mmosts://chat.test/hooks/t", "/hooks/t", "text"),
         ("https://push.test/message?token=t", "/message?token=t", "message"),
         ("https://hook.test/hooks/deploy", "/hooks/deploy", "version"),
+        (f"https://user:password@hook.test/hooks/{HOOK_ID}", f"/hooks/{HOOK_ID}", "version"),
     ],
 )
 def test_the_url_that_a_service_gives_out_works(

@@ -6,7 +6,7 @@ import pytest
 from lib.builders import a_node
 from msgspec.structs import replace
 
-from pyswarm.common.alerts.catalogue import RULES, Subject, expiry_text, new_alert
+from pyswarm.common.alerts.catalogue import RULES, TEXT_LENGTH_MAX, Subject, expiry_text, new_alert
 from pyswarm.manager.features.alerts.delivery_jobs import Message
 from pyswarm.manager.features.alerts.firing import FiringAlert
 from pyswarm.manager.features.alerts.incidents import incident_of
@@ -73,6 +73,11 @@ def test_a_remedy_is_never_cut(length: int):
     body = message(alert, NoticeKind.FIRING, *[replace(alert, summary="z" * 1000)] * 3).body
     assert "Remedy: see pyswarm alerts" in body
     assert len(body) <= BODY_CHARACTERS_MAX
+
+
+def test_a_remedy_that_grows_beyond_the_limit_on_one_line_is_not_cut():
+    remedy = "x\n" * (TEXT_LENGTH_MAX // 2 - 1)
+    assert "Remedy: see pyswarm alerts" in message(alert_of_rule("PyswarmNodeDown", remedy)).body
 
 
 def test_an_unnamed_cluster_is_called_after_its_manager_and_an_unknown_rule_resolves():
