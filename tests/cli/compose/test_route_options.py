@@ -52,6 +52,13 @@ def test_every_option_is_read_and_survives_stack_config() -> None:
         assert parse(text).services[0].endpoint_spec == PROTECTED
 
 
+@pytest.mark.parametrize(("text", "value"), [("true", "/"), ("false", "false"), ("/admin/", "/admin")])
+def test_inherit_is_read_and_survives_stack_config(text: str, value: str) -> None:
+    file = file_with(f"target: 80, path: /admin/reports, inherit: {text}")
+    for each in (file, merged_text([("a", file)], environment={})):
+        assert parse(each).services[0].endpoint_spec.routes[0].options == RouteOptions(inherit=value)
+
+
 def test_options_are_shown_as_publish_takes_them() -> None:
     assert parse_route(",".join(("host=a.test,path=/api,target=80", *format_options(OPTIONS)))).options == OPTIONS
 
