@@ -74,7 +74,7 @@ class ClusterRepository:
         )
         if previous is not None and previous.created_at // _DAY_SECONDS != backup.created_at // _DAY_SECONDS:
             await self._restic.prune()
-            await self.images.prune(await self._restic.snapshots())
+            await self.images.prune(await self._restic.all_snapshots(is_strict=True))
 
     async def download(self, path: Path, snapshot_id: str = "") -> tuple[ResticSnapshot, BackupSource]:
         """Write a backup file to `path`; by default the latest."""

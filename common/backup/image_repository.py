@@ -73,13 +73,13 @@ class ImageRepository:
 
     async def prune(self, backups: Iterable[ResticSnapshot]) -> None:
         """Delete what none of the cluster's `backups` needs."""
-        if unneeded := unneeded_snapshots(await self._snapshots(), backups):
+        if unneeded := unneeded_snapshots(await self._snapshots(is_strict=True), backups):
             await self._restic.remove(unneeded)
             await self._restic.prune()
 
-    async def _snapshots(self) -> list[ResticSnapshot]:
+    async def _snapshots(self, *, is_strict: bool = False) -> list[ResticSnapshot]:
         try:
-            return await self._restic.all_snapshots()
+            return await self._restic.all_snapshots(is_strict=is_strict)
         except RepositoryMissing:
             await self._restic.require_cluster_repository()
             return []  # no backup has needed an image yet

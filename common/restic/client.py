@@ -107,9 +107,18 @@ class Restic:
         """Return the complete backups, oldest first."""
         return [snapshot for snapshot in await self.all_snapshots() if snapshot.is_complete]
 
-    async def all_snapshots(self) -> list[ResticSnapshot]:
-        """Return all snapshots, including drafts and those that users made with restic."""
-        return parse_snapshots((await self._run(commands.SNAPSHOTS)).output)
+    async def all_snapshots(self, *, is_strict: bool = False) -> list[ResticSnapshot]:
+        """Return all snapshots, including drafts and those that users made with restic.
+
+        restic skips a snapshot that it cannot read. With `is_strict`, that raises RepositoryDamaged.
+        """
+        listing = await self._run(commands.SNAPSHOTS)
+        if is_strict and (unreadable := unreadable_snapshots(listing.error_lines)):
+            raise RepositoryDamaged(
+                f"nothing was pruned: in {self.repository.location}, snapshot {unreadable[0]} cannot be read",
+                remedy="Run `restic check` on that repository, and follow its advice.",
+            )
+        return parse_snapshots(listing.output)
 
     async def backup(
         self, directory: Path, names: Sequence[str], keep: Mapping[str, int] | None = None, *, needs: Sequence[str] = ()

@@ -11,6 +11,8 @@ from pyswarm.common.backup import cluster_repository
 from pyswarm.common.backup.cluster_repository import BACKUP_FILE, BackupSource, ClusterRepository
 from pyswarm.common.restic import retention
 from pyswarm.common.restic.client import Restic
+from pyswarm.common.restic.failures import RepositoryDamaged
+from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.common.restic.repository import Repository, repository_password
 
 
@@ -66,3 +68,27 @@ async def test_the_first_backup_of_a_day_deletes_the_images_that_no_remaining_ba
     await back_up("a")
     assert await back_up("b", "c") == {"base", "a", "top-a", "b", "top-b", "c", "top-c"}
     assert await back_up() == {"base", "b", "top-b", "c", "top-c"}
+
+
+@pytest.mark.long
+async def test_no_layer_is_deleted_while_a_snapshot_that_may_need_it_is_unreadable(tmp_path: Path) -> None:
+    url = str(tmp_path / "target")
+    for path in ("cluster", "images"):
+        await Restic(Repository(url, path, repository_password(KEY, path))).init()
+        weaken_key(Path(url, path), repository_password(KEY, path))
+    (tmp_path / BACKUP_FILE).write_text("state")
+    repository = ClusterRepository(url, key=KEY, credentials={})
+
+    async def read_layer(diff_id: str) -> AsyncGenerator[bytes]:
+        yield diff_id.encode()
+
+    await repository.images.save_image("a", b"documents", layers=["base"], stored=(), read_layer=read_layer)
+    file = Path(url, "images/snapshots", (await repository.images.blobs())["a"].id)
+    content = file.read_bytes()
+    file.chmod(0o600)
+    file.write_bytes(b"what a failing store has returned")
+    yesterday = ResticSnapshot("previous", "2020-01-01T00:00:00Z")
+    with pytest.raises(RepositoryDamaged, match=f"snapshot {file.name[:8]} cannot be read"):
+        await repository.upload(tmp_path, BackupSource("c1", "nas"), previous=yesterday, needs=["a"])
+    file.write_bytes(content)
+    assert set(await repository.images.blobs()) == {"a", "base"}

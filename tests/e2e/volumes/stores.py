@@ -5,7 +5,7 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from pathlib import Path
 from subprocess import PIPE
 
@@ -103,6 +103,22 @@ async def test_the_cluster_and_both_drivers_are_restored_from_a_store(store: Obj
         assert (await node.fetch_into_pool("c2") / "rows").read_text() == "old"
     assert (await cluster.download(tmp_path / "downloaded"))[1] == source
     assert (tmp_path / "downloaded").read_text() == "state"
+
+
+@with_each_store
+async def test_images_are_saved_to_a_store_read_and_pruned(store: ObjectStore) -> None:
+    async def read_layer(diff_id: str) -> AsyncGenerator[bytes]:
+        yield diff_id.encode() + CONTENT
+
+    cluster = ClusterRepository(f"{store.url}/prod", key=KEY, credentials=store.credentials)
+    await cluster.check_owner("cluster-1", may_initialize=True)
+    await cluster.images.prune([])  # its repository does not exist yet
+    assert await cluster.images.blobs(may_initialize=True) == {}
+    await cluster.images.save_image("sha256:1", b"documents", layers=["sha256:2"], stored=(), read_layer=read_layer)
+    layer = (await cluster.images.blobs())["sha256:2"]
+    assert b"".join([chunk async for chunk in cluster.images.read(layer)]) == b"sha256:2" + CONTENT
+    await cluster.images.prune([])
+    assert await cluster.images.blobs() == {}
 
 
 @with_each_store
