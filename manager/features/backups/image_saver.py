@@ -7,7 +7,7 @@ repository's password. The leader reads as any peer does, so holders of earlier 
 import asyncio
 import hashlib
 import json
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -25,7 +25,7 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1.layers_pb2_grpc import LayerExchangeStub, LayersStub
 
 BUDGET_SECONDS: Final = 300.0
-"""No further image is started after this time, because the backup of the cluster's state waits for the images."""
+"""No further image is started after this time, because the backups to other targets wait."""
 STALLED_SECONDS: Final = 60.0
 _SLICE_BYTES: Final = 1024
 """zstd expands this much input to at most 32 MiB."""
@@ -44,7 +44,7 @@ class ImageSaver:
         """Save the images that the repository lacks. Return why it still lacks some, by their ids."""
         now = asyncio.get_running_loop().time
         deadline = now() + BUDGET_SECONDS
-        causes = dict.fromkeys((image.id for image in images), "its upload is still to come")
+        causes: dict[str, str] = {}
         blobs: Blobs = {}
         try:
             blobs = await repository.blobs(may_initialize=True) if images else {}
@@ -55,8 +55,8 @@ class ImageSaver:
                     else:
                         blobs = await repository.blobs()
         except SwarmError as error:
-            causes = dict.fromkeys(causes, error.message)
-        return {image.id: causes[image.id] for image in images if not has_image(blobs, image.digest)}
+            causes = {image.id: error.message for image in images}
+        return missing_images(blobs, images, causes)
 
     async def _save_from_holders(self, repository: ImageRepository, image: ClusterImage, blobs: Blobs) -> str:
         """Return the failures, or "" once a holder has provided the image."""
@@ -95,6 +95,12 @@ class ImageSaver:
             stored=blobs,
             read_layer=lambda diff_id: verified_tar(holder.ReadLayer(request(diff_id)), diff_id),
         )
+
+
+def missing_images(blobs: Blobs, images: Sequence[ClusterImage], causes: Mapping[str, str]) -> dict[str, str]:
+    """Return why the target lacks some of the images, by their ids."""
+    ids = (image.id for image in images if not has_image(blobs, image.digest))
+    return {id: causes.get(id, "its upload is still to come") for id in ids}
 
 
 def verified_layers(documents: pb.ImageDocuments, digest: str) -> list[str]:

@@ -1,6 +1,9 @@
 """When the leader backs up the cluster's state."""
 
 import asyncio
+from collections.abc import Callable
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from lib.backups import NO_HOLDERS
@@ -14,16 +17,22 @@ from lib.strict_failures import strict_failures
 from lib.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
+from pyswarm.common.backup.backup_file import new_key
+from pyswarm.common.backup.cluster_repository import BackupSource
+from pyswarm.common.backup.image_repository import Blobs
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
 from pyswarm.manager.features.backups import cluster_backup_writer
 from pyswarm.manager.features.backups import targets as backup_targets
+from pyswarm.manager.features.backups.image_saver import ImageSaver
 from pyswarm.manager.features.backups.loop import back_up_cluster
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.model.objects import ClusterImage
 from pyswarm.proto.model.volumes import BackupStatus, BackupTarget, ManagedVolume
 
 
@@ -82,3 +91,41 @@ async def test_a_bug_about_one_target_spares_the_others_and_is_retried_slowly(mo
     loop.cancel()
     assert sorted(uploads) == ["bad", "bad", "ok"]
     assert [failure.work.id for failure in failures.recent()] == ["bad"]
+
+
+@on_a_virtual_clock
+async def test_the_state_is_backed_up_during_a_long_upload_of_images(monkeypatch: pytest.MonkeyPatch) -> None:
+    store, clock = Store(), LoopClock()
+    writer = Writer(SingleNodeConsensus(store), store, clock=clock, entropy=SeededEntropy(1))
+    await writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+    target, image = BackupTarget(id="nas", key=new_key()), ClusterImage("web:1@sha256:1", digest="sha256:1")
+    await writer.write([Create(target)])
+    versions: list[int] = []
+    backups: list[tuple[int, tuple[str, ...], bool]] = []
+    stored: Blobs = {}
+
+    async def save(*_: object) -> dict[str, str]:
+        await asyncio.sleep(30)
+        await writer.write([Create(ManagedVolume(id="v", name="data", node_id="n1"))])
+        await asyncio.sleep(cluster_backup_writer.IMAGES_WAIT_SECONDS * 2)
+        stored[image.digest] = ResticSnapshot("blob", "")
+        return {}
+
+    async def upload(_: object, source: BackupSource, *, previous: object, **__: object) -> None:
+        backups.append((versions[-1], source.missing_images, previous is not None))
+
+    async def inline(function: Callable[..., object], *arguments: object) -> object:
+        return function(*arguments)
+
+    images = SimpleNamespace(blobs=AsyncMock(return_value=stored))
+    repository = SimpleNamespace(check_owner=AsyncMock(), upload=upload, images=images)
+    monkeypatch.setattr(asyncio, "to_thread", inline)
+    monkeypatch.setattr(ImageSaver, "save", save)
+    monkeypatch.setattr(cluster_backup_writer, "repository_of", lambda *_: repository)
+    monkeypatch.setattr(cluster_backup_writer, "needed_images", lambda _: [image])
+    monkeypatch.setattr(cluster_backup_writer, "_write_file", lambda *_: versions.append(store.view.version))
+    before = store.view.version
+    assert await cluster_backup_writer.back_up_to(target, store, writer, clock, NO_HOLDERS)
+    # Only the last one may prune: it would delete the drafts of the upload.
+    assert backups == [(before, (image.id,), False), (before + 1, (image.id,), False), (before + 1, (), True)]
+    assert not backup_targets.target_named(store.view, "nas").cluster_backup.error
