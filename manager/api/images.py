@@ -40,6 +40,7 @@ class ClusterImagesServicer(StoreServicer, layers_pb2_grpc.ClusterImagesServicer
                 now=self._clock.now(),
                 serving=dispatcher.images.serving,
                 architecture=offer.architecture,
+                is_own=offer.is_own,
             )
 
         version, plan = await self._writer.update(push)

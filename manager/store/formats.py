@@ -118,6 +118,7 @@ SINCE: Final[Mapping[str, int]] = {
     "TaskStatus.folders": 5,
     "Task.required_folders": 5,
     "WrittenFiles.is_kept": 5,
+    "ClusterImage.has_no_registry": 5,
     "ClusterImage.orphaned_since": 5,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum

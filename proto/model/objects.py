@@ -706,6 +706,8 @@ class ClusterImage(Struct, frozen=True, omit_defaults=True, gc=False, tag="image
     """The node that built the image, and so has the build cache."""
     orphaned_since: float = 0.0
     """For an image that `up` built: since when neither its stack exists nor a service uses it, or 0."""
+    has_no_registry: bool = False
+    """It was built or loaded, not pulled by this name. Older managers did not record that."""
 
 
 serve_old_names(__name__)

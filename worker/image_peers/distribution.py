@@ -70,7 +70,7 @@ class ImageDistribution:
             if not is_cluster_only and not assignment.sources:
                 await pull()
                 return ""
-            fallback = None if is_cluster_only else pull
+            fallback = None if is_cluster_only and not assignment.may_be_pulled else pull
             return await self._fetcher.fetch(reference, lambda: self._latest(assignment), fallback, status)
         finally:
             self.assigned.awaited.discard(digest)

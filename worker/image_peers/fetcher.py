@@ -7,6 +7,7 @@ because the pull of another image may be fetching it. Sources that were too slow
 
 import asyncio
 import json
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
 from functools import partial
@@ -22,6 +23,7 @@ from pyswarm.proto.errors import (
     NotFound,
     OutOfSequence,
     Reason,
+    ResourceExhausted,
     SwarmError,
     Unavailable,
     WrongDigest,
@@ -38,6 +40,8 @@ log = get_logger(__name__)
 
 LAYER_RESTARTS_MAX = 3
 """How often a source may restart a layer, as it does when it switches to its next source."""
+REGISTRY_BACKOFF_SECONDS = 60.0
+"""After a registry fails for a cluster image, it is not retried for this long: it may not have that image at all."""
 CACHED_FAILURES_MAX = 1024
 
 
@@ -49,6 +53,7 @@ class Fetcher:
         self._certificates = certificates
         self._bad_data: dict[tuple[str, str], str] = {}
         """Descriptions of bad data that nodes have sent, by image digest and node."""
+        self._registry_failed_at: dict[str, float] = {}
 
     async def fetch(
         self,
@@ -61,7 +66,7 @@ class Fetcher:
 
         `pull` is None for an image that only the cluster has.
         """
-        digest, is_of_cluster = assignment().id, pull is None
+        digest, is_of_cluster = assignment().id, pull is None or assignment().is_of_cluster
 
         def make_request() -> pb.ImageRequest:
             return pb.ImageRequest(digest=digest, ticket=assignment().ticket)
@@ -78,9 +83,7 @@ class Fetcher:
         try:
             if not await attempt.run([source for source in sources if source not in bad_sources], accepts_slow=False):
                 try:
-                    if pull is None:
-                        raise NotFound("no registry has the image")
-                    await pull()
+                    await self._pull(digest, pull, is_of_cluster=is_of_cluster)
                 except SwarmError as error:
                     slow = [source for source, failure in attempt.failures.items() if isinstance(failure, TooSlow)]
                     if not slow or not await attempt.run(slow, accepts_slow=True):
@@ -104,6 +107,17 @@ class Fetcher:
                     log.warning("failed to fetch an image from a node", image=reference, reason=reason)
                     if source in attempt.bad_data_sources:
                         _cache_bounded(self._bad_data, (digest, source.node_id), reason)
+
+    async def _pull(self, digest: str, pull: Callable[[], Awaitable[object]] | None, *, is_of_cluster: bool) -> None:
+        now = asyncio.get_running_loop().time
+        retry_at = self._registry_failed_at.get(digest, -math.inf) + REGISTRY_BACKOFF_SECONDS
+        if pull is None or (is_of_cluster and now() < retry_at):
+            raise NotFound("no registry has the image")
+        try:
+            await pull()
+        except SwarmError:
+            _cache_bounded(self._registry_failed_at, digest, now())
+            raise
 
 
 class _NoSource(Exception):
@@ -339,7 +353,7 @@ def _combined_error(
 ) -> SwarmError:
     """Return the registry's error combined with the peers'. For a cluster image, the caller keeps waiting instead."""
     description = "; ".join([*bad_data, *(_describe_failure(source, failure) for source, failure in failures.items())])
-    if is_of_cluster:
+    if is_of_cluster and not isinstance(error, ResourceExhausted):
         all_ports_closed = bool(failures) and all(isinstance(failure, PeerPortClosed) for failure in failures.values())
         return (SourcesUnreachable if all_ports_closed else Unavailable)(
             f"failed to fetch the cluster image from any node: {description or 'all nodes that hold it are down'}",

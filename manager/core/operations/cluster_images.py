@@ -104,6 +104,7 @@ def push_image(
     serving: Collection[str],
     architecture: str = "",
     origin: BuildOrigin | None = None,
+    is_own: bool = False,
 ) -> Plan:
     """Point a name at an image that a node has. Its other holders are chosen from the nodes in `serving`.
 
@@ -116,6 +117,7 @@ def push_image(
         raise NotFound(f"no such node: {node_id}", remedy="Push the image on a manager of this cluster.")
     existing = snapshot.find(ClusterImage, id)
     image = existing or ClusterImage(id, name=name, digest=digest, size_bytes=size_bytes)
+    has_no_registry = image.has_no_registry or is_own or origin is not None
     if origin is None:
         origin = BuildOrigin((current_image(snapshot, name) or image).stack, image.inputs_digest, image.built_on)
     image = replace(
@@ -126,6 +128,7 @@ def push_image(
         pushed_at=now,
         former_since=0.0,
         orphaned_since=0.0,
+        has_no_registry=has_no_registry and can_store(snapshot, "ClusterImage.has_no_registry"),
         architecture=architecture[:_ARCHITECTURE_LENGTH_MAX]
         if can_store(snapshot, "ClusterImage.architecture")
         else "",

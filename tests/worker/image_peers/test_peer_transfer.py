@@ -226,6 +226,22 @@ async def test_a_cluster_image_is_waited_for_without_asking_its_registry(node: N
         await fetch(await node("c"), registry, a)
 
 
+async def test_a_cluster_image_that_was_pulled_falls_back_to_its_registry_which_is_not_asked_in_a_loop(
+    node: Nodes, registry: FaultyRegistry
+) -> None:
+    assignment = assigned(MAKER, "a", f"{registry.reference}@{IMAGE.digest}", (), of_cluster=True)
+    assignment.may_be_pulled = True
+    assert await (await node("a")).fetch(assignment) == ""
+    assert layers_sent(registry) == len(IMAGE.layers)
+
+    refused, requests, registry.login = await node("b"), [], "bWU6c2VjcmV0"
+    for _ in range(2):
+        with pytest.raises(Unavailable, match="all nodes that hold it are down"):
+            await refused.fetch(assignment)
+        requests.append(registry.seen.total())
+    assert requests[0] == requests[1]
+
+
 async def test_corrupt_data_is_discarded_and_its_sender_is_not_used_again(
     node: Nodes, registry: FaultyRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:

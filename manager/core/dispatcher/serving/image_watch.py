@@ -158,6 +158,8 @@ class ImageWatch:
         self._add_access(assignment, snapshot, session.node_id, sources)
         assignment.size_bytes = max((image.size_bytes for image in cluster_images), default=0)
         assignment.is_private = bool(cluster_images) and all(image.stack for image in cluster_images)
+        has_registry = not any(image.has_no_registry or image.built_on or image.stack for image in cluster_images)
+        assignment.may_be_pulled = assignment.is_of_cluster and has_registry
         self._fetching.add(session)
         self._has_fetching.set()
         return assignment

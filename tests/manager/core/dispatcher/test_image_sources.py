@@ -178,3 +178,15 @@ def test_the_backups_are_a_source_only_without_a_connected_holder(
     image = ClusterImage(f"web:1@{DIGEST}", name="web:1", digest=DIGEST, keepers=(holder, "b"), holders=(holder,))
     (assignment,) = leader.sent_to("b", image, a_node("silent"), BackupTarget("offsite", is_paused=True))
     assert ([source.name for source in assignment.sources], assignment.has_no_holder) == (sources, has_no_holder)
+
+
+@pytest.mark.parametrize(
+    ("origin", "may_be_pulled"),
+    [({}, True), ({"has_no_registry": True}, False), ({"built_on": "a"}, False), ({"stack": "shop"}, False)],
+)
+def test_only_an_image_that_may_have_come_from_a_registry_falls_back_to_it(
+    origin: dict[str, Any], may_be_pulled: bool
+) -> None:
+    image = ClusterImage(f"web:1@{DIGEST}", name="web:1", digest=DIGEST, keepers=("b",), **origin)
+    (assignment,) = Leader("a", "b").sent_to("b", image)
+    assert (assignment.is_of_cluster, assignment.may_be_pulled) == (True, may_be_pulled)

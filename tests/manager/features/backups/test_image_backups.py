@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import zstandard
 from lib.backup_node import KEY, weaken_key
-from lib.builders import a_service, a_service_spec
+from lib.builders import a_cluster, a_node, a_service, a_service_spec
 from lib.images.oci_images import digest_of, entry, layer_tar, make_image
 from lib.images.peer_nodes import layer_node
 from lib.pki.certificates import CertificateMaker
@@ -20,7 +20,7 @@ from pyswarm.common.pki.image_tickets import make_ticket
 from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.common.restic.repository import Repository, repository_password
-from pyswarm.manager.core.operations.cluster_images import needed_images
+from pyswarm.manager.core.operations.cluster_images import BuildOrigin, needed_images, push_image
 from pyswarm.manager.core.tasks.node_support import cluster_image_ids
 from pyswarm.manager.features.backups.image_saver import ImageSaver, verified_layers, verified_tar
 from pyswarm.manager.store.snapshot import Snapshot
@@ -82,6 +82,19 @@ def test_an_engine_node_gets_no_task_that_names_a_built_image_without_its_digest
     built = ClusterImage("shop_web:latest@sha256:1", name="shop_web:latest", built_on="n1")
     pushed = ClusterImage("nginx:1@sha256:2", name="nginx:1")
     assert cluster_image_ids(Snapshot.of(built, pushed)) == {built.id, "shop_web:latest", "shop_web", pushed.id}
+
+
+@pytest.mark.parametrize(
+    ("is_own", "origin", "format", "has_no_registry"),
+    [(False, None, 5, False), (True, None, 5, True), (False, BuildOrigin(), 5, True), (True, None, 4, False)],
+)
+def test_a_push_records_that_an_image_is_in_no_registry(
+    is_own: bool, origin: BuildOrigin | None, format: int, has_no_registry: bool
+) -> None:
+    snapshot = Snapshot.of(replace(a_cluster(), format=format), a_node("n1"))
+    options = {"size_bytes": 1, "node_id": "n1", "now": 0.0, "serving": (), "origin": origin, "is_own": is_own}
+    (change,) = push_image(snapshot, "web:1", digest_of(b"web"), **options).changes
+    assert change.object.has_no_registry == has_no_registry
 
 
 def test_an_image_is_saved_only_with_all_its_layers() -> None:
