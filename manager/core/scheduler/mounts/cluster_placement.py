@@ -23,6 +23,7 @@ from pyswarm.manager.core.scheduler.mounts.placement import (
     unready_state,
     waits_for_writer,
 )
+from pyswarm.manager.core.scheduler.mounts.single_node import ELSEWHERE
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume, is_healthy
@@ -95,7 +96,7 @@ class ClusterPlacement:
         first = volumes[0]
         if first.node_id:
             yield self._writer_wait(task, volumes)
-            if wait := self._node_wait(first) or self._split_wait(task, volumes):
+            if wait := self._node_wait(task, volumes) or self._split_wait(task, volumes):
                 yield _operation_wait(self._snapshot, first, only_blocking=False) or wait
         yield from (self._creation_wait(volume) for volume in volumes if not is_created(volume))
 
@@ -117,13 +118,16 @@ class ClusterPlacement:
             return None
         return VolumeWait(waits_for_writer(self._snapshot.node(blocker[0].node_id), *blocker))
 
-    def _node_wait(self, volume: ManagedVolume) -> VolumeWait | None:
+    def _node_wait(self, task: Task, volumes: Sequence[ManagedVolume]) -> VolumeWait | None:
+        volume = volumes[0]
         info = self._table.infos.get(volume.node_id)
         if info is None:
             return VolumeWait(ReasonCode.DATA_NODE.of(node=volume.node_name, data=f"cluster volume {volume.name}"))
         rejection = refusal(info, self._revision, self._affinity_filter, is_bound_to_node=True)
         if not rejection:
             return None
+        if rejection == ELSEWHERE and (split := self._split_wait(task, volumes)):
+            return split  # names the other volume, which may be lost
         state = unready_state(info.node) if rejection == READY[0] else f"does not take it ({rejection})"
         remedy = f"Move the volume, or see why a node cannot take it: `pyswarm volume move {volume.name} --to NODE`."
         return VolumeWait(

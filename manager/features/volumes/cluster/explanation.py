@@ -20,8 +20,9 @@ from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_of, failed_operations, is_created
 from pyswarm.manager.core.volumes.data_sources import is_unusable, recovery_steps
-from pyswarm.manager.core.volumes.locations import NAMES_MAX
+from pyswarm.manager.core.volumes.locations import NAMES_MAX, reattach_command
 from pyswarm.manager.core.volumes.records import record_for
+from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.features.volumes.automatic_moves import move_reason, plan_automatic_moves
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
 from pyswarm.manager.features.volumes.provisioning import plan_provisioning
@@ -69,8 +70,8 @@ def explain_cluster_volumes(snapshot: Snapshot, revision: Revision, tasks: Seque
         groups = (
             volume_node_groups(snapshot, revision, volume_nodes) if volume_nodes else node_groups(snapshot, revision)
         )
-    is_unusable_data = any(wait.unusable is not None for wait in waits)
-    if groups and not is_unusable_data and all(any(verdict.refusal for verdict in group.verdicts) for group in groups):
+    is_about_data = any(wait.unusable is not None or wait.apart is not None for wait in waits)
+    if groups and not is_about_data and all(any(verdict.refusal for verdict in group.verdicts) for group in groups):
         advice += remedies(snapshot, revision, groups)
     return VolumeExplanation(facts, groups, tuple(dict.fromkeys(filter(None, advice))))
 
@@ -100,7 +101,13 @@ def _remedies(snapshot: Snapshot, wait: VolumeWait) -> Sequence[str]:
     name, destination = wait.apart
     records = (record_for(snapshot, name, id, node) for id, node in nodes_with_volume(snapshot, name).items())
     if (unusable := next((record for record in records if is_unusable(snapshot, record)), None)) is not None:
-        return recovery_steps(snapshot, unusable)
+        # The volume policy `empty` is refused for a service with a cluster volume.
+        start_empty = (
+            f"If the data of {name} is not needed and its node is removed, start it empty: run "
+            f"`{reattach_command(unusable.node_id, destination)}`, then `pyswarm volume create {name}` on that node."
+        )
+        is_on_lost_node = unusable.cluster is None and is_lost(data_node(snapshot, unusable.node_id))
+        return (*recovery_steps(snapshot, unusable), start_empty if is_on_lost_node else "")
     return (f"Run `pyswarm volume move {name} --to {destination}`.",)
 
 

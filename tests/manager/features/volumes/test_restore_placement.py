@@ -6,6 +6,8 @@ import pytest
 from lib.cluster_volume_world import ClusterVolumeWorld, cluster
 from lib.volume_world import mounting
 
+from pyswarm.manager.api.control.explain import explain
+from pyswarm.manager.features.volumes.cluster.explanation import with_cluster_volume_facts
 from pyswarm.manager.features.volumes.lookup import one_volume
 from pyswarm.manager.features.volumes.restore_request import restore
 from pyswarm.manager.store.changes import Create
@@ -63,3 +65,20 @@ def test_a_projects_lost_folder_does_not_keep_its_cluster_volume_from_being_rest
     folder = Mount(MountType.VOLUME, "settings", "/settings", single_node=True)
     nodes = destinations([mounting(cluster("pg"), folder)], names, finished=finished)
     assert nodes["pg"] == nodes["settings"]
+
+
+def test_why_names_the_lost_folder_that_a_restored_cluster_volume_waits_for() -> None:
+    world = ClusterVolumeWorld()
+    world.apply([Create(BackupTarget("offsite", url="/backups", key="k"))])
+    world.run(mounting(cluster("pg"), Mount(MountType.VOLUME, "settings", "/settings", single_node=True), name="web"))
+    volume = one_volume(world.snapshot, "pg", "")
+    world.kill(volume.node_id)
+    world.settle()
+    world.apply(restore(world.snapshot, volume, now=world.clock.now(), new_id=world.new_id).changes)
+    world.settle()
+    assert f"settings on {volume.node_id}" in world.wait_reason("web")
+    explanation = with_cluster_volume_facts(world.snapshot, explain(world.snapshot, "web", []), world.clock.now())
+    bring_back, no_backup, start_empty = explanation.remedies
+    assert bring_back.startswith(f"Bring node {volume.node_id} back")
+    assert no_backup.startswith("Volume settings has no backup")
+    assert "volumes-of.n1=true n2`, then `pyswarm volume create settings`" in start_empty
