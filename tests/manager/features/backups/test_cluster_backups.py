@@ -105,9 +105,9 @@ async def test_the_state_is_backed_up_during_a_long_upload_of_images(monkeypatch
     stored: Blobs = {}
 
     async def save(*_: object) -> dict[str, str]:
-        await asyncio.sleep(30)
+        await elapse(30)
         await writer.write([Create(ManagedVolume(id="v", name="data", node_id="n1"))])
-        await asyncio.sleep(cluster_backup_writer.IMAGES_WAIT_SECONDS * 2)
+        await elapse(cluster_backup_writer.IMAGES_WAIT_SECONDS * 2)
         stored[image.digest] = ResticSnapshot("blob", "")
         return {}
 
