@@ -430,9 +430,10 @@ async def test_images_are_rechecked_when_what_retained_them_is_deleted(
     leader: Leader, user: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_rechecked = asyncio.Event()
+    monkeypatch.setattr(leader.edge.images, "recheck_holders", is_rechecked.set)
     await leader.write(Create(user))
     stored = leader.store.view.find(type(user), user.id)
-    await asyncio.sleep(0.01)  # the dispatcher takes the earlier commits
-    monkeypatch.setattr(leader.edge.images, "recheck_holders", is_rechecked.set)
+    await asyncio.wait_for(is_rechecked.wait(), TIMEOUT_SECONDS)
+    is_rechecked.clear()
     await leader.write(Delete(user.__struct_config__.tag, user.id, stored.version))
-    await asyncio.wait_for(is_rechecked.wait(), 5)
+    await asyncio.wait_for(is_rechecked.wait(), TIMEOUT_SECONDS)
