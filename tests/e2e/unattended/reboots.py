@@ -33,7 +33,10 @@ REBOOT = ("node", "reboot")
 
 
 class LoadBalancer:
-    """Stands for a load balancer in front of the cluster: it uses only the nodes that are ready and active."""
+    """Stands for a load balancer in front of the cluster: it uses only the nodes that are ready and active.
+
+    A node that returns must also pass a health check: it is ready a moment before its published ports answer.
+    """
 
     def __init__(self, routes: RouteLab) -> None:
         self._lab = routes.lab
@@ -68,11 +71,17 @@ class LoadBalancer:
                 continue
             with suppress(grpc.RpcError), grpc.insecure_channel(f"unix:{manager.manager_socket}") as channel:
                 nodes = control_pb2_grpc.ControlStub(channel).ListNodes(control_pb2.ListNodesRequest(), timeout=1).nodes
-                self.serving = {
+                active = {
                     node.description.hostname
                     for node in nodes
                     if node.spec.availability == Availability.ACTIVE and node.status.state != NodeState.DOWN
                 }
+                self.serving = {name for name in active if name in self.serving or self._is_healthy(name)}
+
+    def _is_healthy(self, node: str) -> bool:
+        with suppress(OSError, http.client.HTTPException):
+            return self._clients[node].get(URL, timeout_seconds=1).status == 200
+        return False
 
 
 class BalancedConnection:
