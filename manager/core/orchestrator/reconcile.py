@@ -71,7 +71,7 @@ from pyswarm.manager.core.orchestrator.updates.start_first_capacity import Start
 from pyswarm.manager.core.orchestrator.volume_records import record_folder_locations, record_volume_locations
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
 from pyswarm.manager.core.tasks.conditions import is_node_fault, was_stopped_for_volume
-from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot
+from pyswarm.manager.core.tasks.node_reboots import may_lift_drain
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import (
     accepts_new_tasks,
@@ -368,7 +368,9 @@ class _Pass:
             node = self.snapshot.node(str(key))
             if self._is_slot_eligible(slot) or node is None or is_lost(node) or self._leaves_last(slot):
                 continue
-            if not (is_drained(node) and is_held_for_reboot(self.snapshot, node)):  # which keeps the slot's history
+            # A reboot lifts its drain for a task that has crashed, so it must see the crash.
+            has_crashed = any(t.state.is_failure and t.status.timestamp >= node.availability_since for t in slot.tasks)
+            if not (has_crashed and may_lift_drain(self.snapshot, node)):
                 why = f"its node is no longer eligible for this service (index {node.version})"
                 for task in slot.tasks:
                     self._set_desired_state(task, TaskState.REMOVE, why)

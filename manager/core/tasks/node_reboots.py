@@ -3,7 +3,7 @@
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, RebootPhase, Reboots, RebootState, RebootStep
-from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.model.states import Availability, NodeState
 
 
 def current_operation(snapshot: Snapshot) -> RebootOperation | None:
@@ -53,6 +53,14 @@ def is_held_for_reboot(snapshot: Snapshot, node: Node) -> bool:
     """Whether the node is paused or drained by the operation, and not by an admin or itself."""
     step = active_step(snapshot)
     return step is not None and holds(step, node)
+
+
+def may_lift_drain(snapshot: Snapshot, node: Node) -> bool:
+    """Whether the operation is draining the node, and can let it take tasks again: an admin's pause would remain."""
+    step = active_step(snapshot)
+    if step is None or step.phase is not RebootPhase.DRAINING:
+        return False
+    return holds(step, node) and step.earlier_availability is Availability.ACTIVE
 
 
 def holds(step: RebootStep, node: Node) -> bool:

@@ -20,7 +20,7 @@ from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline, starts
 from pyswarm.manager.core.orchestrator.moves.drain_order import DrainOrder
 from pyswarm.manager.core.orchestrator.moves.rebalance import SETTLED_SECONDS, rebalance
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
-from pyswarm.manager.core.tasks.node_reboots import holds
+from pyswarm.manager.core.tasks.node_reboots import holds, may_lift_drain
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost
 from pyswarm.manager.features.reboots.checks import (
     ClusterHealth,
@@ -234,7 +234,8 @@ class _Turn:
         obstacle = self._own_obstacle() or next(node_obstacles(snapshot, self._operation, self._health), None)
         is_held, deadline = holds(self._step, node), self._eviction_deadline()
         excused_ids = frozenset(self._operation.degraded_service_ids)
-        if is_held and (obstacle or now < deadline) and has_stranded_task(snapshot, node, excused_ids, now=now):
+        may_release = may_lift_drain(snapshot, node) and (obstacle or now < deadline)
+        if may_release and has_stranded_task(snapshot, node, excused_ids, now=now):
             return self._release()
         start_times = self._order.start_times(self._operation.moved_service_ids)
         starts = [(at, service) for service, at in start_times if service.id not in excused_ids]

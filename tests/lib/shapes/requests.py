@@ -38,7 +38,7 @@ from pyswarm.manager.core.orchestrator.moves.drain import request_drain, tasks_l
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.volume_records import REMOVED_MAX
 from pyswarm.manager.core.ownership.volume_owners import record_owners
-from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, reboot_request
+from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, may_lift_drain, reboot_request
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
@@ -480,3 +480,9 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     snapshot = snapshot_of(many := nodes(size))
     return lambda: [(reboot_request(snapshot, node.id), is_held_for_reboot(snapshot, node)) for node in many]
+
+
+@shape(may_lift_drain, "of each node")
+def _(size: int) -> Work:
+    snapshot = snapshot_of(many := nodes(size))
+    return lambda: [may_lift_drain(snapshot, node) for node in many]

@@ -6,7 +6,7 @@ drain.py moves the tasks.
 """
 
 import math
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from pyswarm.common.rules.host_data import preferred_host_paths
@@ -19,7 +19,7 @@ from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.allocator.network_usage import networks_of
 from pyswarm.manager.core.orchestrator.moves.drain import starts_first
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
-from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.scheduler.filters import CONDITIONS, refusal
 from pyswarm.manager.core.scheduler.node_table import NodeTable
@@ -38,6 +38,9 @@ LISTENING_SECONDS: Final = 4.0
 SILENT_SECONDS: Final = 30.0
 """A task without a health check has started once it has listened, or else has run, for this long."""
 
+_SlotCache = dict[str, Mapping[SlotKey, Slot]]
+"""The slots of one snapshot by service id. Drained nodes share them, because a service may have thousands."""
+
 
 def tasks_that_leave_last(
     snapshot: Snapshot, service: Service, slots: Collection[Slot], *, now: float
@@ -46,8 +49,9 @@ def tasks_that_leave_last(
     tasks = {task.id: task for slot in slots for task in slot.live if task.state is TaskState.RUNNING}
     nodes = filter(None, map(snapshot.node, {task.node_id for task in tasks.values()}))
     recheck_times: dict[str, float] = {}
+    slot_cache: _SlotCache = {}
     for node in (node for node in nodes if is_drained(node) and not is_lost(node)):
-        order, deadline = DrainOrder(snapshot, node, now=now), eviction_deadline(snapshot, node)
+        order, deadline = DrainOrder(snapshot, node, slot_cache, now=now), eviction_deadline(snapshot, node)
         running = (task for task in snapshot.tasks_of_node(node.id) if task.id in tasks)
         if now >= deadline or not (ids := [task.id for task in running if order.leaves_last(service, task)]):
             continue
@@ -61,8 +65,9 @@ def tasks_that_leave_last(
 class DrainOrder:
     """Judges the tasks of one node in one snapshot. Jobs are left out, because a drain stops them at once."""
 
-    def __init__(self, snapshot: Snapshot, node: Node, *, now: float) -> None:
+    def __init__(self, snapshot: Snapshot, node: Node, slot_cache: _SlotCache | None = None, *, now: float) -> None:
         self._snapshot, self._node, self._now = snapshot, node, now
+        self._slot_cache = {} if slot_cache is None else slot_cache
         self._table = NodeTable(Snapshot.of(version=1))
         self._fits: dict[str, bool] = {}
 
@@ -81,16 +86,21 @@ class DrainOrder:
     def start_times(self, service_ids: Iterable[str] = ()) -> Iterator[tuple[Service, float]]:
         """Yield when each task that was created in this drain will have started; infinity if that is not known yet.
 
-        `service_ids` may name more services that had tasks here: a crash loop pushes those out of the task history.
+        Only the slots that had a task here count. Of the services in `service_ids` all slots do, because a crash loop
+        pushes that task out of the history.
         """
         since = self._node.availability_since
-        tasks = (task for _, task in self.tasks() if task.state <= TaskState.RUNNING or task.status.timestamp >= since)
-        for service in filter(
-            None, map(self._snapshot.service, sorted({*service_ids, *(t.service_id for t in tasks)}))
-        ):
+        own_slots: dict[str, set[SlotKey]] = {}
+        for service, task in self.tasks():
+            if task.state <= TaskState.RUNNING or task.status.timestamp >= since:
+                own_slots.setdefault(service.id, set()).add(task.slot)
+        all_slots_ids = frozenset(service_ids)
+        for service in filter(None, map(self._snapshot.service, sorted({*all_slots_ids, *own_slots}))):
             if service.spec.mode.is_per_node or is_periodic(service) or is_pinned_to_data(self._snapshot, service):
                 continue
-            for slot in slots_of(service, self._snapshot.tasks_of_service(service.id)).values():
+            if (slots := self._slot_cache.get(service.id)) is None:
+                slots = self._slot_cache[service.id] = slots_of(service, self._snapshot.tasks_of_service(service.id))
+            for slot in filter(None, map(slots.get, slots if service.id in all_slots_ids else own_slots[service.id])):
                 if slot.newest.created_at >= since:
                     started_at = self._started_at(slot.newest)
                     has_crashed = any(task.state.is_failure and task.created_at >= since for task in slot.tasks)

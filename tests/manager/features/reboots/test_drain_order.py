@@ -1,6 +1,7 @@
 """Drains and reboots of a node with a database, and an application that needs it to start."""
 
 import random
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -13,9 +14,10 @@ from msgspec.structs import replace
 from pyswarm.manager.features.reboots.planner import WAIT_SECONDS
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.reboots import RebootPhase, RebootState
-from pyswarm.proto.model.spec import GlobalJob, PortConfig, ReplicatedJob, ServiceSpec
-from pyswarm.proto.model.states import Availability, PublishMode, TaskState
+from pyswarm.proto.model.spec import GlobalJob, PortConfig, ReplicatedJob, RestartPolicy, ServiceSpec
+from pyswarm.proto.model.states import Availability, PublishMode, RestartCondition, TaskState
 
 pytestmark = pytest.mark.long
 
@@ -109,6 +111,22 @@ def test_the_timeout_ends_a_drain_whose_replacement_keeps_crashing():
     assert not world.running("db")
 
 
+def test_a_drain_does_not_wait_for_a_replica_that_crashes_on_another_node():
+    world = shop(nodes=3)
+    world.run(a_service_spec("worker", image="worker", replicas=3))
+    slot = next(task.slot for task in world.running("worker") if task.node_id == "n3")
+    assert "n2" in world.nodes_of("worker")
+    drained_at = world.clock.now()
+    world.drain("n2", timeout_seconds=300)
+    world.wait(1)
+    while world.running("db"):
+        for task in world.running("worker"):
+            if task.slot == slot and world.clock.now() > task.status.running_at + 5:
+                world.fail(task)
+        world.tick()
+    assert world.clock.now() - drained_at < 60
+
+
 def test_a_reboot_whose_replacement_keeps_crashing_stops_with_the_database_untouched():
     world = shop()
     database = world.running("db")
@@ -199,6 +217,26 @@ def test_a_paused_node_is_refused_if_a_service_can_run_nowhere_else():
     world.drain("n2", Availability.PAUSE)
     with pytest.raises(FailedPrecondition, match="it is paused, so service db"):
         world.start("n2")
+
+
+def test_a_global_task_that_crashes_on_a_node_that_an_admin_paused_is_not_waited_for():
+    world = AwkwardWorld(2)
+    world.run(a_service_spec("agent", is_global=True))
+    world.drain("n2", Availability.PAUSE, timeout_seconds=300)
+    world.start("n2")
+    world.run_to(RebootPhase.DRAINING)
+    world.fail(next(task for task in world.running("agent") if task.node_id == "n2"))
+    assert (run_to_end(world), world.availabilities()["n2"]) == (RebootState.COMPLETED, Availability.PAUSE)
+
+
+@pytest.mark.parametrize("end", [AwkwardWorld.end, AwkwardWorld.fail])
+def test_a_global_task_that_runs_once_runs_again_after_the_reboot(end: Callable[[AwkwardWorld, Task], None]):
+    world = shop()
+    world.run(a_service_spec("setup", is_global=True, restart=RestartPolicy(condition=RestartCondition.NONE)))
+    end(world, next(task for task in world.running("setup") if task.node_id == "n2"))
+    world.wait(70)
+    world.start("n2")
+    assert (run_to_end(world), world.nodes_of("setup")) == (RebootState.COMPLETED, ["n1", "n2"])
 
 
 def test_the_back_off_of_the_application_ends_when_the_database_is_back():
