@@ -322,7 +322,13 @@ class ManagerDaemon:
             auditor=self._auditor, store=store, writer=writer, consensus=engine, open_channel=self._open_api
         )
         audit = AuditInterceptor(recorder)  # must be the last interceptor of each listener
-        api_forwarder = LeaderForwarder(self._leadership, self._open_api, refusal=lambda: engine.removal)
+        new_forwarder = partial(
+            LeaderForwarder,
+            self._leadership,
+            refusal=lambda: engine.removal,
+            certificate=lambda: certificates_of(self._certificate_source).certificate,
+        )
+        api_forwarder = new_forwarder(self._open_api)
         parts = ManagerParts(
             config=config,
             engine=engine,
@@ -347,7 +353,7 @@ class ManagerDaemon:
         self._leaders_ca.local_renew = ca.renew
         self._features = all_features(parts)
         services = services_by_listener(parts, self._features, ca)
-        join_forwarder = LeaderForwarder(self._leadership, self._open_bootstrap, refusal=lambda: engine.removal)
+        join_forwarder = new_forwarder(self._open_bootstrap)
         auth = partial(
             AuthInterceptor,
             cluster_id=config.cluster_id,

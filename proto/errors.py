@@ -54,6 +54,7 @@ class Reason(StrEnum):
     """
 
     ALREADY_IN_CLUSTER = "already-in-cluster"
+    CERTIFICATE_EXPIRED = "certificate-expired"
     COMMAND_NOT_FOUND = "command-not-found"
     CONNECTION_REFUSED = "connection-refused"
     CONTAINER_PAUSED = "container-paused"

@@ -37,9 +37,9 @@ class Managers:
         try:
             return await self._connection.call(rpc)
         except PermissionDenied as error:
-            if error.reason != Reason.ROOT_RETIRED:
+            if error.reason not in (Reason.ROOT_RETIRED, Reason.CERTIFICATE_EXPIRED):
                 raise
-        # The connection is older than a root rotation, in which the agent has replaced the node's certificate.
+        # The connection is older than the node's certificate, which the agent has renewed.
         await self._connection.reconnect()
         return await self._connection.call(rpc)
 

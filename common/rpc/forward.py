@@ -48,8 +48,9 @@ Refusal = Callable[[], SwarmError | None]
 class _Route:
     """A channel to one leader. It is closed once it has been replaced and its last call has ended."""
 
-    def __init__(self, address: str, channel: grpc.aio.Channel) -> None:
+    def __init__(self, address: str, channel: grpc.aio.Channel, certificate: bytes) -> None:
         self.address = address
+        self.certificate = certificate
         self.channel = channel
         self.is_retired = False
         self.abandoned: set[Any] = set()
@@ -95,7 +96,10 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         open_channel: Callable[[str], grpc.aio.Channel],
         *,
         refusal: Refusal = lambda: None,
+        certificate: Callable[[], bytes] = bytes,
     ) -> None:
+        """`certificate` returns the one that a new channel would present."""
+        self._certificate = certificate
         self._leadership = leadership
         self._refusal = refusal
         self._open = open_channel
@@ -230,6 +234,8 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
     @asynccontextmanager
     async def _call(self, method: str, kind: str, request: Any, context: Any) -> AsyncIterator[Any]:
+        if self._route is not None and self._route.certificate != self._certificate():
+            await self.reconnect()  # the leader refuses a connection once the certificate that opened it has expired
         metadata = dict(context.invocation_metadata())
         # This may be this manager's own address, if it was elected since the last check.
         _, address = self._leadership()
@@ -273,7 +279,7 @@ class LeaderForwarder(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
     def _enter_route(self, address: str) -> _Route:
         if self._route is None or self._route.address != address:
-            self._route = _Route(address, self._open(address))
+            self._route = _Route(address, self._open(address), self._certificate())
         self._route.enter()
         return self._route
 

@@ -245,7 +245,7 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
         if FORWARDED_KEY not in metadata or CALLER_KEY not in metadata:
             return direct_caller
         # Check the peer before reading its claim: a removed manager must not get refusals recorded under another name.
-        self._check_membership(direct_caller)
+        self._check_peer(direct_caller, b"", is_forwarding=True)
         try:
             caller = msgspec.msgpack.decode(metadata[CALLER_KEY], type=Caller)
         except msgspec.MsgspecError as error:
@@ -254,18 +254,20 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
     def _check_certificates(self, caller: Caller | None, direct_caller: Caller | None, certificate_pem: bytes) -> None:
         """Check the peer, whose certificate is given, and the caller whose call it may be forwarding."""
-        self._check_membership(direct_caller)
-        is_forwarded = caller is not direct_caller
-        if is_forwarded:
+        self._check_peer(direct_caller, certificate_pem, is_forwarding=caller is not direct_caller)
+        if caller is not direct_caller:
             self._check_membership(caller)
-        if certificate_pem:
-            try:
+
+    def _check_peer(self, peer: Caller | None, certificate_pem: bytes, *, is_forwarding: bool) -> None:
+        try:
+            self._check_membership(peer)
+            if certificate_pem:
                 self._check_root(certificate_pem)
-            except PermissionDenied as error:
-                if is_forwarded:
-                    # The original caller is not at fault, and should retry.
-                    raise Unavailable(f"the forwarding manager was refused: {error.message}") from error
-                raise
+        except PermissionDenied as error:
+            if is_forwarding and error.reason in (Reason.ROOT_RETIRED, Reason.CERTIFICATE_EXPIRED):
+                # The original caller is not at fault, and should retry.
+                raise Unavailable(f"the forwarding manager was refused: {error.message}") from error
+            raise
 
     def _check_membership(self, caller: Caller | None) -> None:
         """Raise PermissionDenied for a certificate that is foreign or no longer valid in this cluster."""
@@ -279,7 +281,9 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
                     "the user's certificate has expired", remedy="Run the command again to renew it."
                 )
             raise PermissionDenied(
-                f"the certificate of node {caller.node_id} has expired", remedy="Renew it, or join the node again."
+                f"the certificate of node {caller.node_id} has expired",
+                remedy="Renew it, or join the node again.",
+                reason=Reason.CERTIFICATE_EXPIRED,
             )
         if self._cluster_id and caller.cluster_id != self._cluster_id:
             raise PermissionDenied(f"the certificate belongs to cluster {caller.cluster_id}, not {self._cluster_id}")

@@ -8,16 +8,18 @@ from typing import Any
 
 import grpc
 import pytest
-from lib.pki.cluster_ca import ClusterCA
+from lib.builders import FakeClock
+from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.pki.grpc_servers import Greeter, connect, info, listen, nodes, publish, raw, relay, renew, serving
 
+from pyswarm.common.clients.managers import Managers
 from pyswarm.common.rpc import forward
 from pyswarm.common.rpc.access import Rule, rules
-from pyswarm.common.rpc.client import open_channel, open_unix_channel
+from pyswarm.common.rpc.client import ManagerPool, open_channel, open_unix_channel
 from pyswarm.common.rpc.forward import LeaderForwarder
 from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY
 from pyswarm.common.rpc.server import ListenerKind, serve_unix
-from pyswarm.common.rpc.tls import pinned_root_credentials
+from pyswarm.common.rpc.tls import channel_credentials, pinned_root_credentials, read_certificates
 from pyswarm.proto.errors import (
     AlreadyExists,
     InvalidArgument,
@@ -47,7 +49,10 @@ class Manager:
         self.asked = asyncio.Event()
         self.refusal: SwarmError | None = None
         self.forwarder = LeaderForwarder(
-            self._leadership, lambda address: connect(address, self.certificates), refusal=lambda: self.refusal
+            self._leadership,
+            lambda address: connect(address, self.certificates),
+            refusal=lambda: self.refusal,
+            certificate=lambda: read_certificates(self.certificates).certificate,
         )
         self.metadata: dict[str, Any] = {}
 
@@ -78,7 +83,8 @@ class World:
         self.ca = ClusterCA()
         self.directory = directory
         self.managers = {name: Manager(name) for name in ("m1", "m2", "m3")}
-        self.worker = self.ca.issue(directory / "w1", "w1", Role.WORKER)
+        self.clock = FakeClock(self.ca.now)
+        self.worker = self.ca.issue(directory / "w1", "w1", Role.WORKER, expiry_seconds=9 * DAY)
 
     def __getitem__(self, name: str) -> Manager:
         return self.managers[name]
@@ -97,6 +103,7 @@ class World:
             manager.greeter,
             interceptors=[manager.forwarder],
             also=[manager.add_both_ways],
+            clock=self.clock,
         )
         manager.address = await stack.enter_async_context(server)
         stack.push_async_callback(manager.forwarder.close)
@@ -127,6 +134,31 @@ async def test_a_follower_forwards_each_kind_of_call_with_the_callers_identity(w
     assert CALLER_KEY in world["m1"].metadata
     assert world["m2"].greeter.callers == []
     assert {c.role for c in world["m1"].greeter.callers} == {Role.WORKER}
+
+
+async def test_a_follower_still_forwards_after_its_former_certificate_has_expired(world: World):
+    async with connect(world["m2"].address, world.worker) as channel:
+        assert await renew(channel) == "m1:w1"
+        world["m2"].certificates = world.ca.issue(world.directory / "new", "m2", Role.MANAGER, expiry_seconds=9 * DAY)
+        world.clock.advance(2 * DAY)
+        assert await renew(channel) == "m1:w1"
+
+
+async def test_a_caller_is_not_blamed_for_the_expired_certificate_of_the_follower(world: World):
+    async with connect(world["m2"].address, world.worker) as channel:
+        assert await renew(channel) == "m1:w1"
+        world.clock.advance(2 * DAY)
+        with pytest.raises(Unavailable, match=r"forwarding manager was refused: .* m2 has expired"):
+            await renew(channel)
+
+
+async def test_a_workers_client_reconnects_once_its_former_certificate_has_expired(world: World):
+    pool = ManagerPool([world["m1"].address], lambda: channel_credentials(world.worker))
+    assert await Managers(pool).call(renew) == "m1:w1"
+    world.worker = world.ca.issue(world.directory / "new", "w1", Role.WORKER, expiry_seconds=20 * DAY)
+    world.clock.advance(10 * DAY)
+    assert await Managers(pool).call(renew) == "m1:w1"
+    await pool.close()
 
 
 async def test_the_leader_answers_itself(world: World):

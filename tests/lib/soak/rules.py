@@ -27,6 +27,7 @@ _RULES: tuple[tuple[str, str, Rule], ...] = (
     *_records("store/owner", 7500, "the owners of unused volumes"),
     *_records("store/removed_user", 1000, "removed users"),
     ("runtime/removed-volumes", "entries", Rule(bound=2000, reason="markers of removed volumes")),
+    ("runtime/restic-cache", "entries", Rule(bound=1000, reason="three times 256 directories, which stay when empty")),
     ("worker/tasks", "bytes", Rule(bound=5 * MIB, reason="compacted at 4 MiB of garbage")),
     ("worker/networks.log", "bytes", Rule(bound=512 * KIB, reason="compacted at 256 KiB of garbage")),
     ("worker/network.json", "bytes", Rule(bound=2 * MIB, reason="compacted at 10,000 lines")),
