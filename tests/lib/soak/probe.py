@@ -1,7 +1,8 @@
 """Report a daemon's asyncio tasks, Python objects and store when it gets `SIGNAL`.
 
 The soak installs this file as the hosts' `sitecustomize`, so every Python process there imports it. It starts no
-thread, keeps no file open and collects no garbage before the end, because that would change what is measured.
+thread, keeps no file open and collects no garbage before the end, because that would change what is measured. Managers
+are the exception: they collect theirs every 33 minutes (gc_tuning.py), which a run of an hour would take for a leak.
 """
 
 import os
@@ -32,6 +33,8 @@ def _on_signal(*_: object) -> None:
 
 
 def _report() -> dict[str, object]:
+    if "pyswarm.manager.store.gc_tuning" in sys.modules:
+        sys.modules["gc"].collect()
     gauges = {"Python blocks": sys.getallocatedblocks(), "heap": _trim_heap()}
     asyncio = sys.modules.get("asyncio")
     loop = asyncio and asyncio._get_running_loop()
