@@ -6,9 +6,10 @@ import os
 import shutil
 import threading
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from errno import EIO
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -64,8 +65,8 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The restic commands so far that derive a key, with the number of files that each backup has not read."""
     runs = []
 
-    async def record(command: ResticCommand, environment: Mapping[str, str], directory: Path | None) -> ResticResult:
-        result, name = await run_restic(command, environment, directory), command.arguments[0]
+    async def record(command: ResticCommand, *arguments: Any) -> ResticResult:
+        result, name = await run_restic(command, *arguments), command.arguments[0]
         if name == "backup" and result.status == 0:
             runs.append(f"backup skips {msgspec.json.decode(result.output)['files_unmodified']}")
         elif name != "version":
@@ -397,10 +398,8 @@ async def test_the_merge_state_is_restored_as_the_frozen_pass_read_it(backed_up:
 async def test_a_live_backup_is_repeated_after_a_merge(backed_up: BackupNode, monkeypatch: pytest.MonkeyPatch) -> None:
     state = backed_up.data.with_name("merge-state")
 
-    async def merge_once(
-        command: ResticCommand, environment: Mapping[str, str], directory: Path | None
-    ) -> ResticResult:
-        result = await run_restic(command, environment, directory)
+    async def merge_once(command: ResticCommand, *arguments: Any) -> ResticResult:
+        result = await run_restic(command, *arguments)
         if command.arguments[0] == "backup" and not state.exists():
             (backed_up.data / "rows").write_text("merged")
             state.write_text("manifest")
