@@ -27,6 +27,7 @@ from pyswarm.cli.dashboard.pages.urls import parse_url
 from pyswarm.cli.flags import env_file, labels, networks, publish, shell_words, since, users, values
 from pyswarm.cli.flags.cluster_volumes import parse_cluster_options
 from pyswarm.common import audit_record, printable, problems, procfs
+from pyswarm.common.alerts.catalogue import one_line
 from pyswarm.common.backup import backup_file
 from pyswarm.common.docker_api.container_body.create import parse_create_request
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
@@ -261,6 +262,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/pki/pem_files.py:parse_private_key": lambda text: pem_files.parse_private_key(
         f"-----BEGIN {text}".encode(), source="a"
     ),
+    "common/alerts/catalogue.py:one_line": one_line,
     "common/printable.py:escape_line": printable.escape_line,
     "common/printable.py:escape_message": printable.escape_message,
     "common/printable.py:escape_text": printable.escape_text,
@@ -364,6 +366,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/values/route_options.py:parse_secret_name": route_options.parse_secret_name,
     "common/values/route_options.py:parse_network": route_options.parse_network,
     "common/values/route_options.py:parse_hsts": route_options.parse_hsts,
+    "common/values/route_options.py:parse_inherit": route_options.parse_inherit,
     "common/values/route_options.py:parse_backend": route_options.parse_backend,
     "common/values/routes.py:is_short_route": routes.is_short_route,
     "common/values/routes.py:parse_protocol": routes.parse_protocol,
