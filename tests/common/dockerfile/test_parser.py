@@ -26,6 +26,7 @@ from pyswarm.common.dockerfile.location import InvalidDockerfile
         'ENV a b  c\nENV a=1 b="2 3" c=\'4 \\\' d=\\ e\nLABEL "a b"=c',
         "ENV a=b c",
         "ENV a",
+        "FROM a\nUNKNOWN",
         "RUN <<A cat && <<-'B' x\n1\nA\n\t2\n\tB\nCOPY <<eo'f' /x\n$y\neof",
         'RUN echo "<<X" <<<Y\nRUN ["<<Z"]\nCMD <<X',
         "ONBUILD RUN 3<<E\n# kept\n\nE\nONBUILD copy a b",

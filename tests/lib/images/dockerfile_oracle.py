@@ -31,7 +31,9 @@ def theirs(text: str) -> list[tuple[object, ...]] | None:
     for each in found:
         keyword = (each.sub_cmd or each.cmd).upper()
         heredocs = [(heredoc.name, heredoc.content) for heredoc in each.heredocs]
+        # BuildKit gives an unknown instruction one empty argument, and both parsers refuse it in a later step.
+        values = () if each.value == ("",) and not each.json else each.value
         parsed_instructions.append(
-            (each.cmd.upper(), each.sub_cmd and keyword, each.start_line, each.json, each.flags, each.value, heredocs)
+            (each.cmd.upper(), each.sub_cmd and keyword, each.start_line, each.json, each.flags, values, heredocs)
         )
     return parsed_instructions
