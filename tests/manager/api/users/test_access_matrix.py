@@ -49,7 +49,7 @@ pytestmark = pytest.mark.long
 
 ROLES = ("viewer", "operator", "admin")
 
-OTHER_DAEMONS = ("Builder", "LayerExchange", "Layers", "Local", "LocalNetworks", "Runtime", "VolumeData", "VolumePeer")
+OTHER_DAEMONS = ("Builder", "LayerExchange", "Local", "LocalNetworks", "Runtime", "VolumeData", "VolumePeer")
 """Services that a manager does not have. Its gate may admit a call to them, which then fails."""
 
 
