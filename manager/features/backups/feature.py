@@ -45,6 +45,6 @@ def backups(parts: ManagerParts) -> Feature:
             partial(add_TargetBackupsServicer_to_server, contents),
         ],
         node_services=[partial(add_LayersServicer_to_server, backed_up_images)],
-        manager_loops=[Loop("backed-up-images", lambda _: backed_up_images.list_on_demand())],
+        manager_loops=[Loop("backups", lambda _: backed_up_images.list_on_demand())],
         leader_loops=leader_loops,
     )
