@@ -4,11 +4,13 @@ This process only forks, because gRPC does not survive a fork. Each child makes 
 """
 
 import asyncio
+import atexit
 import json
 import multiprocessing
 import os
 import signal
 import sys
+import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Mapping
@@ -28,6 +30,7 @@ _PROOF = "reads on"
 """Like a way, but shows that a call has more to send."""
 _STARTS_AT_ONCE = 8
 _START_SECONDS = 60.0
+_LAST_PULL_SECONDS = 2.0
 _STALL_SECONDS = 0.5
 _PROOF_SECONDS = 3.0
 
@@ -91,6 +94,8 @@ def _holding_registry() -> Iterator[None]:
     if not _is_listening.is_set():
         _PROCESSES.Process(target=slow_registry.serve, args=(_is_released, _is_listening), daemon=True).start()
         assert _is_listening.wait(_START_SECONDS), "the slow registry did not start"
+        # Such pulls must still get their 404. Without a registry they retry, one after another, into the next round.
+        atexit.register(time.sleep, _LAST_PULL_SECONDS)
     _is_released.clear()
     try:
         yield
