@@ -160,18 +160,21 @@ async def test_a_start_that_outlasts_its_worker_keeps_its_network(node: Standalo
         await own.run(a_spec())
         id = await own.create(SERVES)
         spawner = node.host.run("pgrep", "--oldest", "--full", "runtime/scratch$").stdout.strip()
-        node.host.run("kill", "-STOP", spawner)
+        # pyswarmd resumes a stopped spawner within a second, which could complete the start before the kill.
+        supervisor = node.host.run("pgrep", "--full", "pyswarm.worker.node").stdout.split()
+        node.host.run("kill", "-STOP", *supervisor, spawner)
         try:
             starting = asyncio.ensure_future(own.start(id))
             await own.until(lambda: own.runtime_container(id), lambda seen: bool(seen.config.network_namespace))
             node.host.run("kill", "-KILL", str(node.pid_of("worker")))
             with pytest.raises(Unavailable):
                 await starting
+            node.host.run("kill", "-CONT", *supervisor)
             await own.until(own.ids, lambda ids: id in ids)
             # Enough time for the calls of the new worker's first reconciliation.
             await own.remove(await own.create(a_spec()))
         finally:
-            node.host.run("kill", "-CONT", spawner)
+            node.host.run("kill", "-CONT", *supervisor, spawner)
         await own.until_runs(id, 1)
         assert page(node) == "page"
 
