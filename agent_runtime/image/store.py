@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.image.archive import load as archive
-from pyswarm.agent_runtime.image.archive.save import rechunked, save_images
+from pyswarm.agent_runtime.image.archive.save import images_to_save, rechunked, save_images
 from pyswarm.agent_runtime.image.catalogue import Catalogue, LocalImage
 from pyswarm.agent_runtime.image.content import ContentStore
 from pyswarm.agent_runtime.image.downloads import ActiveDownloads, Progress, SharedProgress
@@ -120,10 +120,18 @@ class ImageStore:
 
         Raises NotFound, also for a layer that an earlier version unpacked, and WrongDigest for a damaged layer.
         """
-        async with self._gc_paused():
-            with closing(rechunked(save_images(self._catalogue, self._layers, references))) as chunks:
-                while chunk := await run_to_completion(partial(next, chunks, b"")):
-                    yield chunk
+        # A reader may stall for days, so it holds its own layers instead of pausing garbage collection.
+        try:
+            async with self.writer.hold_layers() as hold:
+                async with self._gc_paused():
+                    images = await run_to_completion(partial(images_to_save, self._catalogue, references))
+                    for image in images:
+                        await hold(image.diff_ids)
+                with closing(rechunked(save_images(self._layers, images))) as chunks:
+                    while chunk := await run_to_completion(partial(next, chunks, b"")):
+                        yield chunk
+        finally:
+            await self._collect_now()
 
     # Adding
 
@@ -253,7 +261,8 @@ class ImageStore:
         Raises InvalidArgument, BadLayer, WrongDigest, ResourceExhausted; images before the faulty one are kept.
         """
         loaded = []
-        async with self._adding_image(), archive.unpacked(chunks, self._directory) as directory:
+        # Garbage collection goes on during the upload, which may stall.
+        async with self._freeing_space(), archive.unpacked(chunks, self._directory) as directory, self._adding_image():
             for saved in await run_to_completion(partial(archive.images, directory)):
                 digest = await run_to_completion(
                     partial(archive.import_saved_image, saved, self._content, self._layers)
@@ -308,9 +317,8 @@ class ImageStore:
         async with self._gc_paused():
             try:
                 yield
-            except (ResourceExhausted, asyncio.CancelledError):
-                # The completed parts of a failed addition are normally kept for the next attempt, but not if the disk
-                # is full or the caller has cancelled.
+            except asyncio.CancelledError:
+                # The completed parts of a failed addition are kept for the next attempt, but none follows this one.
                 self._has_garbage = True
                 raise
 
@@ -320,14 +328,22 @@ class ImageStore:
         async with self._gc_lock:
             self._gc_pauses += 1
         try:
+            async with self._freeing_space():
+                yield
+        finally:
+            self._gc_pauses -= 1
+            await self._collect()
+
+    @asynccontextmanager
+    async def _freeing_space(self) -> AsyncIterator[None]:
+        """If the block runs out of space, collect garbage, including what earlier attempts have left."""
+        try:
             yield
         except ResourceExhausted as error:
             if error.reason == Reason.DISK_FULL:
                 self.ran_out_of_space.set()
+            await self._collect_now()
             raise
-        finally:
-            self._gc_pauses -= 1
-            await self._collect()
 
     # Removing
 

@@ -6,6 +6,7 @@ from collections.abc import Generator, Iterable, Iterator, Sequence
 from pyswarm.agent_runtime.image.archive.layout import ArchiveFile, ImageToSave, files_of
 from pyswarm.agent_runtime.image.catalogue import Catalogue
 from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
+from pyswarm.agent_runtime.image.manifest import chain_ids
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidReference
 
@@ -13,20 +14,24 @@ _CHUNK_BYTES = 1 << 20
 _END = bytes(2 * tarfile.BLOCKSIZE)
 
 
-def save_images(catalogue: Catalogue, layers: LayerStore, references: Sequence[str]) -> Iterator[bytes]:
-    """Yield an archive of images, in chunks of any size. Blocks. Raises NotFound, WrongDigest."""
+def images_to_save(catalogue: Catalogue, references: Sequence[str]) -> list[ImageToSave]:
+    """Blocks. Raises NotFound."""
     names: dict[str, list[str]] = {}
     for reference in references:
         for digest, name in _images_of(catalogue, reference):
             names.setdefault(digest, []).extend([name] if name else [])
-    images: list[ImageToSave] = []
+    return [
+        ImageToSave(catalogue.config_of(digest), catalogue.info(digest).diff_ids, tuple(sorted(set(image_names))))
+        for digest, image_names in names.items()
+    ]
+
+
+def save_images(layers: LayerStore, images: Sequence[ImageToSave]) -> Iterator[bytes]:
+    """Yield an archive of images, in chunks of any size. Blocks. Raises NotFound, WrongDigest."""
     chains: dict[str, str] = {}
-    sizes: dict[str, int] = {}
-    for digest, image_names in names.items():
-        info = catalogue.info(digest)
-        images.append(ImageToSave(catalogue.config_of(digest), info.diff_ids, tuple(sorted(set(image_names)))))
-        chains.update(zip(info.diff_ids, info.chains, strict=True))
-        sizes.update({diff_id: layers.recipes.sizes(diff_id)[0] for diff_id in info.diff_ids})
+    for image in images:
+        chains.update(zip(image.diff_ids, chain_ids(image.diff_ids), strict=True))
+    sizes = {diff_id: layers.recipes.sizes(diff_id)[0] for diff_id in chains}
     for file in files_of(images, sizes):
         yield _header_of(file)
         if file.diff_id:

@@ -340,6 +340,35 @@ async def test_removing_during_a_pull_leaves_the_layers_it_shares(store: ImageSt
     assert on_disk(tmp_path) == (2, 2), "what the pull kept from being collected is collected when it ends"
 
 
+async def test_a_stalled_save_keeps_only_the_layers_of_its_own_images(store: ImageStore, tmp_path: Path) -> None:
+    large = make_image(layer_tar(entry("large", bytes(3 << 20))), COMMON)
+    await load(store, ("large:1", large), ("two:1", TWO))
+    saving = store.save(["large:1"])
+    archive = await anext(saving)
+
+    for name in ("large:1", "two:1"):
+        await store.remove(name, force=False, in_use=unused)
+    assert on_disk(tmp_path) == (0, 2)
+
+    archive += b"".join([chunk async for chunk in saving])
+    assert on_disk(tmp_path) == (0, 0)
+    assert [image.id for image in await store.load(chunks(archive))] == [large.id]
+
+
+async def test_a_stalled_upload_does_not_postpone_the_deletion_of_layers(store: ImageStore, tmp_path: Path) -> None:
+    await load(store, ("one:1", ONE))
+
+    async def upload() -> AsyncIterator[bytes]:
+        archive = oci_layout(("two:1", TWO))
+        yield archive[:1000]
+        await store.remove("one:1", force=False, in_use=unused)
+        assert on_disk(tmp_path) == (0, 0)
+        yield archive[1000:]
+
+    (image,) = await store.load(upload())
+    assert (image.layers[0] / "common").exists()
+
+
 async def test_a_cancelled_removal_still_blocks_reuse_of_the_layers_it_deletes(
     store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
