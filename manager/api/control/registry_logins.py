@@ -16,6 +16,7 @@ from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.operations import registry_logins as decide
+from pyswarm.manager.core.operations.cluster_images import images_named, may_be_in_registry
 from pyswarm.manager.store.formats import can_store
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound, OutcomeUnknown, PermissionDenied, Unavailable, Unreachable
@@ -76,8 +77,13 @@ class RegistryLoginMethods(StoreServicer):
         return pb.ListRegistryLoginsResponse(logins=logins, can_store=can_store(snapshot, "Service.logins"))
 
     async def GetRemoteImage(self, request: pb.GetRemoteImageRequest, context: Any) -> pb.GetRemoteImageResponse:
-        registry = parse_reference(request.reference).registry
+        reference = parse_reference(request.reference)
         snapshot = await self._read()
+        if reference.digest and not may_be_in_registry(images_named(snapshot, request.reference)):
+            raise NotFound(
+                "only the cluster has this image, and no node has described it",
+                remedy="`pyswarm image ls --cluster` lists the nodes that hold it.",
+            )
         services = filter(caller_rights().can_see, filter(None, map(snapshot.service_by_name, request.services)))
         refusals: list[NotFound | PermissionDenied] = []
         stored = decide.logins_for(snapshot, request.reference, services)
@@ -87,7 +93,7 @@ class RegistryLoginMethods(StoreServicer):
         for login in (*node_logins, *(to_message(entry, runtime_pb2.RegistryLogin) for entry in stored)):
             query = runtime_pb2.ResolveImageRequest(reference=request.reference, login=login)
             try:
-                async with self._runtime(registry) as runtime:
+                async with self._runtime(reference.registry) as runtime:
                     if request.only_digest:
                         resolved = await runtime.ResolveImage(query, timeout=_REGISTRY_SECONDS)
                         return pb.GetRemoteImageResponse(image=runtime_pb2.RemoteImage(digest=resolved.digest))

@@ -84,6 +84,11 @@ def is_cluster_only(snapshot: Snapshot, text: str) -> bool:
     return any(parse_reference(image.name).name == reference.name for image in images)
 
 
+def may_be_in_registry(images: Iterable[ClusterImage]) -> bool:
+    """Whether a registry may have what these records describe: none of them was built or loaded."""
+    return not any(image.has_no_registry or image.built_on or image.stack for image in images)
+
+
 def needed_images(snapshot: Snapshot) -> list[ClusterImage]:
     """Return the images that services or their rollbacks need, the current ones first."""
     used = _images_in_use(snapshot, with_rollbacks=True) if snapshot.count("image") else {}

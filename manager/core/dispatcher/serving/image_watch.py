@@ -17,7 +17,7 @@ from pyswarm.manager.core.dispatcher.assignments import AssignedTask, Dependency
 from pyswarm.manager.core.dispatcher.image_needs import ImageNeed, NodeImageState, image_needs, is_digest
 from pyswarm.manager.core.dispatcher.image_sources import SOURCES_MAX, SourceTree
 from pyswarm.manager.core.leader.steps import log_decision
-from pyswarm.manager.core.operations.cluster_images import is_up, reconcile_images
+from pyswarm.manager.core.operations.cluster_images import is_up, may_be_in_registry, reconcile_images
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -158,8 +158,7 @@ class ImageWatch:
         self._add_access(assignment, snapshot, session.node_id, sources)
         assignment.size_bytes = max((image.size_bytes for image in cluster_images), default=0)
         assignment.is_private = bool(cluster_images) and all(image.stack for image in cluster_images)
-        has_registry = not any(image.has_no_registry or image.built_on or image.stack for image in cluster_images)
-        assignment.may_be_pulled = assignment.is_of_cluster and has_registry
+        assignment.may_be_pulled = assignment.is_of_cluster and may_be_in_registry(cluster_images)
         self._fetching.add(session)
         self._has_fetching.set()
         return assignment

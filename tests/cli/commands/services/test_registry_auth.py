@@ -11,10 +11,14 @@ from lib.builders import a_node, with_overlay
 from lib.fakes.control import FakeControl, serving
 from lib.fakes.live_manager import LiveManager, live_manager
 
+from pyswarm.common.clients.stored_logins import StoredLogins
 from pyswarm.common.rpc.access import CLOSED
+from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.values.logins import password_login
-from pyswarm.proto.errors import PermissionDenied
+from pyswarm.manager.store.changes import Create
+from pyswarm.proto.errors import NotFound, PermissionDenied
 from pyswarm.proto.model.logins import Login
+from pyswarm.proto.model.objects import ClusterImage
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
 
@@ -122,6 +126,23 @@ def test_the_clusters_login_is_verified_listed_used_and_removed(pyswarm: Any) ->
     assert pyswarm.ok("logout", "--cluster", "r.test") == "Removed the login for r.test\n"
     assert pyswarm.ok("logout", "--cluster", "r.test") == "Not logged in to r.test\n"
     assert "requires a login" in pyswarm.run("service", "update", "-d", "--image", "r.test/web:2", "web").err
+
+
+@pytest.mark.parametrize("has_no_registry", [True, False], ids=["built", "pulled"])
+async def test_the_leader_asks_no_registry_about_an_image_that_only_the_cluster_has(
+    pyswarm: Any, manager: LiveManager, has_no_registry: bool
+) -> None:
+    image = ClusterImage(f"r.test/web:1@{DIGEST}", name="r.test/web:1", digest=DIGEST, has_no_registry=has_no_registry)
+    manager.write(Create(image))
+    async with open_unix_channel(pyswarm.paths.manager_socket) as channel:
+        lookup = StoredLogins(channel).describe_on_leader(
+            image.id, pb.RegistryLogin(password=GOOD.password), services=()
+        )
+        if has_no_registry:
+            with pytest.raises(NotFound, match="only the cluster has"):
+                await lookup
+        else:
+            assert (await lookup).digest == DIGEST
 
 
 def check_refused_during_an_upgrade(pyswarm: Any) -> None:
