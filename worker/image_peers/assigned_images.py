@@ -74,7 +74,7 @@ class AssignedImages:
         # A list that lacks a held image, after a power failure or on a full disk, would let garbage collection remove
         # what may be the only copy. Without a list it removes no image of the cluster.
         written = self._written[file] or {}
-        has_new_hold = any(why == FOR_THE_CLUSTER != written.get(id) for id, why in images.items())
+        has_new_hold = any(written.get(id) != why for id, why in images.items() if why == FOR_THE_CLUSTER)
         try:
             write_kept_images(file, images, sync=Sync.FULL if has_new_hold else Sync.NONE)
         except OSError as error:
