@@ -11,11 +11,11 @@ from pyswarm.common.specs.log_settings import log_settings
 from pyswarm.common.values.units import whole_number
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.responses import JSON, OnDisconnect, Response, Streamed, json_line, log_response
+from pyswarm.engine.http.responses import JSON, Buffered, OnDisconnect, Response, Streamed, json_line, log_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container, is_standalone, is_up
 from pyswarm.engine.node import Node
-from pyswarm.proto.errors import InvalidArgument, Unavailable
+from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -68,7 +68,12 @@ async def wait(request: Request) -> Response:
     if condition and condition not in CONDITIONS and request.version >= (1, 42):
         raise InvalidArgument(f'invalid condition: "{condition}"', remedy=f"Use one of: {', '.join(CONDITIONS)}.")
     since = SYSTEM_CLOCK.now()
-    container = await find_container(request.node, request.name)
+    try:
+        container = await find_container(request.node, request.name)
+    except NotFound:
+        if (exit_code := await _exit_code_of_removed(request.node, request.name)) is None:
+            raise
+        return Buffered(200, _result(exit_code, ""), JSON)
     results = _wait_results(request.node, container, condition if condition in CONDITIONS else CONDITIONS[0], since)
 
     async def chunks() -> AsyncGenerator[bytes, None]:
@@ -80,6 +85,15 @@ async def wait(request: Request) -> Response:
     return Streamed(
         chunks(), JSON, on_disconnect=OnDisconnect.CANCEL, format_error=lambda message: _result(_ENGINE_FAILED, message)
     )
+
+
+async def _exit_code_of_removed(node: Node, name: str) -> int | None:
+    """The worker remembers the exit code of an automatically removed container for a while."""
+    with suppress(NotFound, Unavailable):
+        async for result in node.local.WaitOwnContainer(local_pb2.WaitOwnContainerRequest(container=name)):
+            if result.has_ended:
+                return result.exit_code
+    return None
 
 
 def _result(exit_code: int, error: str) -> bytes:

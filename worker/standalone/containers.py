@@ -67,7 +67,7 @@ class Containers:
             spec, owner_hostname = resolve_shared(spec, response.containers)
         if (owner := self._table.by_name.get(name)) is not None and owner.state.phase is Phase.REMOVING:
             async with owner.lock:  # its destroy event precedes the release of its name
-                pass
+                await self._reconcile_before_request(owner)
         container_id = self._entropy.bytes(32).hex()
         hostname = config.hostname_of(
             container_id, spec, node_hostname=socket.gethostname(), owner_hostname=owner_hostname
@@ -265,6 +265,9 @@ class Containers:
         """Yield a future that gets the container's exit code once the condition holds."""
         if condition not in CONDITIONS:
             raise InvalidArgument(f'invalid condition: "{condition}"', remedy=f"Use one of {', '.join(CONDITIONS)}.")
+        if entry.remove_at:
+            async with entry.lock:
+                await self._reconcile_before_request(entry)
         if entry.state.phase not in _ALIVE and entry.observed == lifecycle.ObservedState():
             async with entry.lock:
                 await refresh(self._runtime, entry)  # the exit code is unknown after a restart of the worker
@@ -297,7 +300,7 @@ class Containers:
         if self._controller.is_ending:
             raise Unavailable("the worker or the machine is shutting down", remedy="Try again when it is back.")
         try:
-            await self._controller.run_due_steps(entry, may_start=False)
+            await self._controller.run_due_steps_without_delay(entry)
         except (SwarmError, OSError):
             self._controller.schedule(entry)
             raise

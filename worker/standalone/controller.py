@@ -5,6 +5,7 @@ container has no asyncio task. User operations are in `containers.py`, which cal
 """
 
 import asyncio
+import time
 from collections.abc import Iterable
 from functools import partial
 
@@ -102,8 +103,18 @@ class Controller:
                 case Step.PAUSE | Step.START:
                     self._schedule_later(entry, lifecycle.seconds_to_start(state, now))
                     return
+                case Step.REMOVE if (seconds := entry.remove_at - time.monotonic()) > 0:
+                    self._schedule_later(entry, seconds)
+                    return
                 case Step.REMOVE:
                     await self._remove(entry)
+
+    async def run_due_steps_without_delay(self, entry: Entry) -> None:
+        """Like `run_due_steps` without a start, but do not leave an automatic removal pending."""
+        await self.run_due_steps(entry, may_start=False)
+        if entry.remove_at:
+            entry.remove_at = 0.0
+            await self.run_due_steps(entry, may_start=False)
 
     # -- starting
 
@@ -214,6 +225,8 @@ class Controller:
         new_state = lifecycle.after_exit(
             entry.state, entry.spec, entry.observed, now=self._clock.now(), is_restarted=is_restarted
         )
+        if new_state.phase is Phase.REMOVING and not (new_state.is_stopped or entry.exits or entry.removals):
+            entry.remove_at = time.monotonic() + lifecycle.REMOVAL_DELAY_SECONDS
         if new_state.is_stopped and not entry.state.is_stopped:
             await self._table.set_state_durably(entry, new_state)
         else:

@@ -23,6 +23,12 @@ RESTART_DELAY_MAX_SECONDS: Final = 60.0
 BACKOFF_RESET_SECONDS: Final = 10.0
 """After a run of this length, the restart delay is reset. All three values are Docker's."""
 
+REMOVAL_DELAY_SECONDS: Final = 1.0
+"""How long a container with `auto_remove` outlasts an exit that nobody waited for or caused.
+
+dockerode and docker-py ask for its logs and exit status only after the start, and count on dockerd being slow.
+"""
+
 
 class Phase(Enum):
     RESTING = "resting"

@@ -108,6 +108,10 @@ class LocalServicer(local_pb2_grpc.LocalServicer):
         return response
 
     async def WaitOwnContainer(self, request: pb.WaitOwnContainerRequest, context: Any) -> AsyncIterator[pb.WaitResult]:
+        if (exit_code := self._table.exit_code_of_removed(request.container)) is not None:
+            yield pb.WaitResult()
+            yield pb.WaitResult(has_ended=True, exit_code=exit_code)
+            return
         entry = await self._table.find_settled(request.container)
         async with self._containers.waiting(entry, request.condition or "not-running") as ended:
             yield pb.WaitResult()

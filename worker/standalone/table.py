@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -24,6 +25,10 @@ log = get_logger(__name__)
 
 CHANGE_WAIT_SECONDS = 5.0
 """How long a reader waits for a change in progress before it reads the container's current state."""
+
+EXIT_CODE_SECONDS = 30.0
+EXIT_CODES_MAX = 1024
+"""How long the exit codes of automatically removed containers are remembered for a late wait, and how many."""
 
 
 @dataclass(eq=False, slots=True)
@@ -51,6 +56,8 @@ class Entry:
     restart_times: tuple[float, ...] = ()
     """When its policy last restarted it, on the monotonic clock (restart_loops.py)."""
     last_exit_code: int = 0
+    remove_at: float = 0.0
+    """When its automatic removal is due, on the monotonic clock. A wait or a request to change it ends the delay."""
     change_done: asyncio.Event | None = None
     """Exists while the container is being created or its spec is being changed: see `changing`."""
     timer: asyncio.TimerHandle | None = None
@@ -100,6 +107,8 @@ class Table:
         self._journal = journal
         self.by_id = {record.id: Entry(record) for record in journal.load()}
         self.by_name = {entry.spec.name: entry for entry in self.by_id.values()}
+        self._removed: deque[tuple[str, int, float]] = deque(maxlen=EXIT_CODES_MAX)
+        """The id, the exit code and the monotonic time of recent automatic removals."""
 
     def __iter__(self) -> Iterator[Entry]:
         return iter([entry for entry in self.by_id.values() if entry.is_created])
@@ -158,6 +167,13 @@ class Table:
         del self.by_id[entry.id]
         self.release_name(entry, entry.spec.name)
         self._journal.remove(entry.id)
+        if entry.spec.auto_remove and entry.observed.started_at:
+            self._removed.append((entry.id, entry.observed.exit_code, time.monotonic()))
+
+    def exit_code_of_removed(self, container_id: str) -> int | None:
+        """Only the whole id counts: a name may be about to belong to another container."""
+        since = time.monotonic() - EXIT_CODE_SECONDS
+        return next((code for id, code, removed_at in self._removed if id == container_id and removed_at > since), None)
 
     async def store(self, entry: Entry, spec: StandaloneSpec) -> None:
         """Persist a new spec, and sync it unless the container has `auto_remove`. Raises ResourceExhausted."""

@@ -94,6 +94,48 @@ async def test_attaching_and_waiting_before_the_start_misses_nothing(engine: Eng
     assert (await engine.ask("GET", f"{container}/logs?stderr=1&follow=1")).body == frame(2, b"err")
 
 
+AUTO_REMOVE = {"NetworkMode": "none", "AutoRemove": True}
+
+
+async def until_removal_is_pending(engine: Engine, container: str) -> None:
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        while (await engine.ask("GET", f"{container}/json")).json["State"]["Status"] != "removing":
+            pass
+
+
+async def test_calls_right_after_the_exit_still_find_an_auto_removed_container(engine: Engine) -> None:
+    container = await engine.run("echo out; exit 7", HostConfig=AUTO_REMOVE)
+    await until_removal_is_pending(engine, container)
+    assert (await engine.ask("GET", f"{container}/logs?stdout=1&follow=1")).body == frame(1, b"out\n")
+    client = await engine.hijack(f"POST {container}/attach?{ALL}&logs=1")
+    for condition in ("", "removed", "next-exit"):
+        result = await engine.ask("POST", f"{container}/wait?condition={condition}")
+        assert json.loads(result.body) == {"Error": None, "StatusCode": 7}
+        assert (await engine.ask("GET", f"{container}/json")).status == 404
+    assert await client.until() == frame(1, b"out\n")
+
+
+async def test_a_pending_automatic_removal_yields_the_name_or_happens_by_itself(engine: Engine) -> None:
+    body = {"Image": IMAGE, "Cmd": ["true"], "HostConfig": AUTO_REMOVE}
+    for _ in range(2):
+        assert (await engine.ask("POST", "/containers/create?name=brief", body)).status == 201
+        await engine.ask("POST", "/containers/brief/start")
+        await until_removal_is_pending(engine, "/containers/brief")
+    async with asyncio.timeout(TIMEOUT_SECONDS):
+        while (await engine.ask("GET", "/containers/brief/json")).status != 404:
+            pass
+    assert (await engine.ask("POST", "/containers/brief/wait")).status == 404
+
+
+async def test_a_stop_removes_at_once_and_only_automatic_removals_are_remembered(engine: Engine) -> None:
+    stopped, removed = await engine.run("sleep 600", HostConfig=AUTO_REMOVE), await engine.run("sleep 600")
+    await engine.ask("POST", f"{stopped}/stop?t=0")
+    await engine.ask("DELETE", f"{removed}?force=1")
+    assert (await engine.ask("GET", f"{stopped}/json")).status == 404
+    assert json.loads((await engine.ask("POST", f"{stopped}/wait")).body)["StatusCode"] == 137
+    assert (await engine.ask("POST", f"{removed}/wait")).status == 404
+
+
 async def test_logs_precede_live_output_and_the_detach_keys_detach(engine: Engine) -> None:
     container = await engine.run("echo past; while read x; do stty size; done", Tty=True, OpenStdin=True)
     async with engine.asking("GET", f"{container}/logs?stdout=1&follow=1") as (_, lines):
