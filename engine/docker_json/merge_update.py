@@ -22,7 +22,15 @@ from pyswarm.engine.docker_json.docker_form import at, docker_spec, is_hidden, w
 from pyswarm.engine.docker_json.read_service import read_service
 from pyswarm.proto.model.confinement import Confinement, Tuning
 from pyswarm.proto.model.networks import NetworkReference
-from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, without_unused_headers
+from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.spec import (
+    ContainerSpec,
+    Mount,
+    ReplicatedMode,
+    ServiceMode,
+    ServiceSpec,
+    without_unused_headers,
+)
 from pyswarm.proto.model.states import MountType
 
 S = TypeVar("S", bound=Struct)
@@ -106,6 +114,13 @@ def without_manual_scaling(stored: ServiceSpec, merged: ServiceSpec, *, current:
     if spec == stored and merged.mode != stored.mode:
         raise manual_scaling_error(stored)
     return spec, [f"the replica count {sent.replicas} is ignored: {stored.name} is autoscaled, and has {current} now"]
+
+
+def as_shown(service: Service) -> ServiceSpec:
+    """Return the merged spec of a client that sends back what it read: a stopped service shows no replicas."""
+    spec = service.spec
+    has_hidden_count = service.is_stopped and spec.mode.replicated is not None and spec.autoscale is None
+    return replace(spec, mode=ServiceMode(ReplicatedMode(0))) if has_hidden_count else spec
 
 
 def _version_known_to_client(requested: tuple[int, int], user_agent: str) -> tuple[int, int]:

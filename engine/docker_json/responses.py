@@ -38,7 +38,9 @@ def service_response(
         result["Spec"]["Mode"]["Replicated"]["Replicas"] = replicas
     if not has_all_fields:
         without(result["Spec"], _NOT_PUBLIC)
-    if service.previous_spec is not None:
+    if service.is_update_repeated:
+        result["PreviousSpec"] = result["Spec"]
+    elif service.previous_spec is not None:
         result["PreviousSpec"] = docker_spec(service.previous_spec)
     if not result["Endpoint"]["Ports"]:
         del result["Endpoint"]["Ports"]
@@ -61,7 +63,7 @@ def service_response(
 
 def _has_stale_update_status(service: Service) -> bool:
     """Docker clears a finished update's status at the next change. While it is set, clients do not wait for tasks."""
-    previous, spec = service.previous_spec, service.spec
+    previous, spec = service.spec if service.is_update_repeated else service.previous_spec, service.spec
     has_ended = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
     if not has_ended or previous is None:
         return False

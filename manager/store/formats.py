@@ -113,6 +113,7 @@ SINCE: Final[Mapping[str, int]] = {
     "NetworkTrouble.silent_peers": 5,
     "Service.is_stopped": 5,
     "Service.pulled_images": 5,
+    "Service.is_update_repeated": 5,
     "TaskStatus.is_checked": 5,
     "Revision.merge_images_since": 5,
     "TaskStatus.folders": 5,

@@ -114,6 +114,7 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     `hold` is set while the service waits for its dependencies, before its first start and after a stop.
     While it `is_stopped`, it runs no tasks, whatever its spec says.
     `pulled_images` are the digests that `compose pull` has found for its tags, until its images next change.
+    With `is_update_repeated`, Docker's API shows `spec` as the previous spec too: its last update changed nothing.
     `logins` are those of `--with-registry-auth`, newest first; they never cross the API.
     """
 
@@ -135,6 +136,7 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     logins: tuple[StoredLogin, ...] = ()
     is_stopped: bool = False
     pulled_images: tuple[str, ...] = ()
+    is_update_repeated: bool = False
 
     @property
     def stack(self) -> str:

@@ -24,7 +24,7 @@ from pyswarm.common.specs.newer_fields import removes_newer_fields
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.engine.docker_json.docker_form import PYSWARM_FIELDS, as_sent_of, at
-from pyswarm.engine.docker_json.merge_update import merge_service_update, without_manual_scaling
+from pyswarm.engine.docker_json.merge_update import as_shown, merge_service_update, without_manual_scaling
 from pyswarm.engine.docker_json.read_service import read_service, spread_descriptors
 from pyswarm.engine.docker_json.registry_auth import login_of
 from pyswarm.engine.docker_json.responses import service_response
@@ -51,6 +51,7 @@ from pyswarm.proto.v1 import needs_pb2, needs_pb2_grpc, runtime_pb2, types_pb2
 routes = Routes()
 
 W = TypeVar("W", pb.CreateServiceRequest, pb.UpdateServiceRequest)
+_Update = Callable[[pb.UpdateServiceRequest], Awaitable[types_pb2.Service]]
 
 _WARNINGS_SECONDS: Final = 5.0
 
@@ -123,15 +124,14 @@ async def update(request: Request) -> Response:
         _check_registry_auth_from(request, service)
         rpc_request = pb.UpdateServiceRequest(id=service.id, version=version, rollback=rollback == "previous")
         if rpc_request.rollback:
-            await control.UpdateService(rpc_request)
-            return json_response({"Warnings": None})
+            return json_response({"Warnings": await _roll_back(control.UpdateService, rpc_request, service) or None})
         user_agent = request.headers.get("user-agent", "")
         spec = merge_service_update(service.spec, body, version=request.version, user_agent=user_agent)
         spec, notes = await _pin_image(request, spec, service.spec)
         spec, scaling_notes = without_manual_scaling(service.spec, spec, current=listing.statuses[0].desired)
         notes += scaling_notes
         notes += await _add_login(request, rpc_request, spec)
-        if spec != service.spec:
+        if spec != as_shown(service):
             rpc_request.removes_newer_fields = removes_newer_fields(service.spec, spec)
             notes += [*log_driver_warnings(spec), *await _manager_warnings(request, spec)]
             async with docker_port_conflict(request.node, spec, service.id):
@@ -140,7 +140,7 @@ async def update(request: Request) -> Response:
             # This is how Docker resumes a paused update.
             rpc_request.hold = pb.UPDATE_RESUME
             await control.UpdateService(rpc_request)
-        elif rpc_request.logins:
+        elif not await _record_repeated(control.UpdateService, rpc_request) and rpc_request.logins:
             await _write(control.UpdateService, rpc_request, spec, body)
     return json_response({"Warnings": [*_warnings(body), *notes] or None})
 
@@ -151,6 +151,34 @@ async def remove(request: Request) -> Response:
         with docker_not_found("service", request.name):
             await control.RemoveService(pb.RemoveServiceRequest(id=request.name))
     return empty(200)
+
+
+async def _roll_back(call: _Update, rpc_request: pb.UpdateServiceRequest, service: Service) -> list[str]:
+    """Return to the `PreviousSpec` that the client sees, and return warnings.
+
+    Scripts roll back whatever they last sent. If that changed nothing, they must not get an older version instead.
+    """
+    if not service.is_update_repeated:
+        await call(rpc_request)
+        return []
+    await call(pb.UpdateServiceRequest(id=service.id, version=rpc_request.version, is_repeated=False))
+    remedy = ". Roll back again to undo the last real change" if service.previous_spec is not None else ""
+    return [f"nothing was rolled back: the last update of {service.spec.name} changed nothing{remedy}"]
+
+
+async def _record_repeated(call: _Update, rpc_request: pb.UpdateServiceRequest) -> bool:
+    """Record an update that changes nothing, with its login. Return False if the leader's release cannot."""
+    try:
+        await call(
+            pb.UpdateServiceRequest(
+                id=rpc_request.id, version=rpc_request.version, logins=rpc_request.logins, is_repeated=True
+            )
+        )
+    except InvalidArgument as error:
+        if error.reason != Reason.UNKNOWN_FIELD:
+            raise
+        return False
+    return True
 
 
 async def _write(
@@ -233,7 +261,7 @@ def _check_registry_auth_from(request: Request, service: Service) -> None:
         return
     if source != "previous-spec":
         raise InvalidArgument("unsupported registryAuthFrom value", remedy="Use spec or previous-spec.")
-    if service.previous_spec is None:
+    if service.previous_spec is None and not service.is_update_repeated:
         raise InvalidArgument("service does not have a previous spec", remedy="Use registryAuthFrom=spec.")
 
 

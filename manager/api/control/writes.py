@@ -216,7 +216,8 @@ def service_update_decision(
 ) -> Decide:
     """Return the decision function for a unary or streamed service update. Raises InvalidArgument."""
     spec = as_requested(from_message(request.spec, ServiceSpec))
-    if not (request.rollback or request.hold or request.pulled_images or request.HasField("is_stopped")):
+    sets_flag = request.HasField("is_stopped") or request.HasField("is_repeated")
+    if not (request.rollback or request.hold or request.pulled_images or sets_flag):
         try:
             validate_service_spec(spec)
         except InvalidArgument as error:
@@ -229,6 +230,10 @@ def service_update_decision(
         service = one_service(snapshot, request.id, rights.can_see)
         if request.HasField("is_stopped"):
             plan = services.stop_or_start_service(snapshot, service.id, is_stopped=request.is_stopped)
+        elif request.HasField("is_repeated"):
+            plan = services.record_repeated_update(
+                snapshot, service.id, request.version, is_repeated=request.is_repeated
+            )
         elif request.pulled_images:
             plan = services.record_pulled_images(snapshot, service.id, request.pulled_images)
         elif request.hold:

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.common.specs.autoscale import format_autoscale
 from pyswarm.common.values.human import iso_time
@@ -149,6 +150,9 @@ def _user_event(event: Event, snapshot: Snapshot, service_names: Mapping[str, st
 def _has_new_spec(event: Event) -> bool:
     """Docker reports every change of a spec, also one that no attribute describes, such as a service's labels."""
     new, old = event.object, event.old
+    if isinstance(new, Service) and isinstance(old, Service) and new.is_update_repeated:
+        repeated = replace(old, version=new.version, updated_at=new.updated_at, is_update_repeated=True)
+        return new == repeated or new.spec != old.spec
     return isinstance(new, Service | Node) and isinstance(old, Service | Node) and new.spec != old.spec
 
 

@@ -137,6 +137,8 @@ def update_service(
         spec = with_proxy_network_kept(service, spec)
     check_immutable_fields(service, spec)
     if (as_sent is not None or has_login) and spec == service.spec and not rollback:
+        if as_sent is not None and not service.is_stopped:
+            return record_repeated_update(snapshot, service.id, version, is_repeated=True)
         return Plan((Update(started(service)),) if service.is_stopped else (), why=f"service {spec.name} is unchanged")
     pending, network = prepare_proxy_network(snapshot, (spec,))
     as_sent = _storable(snapshot, as_sent)
@@ -239,6 +241,19 @@ def record_pulled_images(snapshot: Snapshot, service_id: str, images: Sequence[s
     return Plan((Update(changed),) if changed != service else (), why=f"images of {service.spec.name} were pulled")
 
 
+def record_repeated_update(snapshot: Snapshot, service_id: str, version: int, *, is_repeated: bool) -> Plan:
+    """Record an update that changes nothing, or undo it. As in Docker, the service gets a new version each time.
+
+    During a rollout nothing is recorded, so that one rollback still ends it. Raises OutOfSequence.
+    """
+    service = _require_service(snapshot, service_id, version)
+    check_unmanaged(service)
+    is_rolling_out = service.update_status.state in (*PAUSES, *RESUMES)
+    is_recorded = can_store(snapshot, "Service.is_update_repeated") and not (is_repeated and is_rolling_out)
+    changes = (Update(replace(service, is_update_repeated=is_repeated)),) if is_recorded else ()
+    return Plan(changes, why=f"service {service.spec.name} is unchanged")
+
+
 def pause_or_resume_update(snapshot: Snapshot, service_id: str, version: int, *, resume: bool, now: float) -> Plan:
     """Pause an update or rollback in progress, or resume a paused one. Earlier failures no longer count after a resume.
 
@@ -309,6 +324,7 @@ def changed_service(
         spec=spec,
         as_sent=as_sent,
         previous_spec=previous_spec,
+        is_update_repeated=False,
         pulled_images=service.pulled_images if has_same_images(spec, service.spec) else (),
         ports=ports,
         virtual_addresses=allocate_virtual_ips(snapshot, spec, service),

@@ -23,8 +23,9 @@ from pyswarm.common.values.logins import password_login
 from pyswarm.engine.routes.cluster.addresses import parse_addresses
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.objects import STACK_LABEL, Scale, Service
+from pyswarm.proto.model.objects import STACK_LABEL, Scale, Service, UpdateStatus
 from pyswarm.proto.model.spec import Autoscale, ContainerSpec, HealthConfig, ReplicatedMode, ServiceMode
+from pyswarm.proto.model.states import UpdateState
 from pyswarm.proto.paths import NodePaths
 
 Json = dict[str, Any]
@@ -113,14 +114,74 @@ async def test_dockers_clients_see_an_autoscaled_count_and_cannot_change_or_drop
     assert (await cluster.get("/services/web"))["Spec"]["Mode"] == {"Replicated": {"Replicas": 6}}
 
 
-async def test_an_update_with_an_unchanged_spec_writes_nothing(cluster: Cluster) -> None:
+@pytest.mark.parametrize("template", [{}, {"Networks": [{"Target": "net", "Aliases": ["w"]}]}])
+async def test_an_identical_update_is_shown_as_in_docker_and_restarts_nothing(cluster: Cluster, template: Json) -> None:
     cluster.manager.write(Create(replace(a_network(), version=0)))
-    body = a_body(Networks=[{"Target": "net", "Aliases": ["w"]}])
-    await cluster.create(body)
-    before = cluster.runs("web")
-    assert (await cluster.update("/services/web", body)).json == {"Warnings": None}
-    assert cluster.runs("web") == before
-    assert "UpdateConfig" not in (await cluster.get("/services/web"))["Spec"]
+    await cluster.create(body := a_body(**template))
+    stored, tasks = cluster.runs("web"), cluster.manager.running("web")
+    for _ in range(2):
+        before = await cluster.get("/services/web")
+        assert (await cluster.update("/services/web", body)).json == {"Warnings": None}
+        after = await cluster.get("/services/web")
+        assert after["PreviousSpec"] == after["Spec"] == before["Spec"]
+        assert after["Version"]["Index"] > before["Version"]["Index"]
+    assert "UpdateConfig" not in after["Spec"]
+    assert (cluster.runs("web").spec_version, cluster.manager.running("web")) == (stored.spec_version, tasks)
+
+
+def images_in(service: Json) -> list[str]:
+    return [service[name]["TaskTemplate"]["ContainerSpec"]["Image"] for name in ("PreviousSpec", "Spec")]
+
+
+async def updated_to_second_image(cluster: Cluster) -> Json:
+    await cluster.create(a_body())
+    cluster.runs("web")
+    await cluster.update("/services/web", body := a_body(ContainerSpec={"Image": "web:2"}))
+    cluster.manager.write(Update(replace(cluster.runs("web"), update_status=UpdateStatus(UpdateState.COMPLETED))))
+    return body
+
+
+async def test_a_rollback_undoes_an_identical_update_first_and_says_so(cluster: Cluster) -> None:
+    """Shepherd and CI scripts roll back whatever they last sent. That must not bring back an older version."""
+    await cluster.update("/services/web", await updated_to_second_image(cluster))
+    shown = await cluster.get("/services/web")
+    assert (images_in(shown), "UpdateStatus" in shown) == (["web:2", "web:2"], False)
+    (warning,) = (await cluster.update("/services/web", {}, "&rollback=previous")).json["Warnings"]
+    assert "Roll back again" in warning
+    assert images_in(await cluster.get("/services/web")) == ["web:1", "web:2"]
+    assert (await cluster.update("/services/web", {}, "&rollback=previous")).json == {"Warnings": None}
+    assert images_in(await cluster.get("/services/web")) == ["web:2", "web:1"]
+
+
+async def test_a_real_update_after_an_identical_one_shows_its_previous_spec(cluster: Cluster) -> None:
+    await cluster.update("/services/web", await updated_to_second_image(cluster))
+    await cluster.update("/services/web", a_body(ContainerSpec={"Image": "web:3"}))
+    assert images_in(await cluster.get("/services/web")) == ["web:2", "web:3"]
+
+
+async def test_an_identical_update_during_a_rollout_leaves_the_rollback_in_reach(cluster: Cluster) -> None:
+    await cluster.create(a_body())
+    cluster.runs("web")
+    cluster.manager.stuck.add("web:2")
+    await cluster.update("/services/web", body := a_body(ContainerSpec={"Image": "web:2"}))
+    service = cluster.manager.snapshot.service_by_name("web")
+    assert service is not None
+    cluster.manager.until(
+        lambda: cluster.manager.snapshot.find(Service, service.id).update_status.state is UpdateState.UPDATING
+    )
+    await cluster.update("/services/web", body)
+    assert images_in(await cluster.get("/services/web")) == ["web:1", "web:2"]
+
+
+async def test_a_stopped_service_that_is_sent_back_as_shown_stays_stopped_with_its_count(cluster: Cluster) -> None:
+    await cluster.create(body := a_body() | {"Mode": {"Replicated": {"Replicas": 2}}})
+    cluster.manager.write(Update(replace(cluster.runs("web", 2), is_stopped=True)))
+    await cluster.update("/services/web", (await cluster.get("/services/web"))["Spec"])
+    stopped = cluster.runs("web", 0)
+    assert (stopped.is_stopped, stopped.spec.mode) == (True, ServiceMode(ReplicatedMode(2)))
+    assert "PreviousSpec" in await cluster.get("/services/web")
+    await cluster.update("/services/web", body)
+    assert not cluster.runs("web", 2).is_stopped
 
 
 async def test_docker_cli_scales_a_pyswarm_service_without_replacing_its_task(cluster: Cluster) -> None:

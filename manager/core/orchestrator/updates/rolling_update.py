@@ -326,6 +326,7 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
         service,
         spec=with_current_count(snapshot, service, spec),
         previous_spec=None,
+        is_update_repeated=False,
         ports=allocate_ports(snapshot, spec, service),
         virtual_addresses=allocate_virtual_ips(view, spec, service),
         spec_version=service.spec_version + 1,
