@@ -32,6 +32,7 @@ from pyswarm.worker.agent.relay.dialer import BuildSupport, RelayDialer
 from pyswarm.worker.agent.role import NodeRole, RoleState
 from pyswarm.worker.agent.tasks.journal import Journal
 from pyswarm.worker.agent.usage.sampler import UsageSampler
+from pyswarm.worker.agent.usage.task_sampler import TaskSampler
 from pyswarm.worker.cluster_member import ClusterMember, SupervisorListener, manager_pool
 from pyswarm.worker.conditions.exits import report_exits
 from pyswarm.worker.conditions.monitor import ConditionMonitor
@@ -151,8 +152,7 @@ class NativeMember:
         )
         self._monitor = ConditionMonitor(probes.all())
         self._usage = UsageSampler(
-            containers=self._agent.running_containers,
-            get_stats=runtime.stats,
+            tasks=TaskSampler(self._agent.running_containers, runtime.stats),
             data_directory=paths.runtime,
             heartbeat_period_seconds=lambda: self._member.heartbeat_period_seconds,
             supervisor_socket=paths.supervisor_socket,

@@ -20,6 +20,8 @@ import time
 from collections.abc import Awaitable, Iterator
 from pathlib import Path
 
+from pyswarm.worker.agent.usage.task_sampler import TaskSampler
+
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
@@ -132,7 +134,7 @@ async def _sampling_core_percents(host: RuntimeHost, script: str) -> tuple[float
     containers = {id: await host.start(id, "sh", "-c", script) for id in (f"{number:025}" for number in range(100))}
     client, period = RuntimeClient(host.paths.runtime_socket), sample_period_seconds(0)
     sampler = UsageSampler(
-        containers=lambda: containers, get_stats=client.stats, data_directory=host.root, heartbeat_period_seconds=float
+        tasks=TaskSampler(lambda: containers, client.stats), data_directory=host.root, heartbeat_period_seconds=float
     )
     pids = os.getpid(), host.daemon.pid
     async with asyncio.TaskGroup() as group:

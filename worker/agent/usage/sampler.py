@@ -7,7 +7,7 @@ Those counters are described in proc_stat(5) and the kernel's psi.rst.
 import asyncio
 import errno
 import os
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -16,20 +16,17 @@ from pyswarm.common.dedicated_thread import run_in_dedicated_thread
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.resource_probes import PROC, sample_memory
 from pyswarm.common.usage_rows import TaskRow, pack_sample, sample_period_seconds
-from pyswarm.common.values.container_name import task_id_of
-from pyswarm.proto.errors import NotFound, SwarmError
-from pyswarm.proto.v1 import runtime_pb2, usage_pb2
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.v1 import usage_pb2
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
 from pyswarm.worker.agent.usage.daemons import sample_daemons
 from pyswarm.worker.agent.usage.rates import (
     Reading,
-    combine_rows,
-    container_reading,
     cpu_cores,
     extend_window,
     machine_usage,
-    task_row,
 )
+from pyswarm.worker.agent.usage.task_sampler import TaskSampler
 
 log = get_logger(__name__)
 
@@ -38,18 +35,14 @@ FIRST_SAMPLE_SECONDS: Final = 1.0
 
 DISK_WAIT_SECONDS: Final = 1.0
 
-GetStats = Callable[[Sequence[str]], Awaitable[Sequence[runtime_pb2.ContainerStats]]]
-"""Returns the counters of these containers, or of all running ones if none is named. Raises SwarmError."""
-
 
 class UsageSampler:
-    """`containers` returns the running containers of tasks by container id. Omitted sources are not sampled."""
+    """Omitted sources are not sampled."""
 
     def __init__(
         self,
         *,
-        containers: Callable[[], Mapping[str, runtime_pb2.Container]] = dict,
-        get_stats: GetStats | None = None,
+        tasks: TaskSampler | None = None,
         data_directory: Path | None = None,
         heartbeat_period_seconds: Callable[[], float] = float,
         supervisor_socket: Path | None = None,
@@ -60,12 +53,10 @@ class UsageSampler:
         self._get_kept_files = get_kept_files
         self._kept_files: Sequence[KeptFileSet] = ()
         self._restarting_containers = restarting_containers
-        self._containers = containers
-        self._get_stats = get_stats
+        self._tasks = tasks
         self._data_directory = data_directory
         self._heartbeat_period_seconds = heartbeat_period_seconds
         self._machine: tuple[Reading, ...] = ()
-        self._tasks: dict[str, tuple[Reading, ...]] = {}
         self._disk_read: asyncio.Task[usage_pb2.DiskSpace | None] | None = None
         self._failing: set[str] = set()
         self._latest = b""
@@ -123,33 +114,13 @@ class UsageSampler:
         return daemons
 
     async def _sample_tasks(self) -> dict[str, TaskRow]:
-        containers = self._containers()
         try:
-            all_stats = await self._read_containers(list(containers)) if containers else ()
+            rows = await self._tasks.sample() if self._tasks is not None else {}
         except SwarmError as error:
             self._warn_once("tasks", error)
             return {}
         self._failing.discard("tasks")
-        now = asyncio.get_running_loop().time()
-        earlier, self._tasks = self._tasks, {}
-        rows: dict[str, TaskRow] = {}
-        for stats in all_stats:
-            # A container that has stopped meanwhile has no statistics, not even its memory limit.
-            if (container := containers.get(stats.id)) is not None and stats.memory_limit_bytes:
-                window = extend_window(earlier.get(stats.id, ()), container_reading(container, stats, at=now))
-                self._tasks[stats.id] = window
-                if len(window) > 1:
-                    task_id = task_id_of(stats.id, container.config)
-                    row = task_row(window, container, oom_kills=stats.oom_kills)
-                    rows[task_id] = combine_rows(rows[task_id], row) if task_id in rows else row
         return rows
-
-    async def _read_containers(self, ids: Sequence[str]) -> Sequence[runtime_pb2.ContainerStats]:
-        assert self._get_stats is not None, "`containers` and `get_stats` are given together"
-        try:
-            return await self._get_stats(ids)
-        except NotFound:  # one of them has just been removed
-            return await self._get_stats(())
 
     async def _sample_disk(self, group: asyncio.TaskGroup) -> usage_pb2.DiskSpace | None:
         """A hung file system blocks one thread, and is not reported until it responds."""

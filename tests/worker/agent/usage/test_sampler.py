@@ -16,6 +16,7 @@ from pyswarm.proto.v1 import usage_pb2
 from pyswarm.worker.agent.usage import sampler as module
 from pyswarm.worker.agent.usage.rates import Reading, container_reading, extend_window, task_row
 from pyswarm.worker.agent.usage.sampler import UsageSampler, busy_ticks, read_machine
+from pyswarm.worker.agent.usage.task_sampler import TaskSampler
 from pyswarm.worker.runtime.client import RuntimeClient
 
 
@@ -45,7 +46,7 @@ async def test_a_tasks_row_sums_its_containers_and_counts_their_network_once(tmp
 
     containers = {"t1": container("main", memory_bytes=64, nano_cpus=10**9), "c": container("proxy", memory_bytes=32)}
     sampler = UsageSampler(
-        containers=lambda: containers, get_stats=get_stats, data_directory=tmp_path, heartbeat_period_seconds=float
+        tasks=TaskSampler(lambda: containers, get_stats), data_directory=tmp_path, heartbeat_period_seconds=float
     )
     await sampler._sample_tasks()
     await time_passes(2)
@@ -86,7 +87,7 @@ async def test_the_machine_is_sampled_while_the_runtime_is_down_and_the_disk_han
     monkeypatch.setattr(module, "run_in_dedicated_thread", hang)
     containers = {"t1": pb.Container(), "stopped": pb.Container()}
     sampler = UsageSampler(
-        containers=lambda: containers, get_stats=get_stats, data_directory=Path("/"), heartbeat_period_seconds=float
+        tasks=TaskSampler(lambda: containers, get_stats), data_directory=Path("/"), heartbeat_period_seconds=float
     )
     async with asyncio.TaskGroup() as group:
         running = group.create_task(sampler.run())
