@@ -190,7 +190,7 @@ class Preparer:
             raise _runs_as_root_error(record.config)
         if devices is not None:
             spec = self.privileges.add_devices(spec, devices, rootfs)
-        if "etc" in upper_names or layers == record.created.layers:
+        if "etc" in upper_names or record.id in self.build_step_extras or layers[-1] == self.init_layers.without_etc:
             rootfs_files.write_files(rootfs, "/etc", _ETC_MOUNT_POINTS, etc_files.LINKS)
         requested = spec.mounts
         spec = with_links_followed(spec, partial(rootfs_files.follow_links, rootfs))
@@ -281,6 +281,8 @@ class Preparer:
             directory = f"{self.state.root}/{record.id}"
             contents = etc_mounts.generate(config, spec.hostname, self.host)
             etc_mounts.write(calls, directory_fd, contents, may_be_updated=config.restartable)
+            if etc_mounts.needs_docker_path(config):
+                directory += "/" + etc_mounts.link_at_docker_path(calls, directory_fd, record.id)
         return {
             f"file {path}": opening.hardened_mount(
                 calls, directory + path.removeprefix("/etc"), is_writable=not config.read_only
@@ -324,11 +326,14 @@ class Preparer:
         return resolved_user
 
     def lower_layers(self, record: ContainerRecord, *, has_started: bool) -> tuple[str, ...]:
-        """Return the image's layers, lowest first, plus an init layer if the container has started. Raises OSError."""
+        """Return the image's layers, lowest first, and an init layer. As in BuildKit, a build step has none.
+
+        Raises OSError.
+        """
         layers = record.created.layers
-        needs_init = has_started and record.id not in self.build_step_extras
-        init_layer = self.init_layers.layer_for(layers) if needs_init else None
-        return layers if init_layer is None else (*layers, init_layer)
+        if record.id in self.build_step_extras:
+            return layers
+        return (*layers, self.init_layers.layer_for(layers, with_etc=has_started))
 
     def overlay(
         self, record: ContainerRecord, directory: str, layers: Sequence[str], *, read_only: bool = False

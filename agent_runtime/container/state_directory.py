@@ -11,6 +11,7 @@
         oom-kills            how many OOM kills were reported
         config.json          the OCI spec that it was started from
         hosts hostname resolv.conf   mounted in its /etc (`mounts/etc_mounts.py`)
+        docker/              hard links to those three, at the path that Docker has
         upper/ work/         its writable layer
         image-mounts/        the writable layers of its image mounts (`mounts/image_mounts.py`)
         stdin stdout stderr  FIFOs

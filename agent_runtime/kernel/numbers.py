@@ -15,7 +15,7 @@ _X86_64 = {
     "seccomp": 317, "bpf": 321, "exit_group": 231, "rt_sigprocmask": 14, "fcntl": 72, "fchownat": 260, "chroot": 161,
     "setdomainname": 171, "personality": 135, "ioprio_set": 251, "sched_setattr": 314, "keyctl": 250,
     "inotify_init1": 294, "inotify_add_watch": 254, "inotify_rm_watch": 255, "fchmod": 91, "unlinkat": 263,
-    "fchmodat": 268, "renameat2": 316, "memfd_create": 319, "ftruncate": 77, "utimensat": 280,
+    "fchmodat": 268, "renameat2": 316, "memfd_create": 319, "ftruncate": 77, "utimensat": 280, "linkat": 265,
 }  # fmt: skip
 _AARCH64 = {
     "read": 63, "write": 64, "close": 57, "rt_sigaction": 134, "ioctl": 29, "socket": 198, "execve": 221,
@@ -26,7 +26,7 @@ _AARCH64 = {
     "seccomp": 277, "bpf": 280, "exit_group": 94, "rt_sigprocmask": 135, "fcntl": 25, "fchownat": 54, "chroot": 51,
     "setdomainname": 162, "personality": 92, "ioprio_set": 30, "sched_setattr": 274, "keyctl": 219,
     "inotify_init1": 26, "inotify_add_watch": 27, "inotify_rm_watch": 28, "fchmod": 52, "unlinkat": 35,
-    "fchmodat": 53, "renameat2": 276, "memfd_create": 279, "ftruncate": 46, "utimensat": 88,
+    "fchmodat": 53, "renameat2": 276, "memfd_create": 279, "ftruncate": 46, "utimensat": 88, "linkat": 37,
 }  # fmt: skip
 _EVERYWHERE = {
     "pidfd_send_signal": 424, "open_tree": 428, "move_mount": 429, "fsopen": 430, "fsconfig": 431, "fsmount": 432,

@@ -87,6 +87,10 @@ mkdir /run/sshd
 _numbers = count()
 
 
+RUNS_ON_PYSWARM = "grep -q '/containers/[0-9a-z]*/docker/containers/' /proc/self/mountinfo"
+"""A shell condition that holds in pyswarm's tasks, and not in Docker's."""
+
+
 def serving(folder: str, first: str = ":") -> list[str]:
     """Return the command of a web server that exits on SIGTERM. It runs the shell command `first` at each start."""
     return ["sh", "-c", f"trap exit TERM; {first}; httpd -f -p 80 -h {folder} & wait"]

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 from lib.migration import plan_commands
-from lib.migration_lab import docker_archive, serving
+from lib.migration_lab import RUNS_ON_PYSWARM, docker_archive, serving
 from lib.own_node import busybox_image
 from lib.vm.cluster import HEARTBEAT
 from lib.vm.pair import CabledMachine
 from lib.vm_node import TOOL, until
 
-_LOG_START = "if [ -e /.dockerenv ]; then echo docker; else echo pyswarm; fi >> /data/starts"
+_LOG_START = f"if {RUNS_ON_PYSWARM}; then echo pyswarm; else echo docker; fi >> /data/starts"
 _CLIENT = """
     ip netns add client
     ip link add outside type veth peer name eth0 netns client

@@ -18,6 +18,8 @@ from pyswarm.agent_runtime.kernel import small_files
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.rootfs_files import LARGEST_READ_BYTES
 from pyswarm.common.atomic_file import Sync, atomic_write
+from pyswarm.common.docker_api.shown_ids import shown_id
+from pyswarm.common.values.container_name import TASK_LABEL
 from pyswarm.common.values.resolv_conf import RESOLVER_FILES
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -86,6 +88,26 @@ def write(calls: SyscallBatch, directory: int, contents: Mapping[str, str], *, m
         name_bytes = _GENERATED_FILE.encode()
         calls.call("unlinkat", directory, name_bytes, 0, tolerated=errno.ENOENT)
         calls.write_file(directory, name_bytes, msgspec.json.encode(contents), flags=os.O_CREAT, mode=0o600)
+
+
+def needs_docker_path(config: pb.ContainerConfig) -> bool:
+    """A standalone container's files are in `containers/ID` anyway, which is enough for most programs."""
+    return TASK_LABEL in config.labels or any(mount.source.endswith("/docker.sock") for mount in config.mounts)
+
+
+def link_at_docker_path(calls: SyscallBatch, directory: int, container_id: str) -> str:
+    """Add the calls that hard-link the files into `docker/containers/ID`, and return that relative path.
+
+    Programs such as docker-gen and Watchtower find their own id in the sources of these mounts in /proc/self/mountinfo.
+    """
+    path = f"docker/containers/{shown_id(container_id)}"
+    for parent in ("docker", "docker/containers", path):
+        calls.call("mkdirat", directory, parent.encode(), 0o700, tolerated=errno.EEXIST)
+    for name in etc_files.NAMES:
+        link = f"{path}/{name}".encode()
+        calls.call("unlinkat", directory, link, 0, tolerated=errno.ENOENT)  # a copy of the node may have split the link
+        calls.call("linkat", directory, name.encode(), directory, link, 0)
+    return path
 
 
 def update(directory: Path, config: pb.ContainerConfig, host: HostInfo) -> None:

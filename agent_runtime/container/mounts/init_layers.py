@@ -1,6 +1,6 @@
-"""Init layers: a read-only layer above an image that provides mount points for the generated /etc files. Blocking.
+"""Init layers: a read-only layer above an image with /.dockerenv and mount points for the /etc files. Blocking.
 
-As in Docker, this keeps the mount points out of the container's writable layer. Unlike in Docker, containers share
+As in Docker, this keeps these files out of the container's writable layer. Unlike in Docker, containers share
 their init layers, because creating and freeing five inodes per container would add about 5% to a short run.
 """
 
@@ -14,6 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.bundle import etc_files
+
+_MARKER = ".dockerenv"
+"""Programs such as testcontainers learn from this file that they run in a container."""
 
 
 class _EtcMetadata(NamedTuple):
@@ -31,21 +34,19 @@ class InitLayers:
     def __init__(self, root: Path) -> None:
         self._root = root
         self._lock = threading.Lock()
-        self._created: set[_EtcMetadata] = set()
+        self._created: set[_EtcMetadata | None] = set()
         self._etc_of = lru_cache(maxsize=64)(_etc_of)
+        self.without_etc = f"{root}/docker"
+        """The layer for an image whose /etc is not a plain directory. Its mount points go through the overlay."""
 
-    def layer_for(self, layers: tuple[str, ...]) -> str | None:
-        """Return the init layer for an image's layers, lowest first. Raises OSError.
-
-        None if its /etc is not a plain directory; the mount points must then be created through the overlay.
-        """
+    def layer_for(self, layers: tuple[str, ...], *, with_etc: bool = True) -> str:
+        """Return the init layer for an image's layers, lowest first. Raises OSError."""
         try:
-            etc = self._etc_of(layers)
+            etc = self._etc_of(layers) if with_etc else None
         except FileNotFoundError:
-            return None  # a layer is missing; the mount will report that
-        if etc is None:
-            return None
-        layer = "-".join((f"{self._root}/{etc.mode:o}", str(etc.uid), str(etc.gid), *etc.missing_links))
+            etc = None  # a layer is missing; the mount will report that
+        details = () if etc is None else (f"{etc.mode:o}", str(etc.uid), str(etc.gid), *etc.missing_links)
+        layer = "-".join((self.without_etc, *details))
         with self._lock:
             if etc not in self._created:
                 _ensure_layer(Path(layer), etc)
@@ -81,17 +82,24 @@ def _entries(directories: Sequence[str], name: str) -> Iterator[tuple[str, os.st
             yield f"{directory}/{name}", status
 
 
-def _ensure_layer(layer: Path, etc: _EtcMetadata) -> None:
+def _ensure_layer(layer: Path, etc: _EtcMetadata | None) -> None:
     """Create what is missing. Every daemon does this before its first use, so a layer need not survive a crash."""
-    directory = layer / "etc"
     layer.parent.mkdir(mode=0o700, exist_ok=True)
-    directory.mkdir(parents=True, exist_ok=True)
+    _ensure_file(layer / _MARKER, 0o755)
+    if etc is None:
+        return
+    directory = layer / "etc"
     for name in etc_files.NAMES:
-        with suppress(FileExistsError):
-            os.mknod(directory / name, stat.S_IFREG)
-        (directory / name).chmod(0o644)
+        _ensure_file(directory / name, 0o644)
     for name in etc.missing_links:
         with suppress(FileExistsError):
             (directory / name).symlink_to(etc_files.LINKS[name])
     os.chown(directory, etc.uid, etc.gid)
     directory.chmod(etc.mode)
+
+
+def _ensure_file(path: Path, mode: int) -> None:
+    path.parent.mkdir(exist_ok=True)
+    with suppress(FileExistsError):
+        os.mknod(path, stat.S_IFREG)
+    path.chmod(mode)

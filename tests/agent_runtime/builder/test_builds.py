@@ -366,6 +366,8 @@ async def test_commit_diff_and_export_of_a_container(node: BuildHost) -> None:
 
     data = b"".join([chunk.data async for chunk in node.builder.ExportContainer(runtime_pb2.ContainerId(id="live"))])
     await node.remove("live", force=True)
+    with tarfile.open(fileobj=io.BytesIO(data)) as archive:
+        assert archive.getmember(".dockerenv").size == 0  # as Docker exports it
     imported = await node.import_tar(data, changes=["CMD cat /tmp/new; ls /home /mounted/here"])
     assert await node.run("flat", image=imported.image_id) == (0, ["new", "/home:", "", "/mounted/here:"])
     with pytest.raises(InvalidArgument, match="is not a tar archive"):

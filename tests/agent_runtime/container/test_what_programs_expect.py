@@ -6,7 +6,10 @@ from pathlib import Path
 import pytest
 from lib.runtime_host import RuntimeHost
 
+from pyswarm.agent_runtime.bundle import etc_files
 from pyswarm.agent_runtime.kernel.numbers import ARCHITECTURE
+from pyswarm.common.docker_api.shown_ids import shown_id
+from pyswarm.common.values.container_name import TASK_LABEL
 from pyswarm.proto.v1 import types_pb2 as types
 
 pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
@@ -60,3 +63,15 @@ async def test_limits_are_below_sys_fs_cgroup(shared_host: RuntimeHost) -> None:
     writes = "for each in . *; do touch $each/x 2>/dev/null && echo written; done; true"
     code, lines = await shared_host.shell(f"set -e; cd /sys/fs/cgroup; cat {files}; {writes}", limits=limits)
     assert (code, lines) == (0, expected)
+
+
+@pytest.mark.parametrize("read_only", [False, True])
+async def test_dockers_marker_file_is_there(shared_host: RuntimeHost, read_only: bool) -> None:
+    assert await shared_host.shell("stat -c '%a %u %s' /.dockerenv", read_only=read_only, user="7") == (0, ["755 0 0"])
+
+
+async def test_mountinfo_has_a_tasks_id_as_dockers_api_shows_it(shared_host: RuntimeHost) -> None:
+    look = "grep -o '/docker/containers/[0-9a-f]*/[a-z.]* /etc/' /proc/self/mountinfo | sort; cat /etc/hostname"
+    status, lines = await shared_host.run("finds-itself", "sh", "-c", look, labels={TASK_LABEL: "finds-itself"})
+    paths = [f"/docker/containers/{shown_id('finds-itself')}/{name} /etc/" for name in etc_files.NAMES]
+    assert (status, lines) == (0, [*paths, "finds-itself"])

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from lib.migration import DOCKER, PYSWARM, Migration, running_migration
-from lib.migration_lab import BUSYBOX_IMAGE, SECRETS, WAIT_SECONDS, serving
+from lib.migration_lab import BUSYBOX_IMAGE, RUNS_ON_PYSWARM, SECRETS, WAIT_SECONDS, serving
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -54,7 +54,7 @@ def test_a_stack_that_does_not_become_healthy_switches_back_by_itself(migration:
     # It shares the stack's network, so it moves with the stack.
     site.docker(
         "service", "create", "--detach", "--name=only-docker", "--network=shop_default", "--endpoint-mode=dnsrr",
-        "--no-resolve-image", BUSYBOX_IMAGE, *serving("/tmp", "test -e /.dockerenv || exit 1"),
+        "--no-resolve-image", BUSYBOX_IMAGE, *serving("/tmp", f"{RUNS_ON_PYSWARM} && exit 1"),
     )  # fmt: skip
     site.cluster.until(
         lambda: "Running" in site.docker("service", "ps", "--format={{.CurrentState}}", "only-docker"),

@@ -1,4 +1,4 @@
-"""The shared layer with the mount points in /etc: what it has for an image, and when an image cannot have one."""
+"""The shared layer with Docker's marker and the mount points in /etc, which some images cannot get from it."""
 
 import os
 import stat
@@ -21,7 +21,8 @@ def image(folder: Path, count: int) -> list[Path]:
 
 def init_etc(folder: Path, directories: list[Path]) -> Path | None:
     layer = InitLayers(folder / "init").layer_for(tuple(str(each.parent) for each in directories))
-    return None if layer is None else Path(layer, "etc")
+    assert Path(layer, ".dockerenv").stat().st_mode == stat.S_IFREG | 0o755
+    return Path(layer, "etc") if Path(layer, "etc").exists() else None
 
 
 def test_etc_has_the_owner_and_mode_of_the_uppermost_layer_that_has_it(tmp_path: Path) -> None:
@@ -52,7 +53,7 @@ def test_the_images_own_mtab_stays_visible_unless_a_later_layer_deleted_it(tmp_p
 
 
 @pytest.mark.parametrize("kind", ["missing", "link", "file", "attributes"])
-def test_an_image_whose_etc_is_no_plain_directory_has_none(tmp_path: Path, kind: str) -> None:
+def test_an_image_whose_etc_is_no_plain_directory_gets_only_dockers_marker(tmp_path: Path, kind: str) -> None:
     lower, upper = directories = image(tmp_path, 2)
     if kind == "attributes":
         os.setxattr(upper, "user.mark", b"1")
