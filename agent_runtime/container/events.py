@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.common.clock import Clock
-from pyswarm.common.values.container_name import container_name
+from pyswarm.common.values.container_name import shown_name
 from pyswarm.proto.errors import InvalidArgument, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
@@ -39,7 +39,7 @@ class _Event(NamedTuple):
     def to_message(self) -> pb.ContainerEvent:
         actor, merged = self.actor, self.attributes
         if isinstance(actor, ContainerRecord):
-            name = container_name(actor.id, actor.config)
+            name = shown_name(actor.id, actor.config)
             merged = {**actor.labels, "image": actor.config.image, "name": name, **merged}
             actor = actor.id
         attributes = {name: str(value) for name, value in merged.items()}

@@ -4,7 +4,7 @@ The rules for names are in cli/compose/project/copies.py. A scoped user sees onl
 port or host that another stack has is found only by the managers, who then refuse the deploy.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -15,6 +15,8 @@ from pyswarm.cli.client.stack_volumes import list_stack_volumes
 from pyswarm.cli.compose.parse import StackFile
 from pyswarm.cli.compose.project.copies import as_preview, has_names_or_subnets, is_preview, within_scope
 from pyswarm.cli.compose.project.model import Project
+from pyswarm.cli.compose.trees import nodes_at
+from pyswarm.cli.projects.container_labels import ContainerLabels
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import AlreadyExists, ResourceExhausted
@@ -38,6 +40,15 @@ async def with_own_names(client: ControlClient, project: Project) -> Project:
         if network.spec.labels.get(STACK_LABEL) == project.name:
             in_use |= {("networks", network.spec.name), *(("subnets", item.subnet) for item in network.spec.subnets)}
     return within_scope(as_preview(project, in_use), await _current_user(client), in_use)
+
+
+async def container_labels(
+    client: ControlClient, project: Project, deployed: Mapping[str, ServiceSpec]
+) -> ContainerLabels:
+    """Raises InvalidStackFile, SwarmError."""
+    has_names = any(nodes_at(project.tree, "services.*.container_name"))
+    user = await _current_user(client) if has_names else None
+    return ContainerLabels(project, deployed, is_scoped=user is not None and user.is_scoped)
 
 
 async def with_free_ports(client: ControlClient, project: Project, stack: StackFile) -> StackFile:

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from pyswarm.common.docker_api.container_state import ContainerView
+from pyswarm.common.specs.compose_labels import exposed_ports
 from pyswarm.proto.v1 import local_pb2, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -65,7 +66,7 @@ def all_exposed_ports(record: ContainerView, image_ports: Iterable[str]) -> list
     standalone = record.standalone
     published = (f"{port.target_port}/{port.protocol or 'tcp'}" for port in (*standalone.spec.ports, *standalone.ports))
     exposed = (key.lower() if "/" in key else f"{key}/tcp" for key in (*standalone.spec.exposed_ports, *image_ports))
-    return sorted({*exposed, *published})
+    return sorted({*exposed, *published, *exposed_ports(record.container.config.labels)})
 
 
 def open_ports(record: ContainerView, image_ports: Iterable[str]) -> dict[str, list[tuple[str, int]]]:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from pyswarm.common.docker_api.shown_ids import shown_id
-from pyswarm.common.values.container_name import container_name, is_standalone_config
+from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL, is_standalone_config, shown_name, task_id_of
 from pyswarm.common.values.human import ago, human_duration
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -70,7 +70,13 @@ class ContainerView(NamedTuple):
 
 
 def name_of(container: pb.Container) -> str:
-    return container_name(container.id, container.config)
+    return shown_name(container.id, container.config)
+
+
+def record_id(container: pb.Container) -> str:
+    """Return the id of the worker's record. A Compose service that runs as a sidecar shows its task's networks."""
+    is_compose_service = COMPOSE_NAME_LABEL in container.config.labels
+    return task_id_of(container.id, container.config) if is_compose_service else container.id
 
 
 def join_records(
@@ -79,7 +85,7 @@ def join_records(
     """Return a node's containers, newest first, without build steps and partly created containers."""
     by_id = {record.id: record for record in (*records.containers, *records.tasks)}
     views = [
-        ContainerView(container, by_id.get(container.id, _NO_RECORD))
+        ContainerView(container, by_id.get(record_id(container), _NO_RECORD))
         for container in containers
         if container.config.restartable or _BUILD_LABEL not in container.config.labels
     ]

@@ -10,6 +10,7 @@ from pyswarm.common.rules.reference_resolution import (
     any_refers_to,
     named_candidate,
 )
+from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL, TASK_NAME_LABEL
 
 if TYPE_CHECKING:
     from pyswarm.proto.v1.control_pb2 import ClusterEvent
@@ -74,6 +75,8 @@ def _matches_container(actor: str, attributes: Mapping[str, str], filters: Filte
     name = attributes.get("name", "")
     if filters.prefix("container", actor, name):
         return True
+    if COMPOSE_NAME_LABEL in attributes:
+        name = attributes.get(TASK_NAME_LABEL, name)
     container_id, service_id = attributes.get("pyswarm.task", actor), attributes.get("pyswarm.service", "")
     return any_refers_to(filters.values("container"), named_candidate(container_id, name, service_id=service_id))
 

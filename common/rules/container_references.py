@@ -1,7 +1,7 @@
 """The names by which a user can refer to a container (pure). `reference_resolution.py` has the rule."""
 
 from pyswarm.common.rules.reference_resolution import Candidate, named_candidate
-from pyswarm.common.values.container_name import container_name
+from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL, container_name, is_standalone_config
 from pyswarm.proto.v1 import runtime_pb2
 
 
@@ -15,4 +15,6 @@ def container_candidate(container: runtime_pb2.Container, *, hostname: str = "")
         nodes=(labels.get("pyswarm.node", ""), hostname),
     )
     is_running = container.state in (runtime_pb2.CONTAINER_RUNNING, runtime_pb2.CONTAINER_PAUSED)
-    return candidate._replace(rank=(is_running, container.created_at))
+    compose_name = "" if is_standalone_config(container.config) else labels.get(COMPOSE_NAME_LABEL, "")
+    rank = (is_running, container.created_at)
+    return candidate._replace(rank=rank, compose_name=compose_name, stack=labels.get("com.docker.stack.namespace", ""))

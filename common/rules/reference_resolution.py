@@ -6,7 +6,8 @@ In order of precedence, a reference is:
 2. a full name, with or without a leading slash: `NAME`, or `SERVICE.SLOT.TASK_ID`;
 3. a slot, `SERVICE.SLOT`, which means its current task. SERVICE is a name or an id; for a global task SLOT is the
    node's id, hostname or name;
-4. a prefix of an id, alone or as `SERVICE.SLOT.PREFIX`.
+4. the name that Compose gives a container, which means the current task that has it on this node;
+5. a prefix of an id, alone or as `SERVICE.SLOT.PREFIX`.
 
 The forms with a service may end in `@NODE`, as the prefixes of `service logs` do.
 """
@@ -38,6 +39,8 @@ class Candidate(NamedTuple):
     """A job task's slot in the alternative numbering (see `task_candidate`), tried if `slots` match nothing."""
     rank: tuple[float, ...] = ()
     """The task with the highest rank in a slot is its current one."""
+    compose_name: str = ""
+    stack: str = ""
 
     @property
     def slot_name(self) -> str:
@@ -100,6 +103,9 @@ def _matches_by_precedence(reference: str, candidates: Sequence[Candidate]) -> I
     yield [c for c in candidates if c.name == reference]
     by_rank = sorted(_in_slot(reference, candidates), key=lambda c: (c.rank, c.id))
     yield list({c.slot_name: c for c in by_rank}.values())
+    # Two stacks with the same name are ambiguous even if one is stopped, so that neither gets the other's commands.
+    by_rank = sorted((c for c in candidates if c.compose_name == reference), key=lambda c: (c.rank, c.id))
+    yield list({c.stack: c for c in by_rank}.values())
     yield _with_task_prefix(reference, candidates) or [
         c for c in candidates if c.id.startswith(reference) or (is_hexadecimal and shown_id(c.id).startswith(reference))
     ]

@@ -9,12 +9,19 @@ TASK_LABEL: Final = "pyswarm.task"
 TASK_NAME_LABEL: Final = "pyswarm.task.name"
 CONTAINER_LABEL: Final = "pyswarm.task.container"
 """The container's name within its task. Set on every container of a task that has companions."""
+COMPOSE_NAME_LABEL: Final = "pyswarm.task.compose-name"
+"""The name that Compose would give the container. The tasks that follow each other in a slot all have it."""
 
 
 def container_name(container_id: str, config: "ContainerConfig") -> str:
     """Return the container's name, its task's name, or its id. A companion is named `SERVICE.SLOT.TASKID-NAME`."""
     name = config.name or config.labels.get(TASK_NAME_LABEL) or container_id
     return name if task_id_of(container_id, config) == container_id else f"{name}-{config.labels[CONTAINER_LABEL]}"
+
+
+def shown_name(container_id: str, config: "ContainerConfig") -> str:
+    """Return the name in lists of containers and in events. Log drivers keep `container_name`, which is unique."""
+    return config.name or config.labels.get(COMPOSE_NAME_LABEL) or container_name(container_id, config)
 
 
 def is_standalone_config(config: "ContainerConfig") -> bool:

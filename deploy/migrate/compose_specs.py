@@ -18,6 +18,7 @@ from pyswarm.cli.projects.mounts.volume_names import SLOT, replica_volume_name
 from pyswarm.cli.projects.takeover import MACHINE_LABEL
 from pyswarm.common.docker_api.container_body.create import parse_create_request
 from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.specs.compose_labels import spec_labels
 from pyswarm.common.specs.privileges import task_privileges
 from pyswarm.common.template.placeholders import escape_placeholders
 from pyswarm.common.validation.specs import service_problems
@@ -108,7 +109,7 @@ def _service(
         labels={STACK_LABEL: project.name, MACHINE_LABEL: constraint},
         mode=model.ServiceMode(replicated=model.ReplicatedMode(count)),
         task_template=model.TaskSpec(
-            container_spec=replace(request.container_spec, mounts=mounts),
+            container_spec=replace(request.container_spec, mounts=mounts, labels=_labels(project, replicas, request)),
             resources=ResourceRequirements(limits=request.limits),
             restart_policy=model.RestartPolicy(
                 _RESTARTS.get(first.policy, RestartCondition.ANY), max_attempts=first.max_attempts
@@ -130,6 +131,16 @@ def _service(
     for problem in service_problems(spec):
         raise InvalidArgument(problem.message, remedy=problem.remedy)
     return spec, volumes
+
+
+def _labels(project: Project, replicas: list[ComposeContainer], request: StandaloneSpec) -> dict[str, str]:
+    """Return the container's own labels, and those from which its tasks get Compose's name, labels and ports."""
+    first = replicas[0]
+    name = first.name.rstrip("0123456789") + SLOT if len(replicas) > 1 else first.name
+    if name in (f"{project.name}-{first.service}-{number}" for number in (1, SLOT)):
+        name = ""
+    compose = spec_labels(first.service, container_name=name, expose=request.exposed_ports)
+    return {**request.container_spec.labels, STACK_LABEL: project.name, **compose}
 
 
 def _check_movable(project: Project, host: Host, container: ComposeContainer, first: ComposeContainer) -> None:

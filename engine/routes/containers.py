@@ -14,7 +14,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api import container_list
 from pyswarm.common.docker_api.container_body.create import parse_create_request
 from pyswarm.common.docker_api.container_json import inspect_json
-from pyswarm.common.docker_api.container_state import UP, ContainerView, join_records
+from pyswarm.common.docker_api.container_state import UP, ContainerView, join_records, record_id
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.image_list import no_such_image
 from pyswarm.common.docker_api.prune import (
@@ -72,7 +72,8 @@ async def list_containers(request: Request) -> Response:
     limit, with_sizes = max(request.integer("limit") or 0, 0), request.flag("size")
     containers, images = await list_containers_and_images(request.node, with_sizes=with_sizes)
     include_all = request.flag("all") or limit > 0
-    matching = container_list.filter_containers(containers, images, filters, include_all=include_all)[: limit or None]
+    matching = container_list.filter_containers(containers, images, filters, include_all=include_all)
+    matching = container_list.for_compose(matching, filters, include_all=include_all)[: limit or None]
     if not with_sizes:
         _rows.retain(containers)
         return Buffered(200, _rows.encoded(matching, images, now=SYSTEM_CLOCK.now(), version=request.version), JSON)
@@ -126,7 +127,7 @@ async def _container_view(node: Node, name: str) -> ContainerView:
 
     async def for_task(container: pb.Container) -> ContainerView:
         records = await node.local.ListOwnContainers(local_pb2.ListOwnContainersRequest(without_as_sent=True))
-        return ContainerView(container, *(task for task in records.tasks if task.id == container.id))
+        return ContainerView(container, *(task for task in records.tasks if task.id == record_id(container)))
 
     return await dispatch_by_owner(node, name, for_standalone, for_task)
 

@@ -44,9 +44,10 @@ async def dispatch_by_owner(
     node: Node, name: str, for_standalone: Callable[[], Awaitable[T]], for_task: Callable[[pb.Container], Awaitable[T]]
 ) -> T:
     """Call `for_standalone` or `for_task`, whichever applies. The former is tried first: it needs no lookup."""
-    if len(name) < _SHORT_ID_LENGTH and may_be_shown_id(name):
-        # The worker only searches standalone containers, so it would miss that a short prefix also matches a task.
-        await find_container(node, name)
+    # The worker searches only standalone containers, and would take a task's short id or name `db` for a prefix.
+    may_be_prefix = len(name) < _SHORT_ID_LENGTH and may_be_shown_id(name)
+    if may_be_prefix and not is_standalone(container := await find_container(node, name)):
+        return await for_task(container)
     try:
         return await for_standalone()
     except NotFound:

@@ -30,7 +30,7 @@ from pyswarm.cli.projects.image_volumes import container_origins, image_volume_r
 from pyswarm.cli.projects.images import ImageStatus, find_images, with_images
 from pyswarm.cli.projects.mounts import DeployedMounts, MountKind, Upload, fetch_deployed
 from pyswarm.cli.projects.pipeline import Translation, translate_project
-from pyswarm.cli.projects.previews import with_free_ports, with_own_names
+from pyswarm.cli.projects.previews import container_labels, with_free_ports, with_own_names
 from pyswarm.cli.projects.renewed_volumes import Generations, with_current_names
 from pyswarm.cli.projects.replicas import kept_specs
 from pyswarm.cli.projects.selection import build_name_of, named_services, reachable, with_dependencies
@@ -153,7 +153,8 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
     named = named_services(name, stack.services, options.services, owners=running_services(translation.mounts.project))
     selected = named if options.no_deps else with_dependencies(stack.services, named)
     specs = [with_project_label(spec, project.default_name) for spec in stack.services if spec.name in selected]
-    specs = with_machine_constraint(specs, list(deployed.specs.values()))
+    labels = await container_labels(client, translation.mounts.project, deployed.specs)
+    specs = with_machine_constraint(labels.add_to(specs), list(deployed.specs.values()))
     kept = kept_specs(specs, deployed.specs) if options.no_recreate else {}
     specs = [spec for spec in specs if spec.name not in kept]
     folders = plan_folders(translation.mounts.project, specs, deployed.specs, await find_folders(client, specs))
@@ -225,6 +226,11 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         others=tuple(change for change in planned.others if change.action not in ("unchanged", "kept")),
     )
     warnings = [*stack.warnings, *images.take_warnings(), *planned.warnings, *folders.warnings, *edits]
+    if not options.one_off:
+        replaced = {service.name for service in summary.services if service.replaces_tasks} - kept.keys()
+        specs = labels.add_late(specs, replaced)
+        deploy = replace(deploy, services=labels.add_late(deploy.services, replaced))
+        warnings += labels.warnings(selected - replaced)
     if orphans and not removed and not options.one_off:
         warnings.append(f"the Compose file no longer defines {', '.join(orphans)}: `--remove-orphans` removes them")
     detached = detached_data(services, list(deployed.specs.values()), removed=removed)

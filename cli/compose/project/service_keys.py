@@ -16,7 +16,7 @@ from pyswarm.common.template.placeholders import escape_placeholders, fields_use
 
 _HARMLESS_KEYS = frozenset(
     {"attach", "develop"}  # for other commands of Compose
-    | {"expose"}  # every port is open within a network, as under Compose
+    | {"expose"}  # only Docker's API shows it (cli/projects/container_labels.py)
     | {"cpu_count", "cpu_percent"}  # Docker ignores them on Linux
     | {"pull_policy", "pull_refresh_after"}  # `up` reads the policy from the project
 )

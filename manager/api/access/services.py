@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.specs.affinity import parse_affinity
+from pyswarm.common.specs.compose_labels import NAME_LABEL, is_stacks_own_name
 from pyswarm.common.specs.refusals import Refusal
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.ports import is_chosen_by_node
@@ -77,6 +78,8 @@ class ServiceRules:
                 return
         yield from self.restrictions(new.spec, new.ports)
         yield from self.volumes.new_mount_refusals(old, new.spec)
+        if self._rights.scope is not None:
+            yield from _container_name_refusals(old, new)
 
     def change_refusals(self, service: Service) -> Iterator[Refusal]:
         """Yield a refusal if the service is restricted."""
@@ -229,6 +232,18 @@ def _with_scale_of(spec: ServiceSpec, other: ServiceSpec) -> ServiceSpec:
     template = replace(spec.task_template, force_update=other.task_template.force_update)
     mode = other.mode if spec.mode.name == other.mode.name else spec.mode
     return replace(spec, mode=mode, autoscale=other.autoscale, task_template=template)
+
+
+def _container_name_refusals(old: Service | None, new: Service) -> Iterator[Refusal]:
+    """A node's scripts find containers by name, so a scoped user may only keep a name outside the stack's own."""
+    if new.spec.task_template.one_off is not None:
+        return  # its containers get no name
+    kept = {container.labels.get(NAME_LABEL) for container in containers_of(old.spec.task_template)} if old else set()
+    for container in containers_of(new.spec.task_template):
+        name = container.labels.get(NAME_LABEL)
+        if name and name not in kept and not is_stacks_own_name(name, new.stack):
+            message, remedy = f"the container name {name} is outside your stacks", f"Start it with {new.stack}-."
+            yield Refusal("service", new.spec.name, "labels", message, remedy)
 
 
 def _port_findings(scope: Scope, ports: Collection[PortConfig]) -> Iterator[Finding]:

@@ -5,6 +5,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.projects.mounts.volume_names import replica_volume_name
 from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.specs.compose_labels import exposed_ports, task_labels
+from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL
 from pyswarm.deploy.migrate.compose_containers import service_containers, start_order
 from pyswarm.deploy.migrate.compose_specs import translate_project
 from pyswarm.deploy.migrate.records import Host, Project
@@ -72,7 +74,18 @@ def test_a_stopped_project_gives_the_specs_from_before_the_stop():
 def test_only_what_differs_from_the_image_is_set(config, command, args):
     (spec,) = translate(container("db", config=config | {"Env": ["A={{.Name}}", "UNSET", "PATH=/bin"]})).services
     result = spec.task_template.container_spec
-    assert (result.command, result.args, result.env, result.labels) == (command, args, ('A={{"{{"}}.Name}}',), {})
+    assert (result.command, result.args, result.env) == (command, args, ('A={{"{{"}}.Name}}',))
+    assert result.labels == {"com.docker.stack.namespace": "shop", "com.pyswarm.compose.service": "db"}
+
+
+@pytest.mark.parametrize("names", [["postgres"], ["shop-db-1"], ["shop-db-1", "shop-db-2"], ["shop_db_1", "shop_db_2"]])
+def test_tasks_get_the_names_and_exposed_ports_of_the_containers(names):
+    config = {"ExposedPorts": {"53/udp": {}, "8000/tcp": {}}}
+    replicas = (container("db", n, config=config) | {"Name": f"/{name}"} for n, name in enumerate(names, start=1))
+    labels = translate(*replicas).services[0].task_template.container_spec.labels
+    tasks = [task_labels(labels, slot=slot + 1, published=()) for slot in range(len(names))]
+    assert [task[COMPOSE_NAME_LABEL] for task in tasks] == names
+    assert exposed_ports(tasks[0]) == ["53/udp", "8000/tcp"]
 
 
 def test_running_replicas_get_the_first_slots_and_their_own_anonymous_volumes():

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.compose_labels import task_labels
 from pyswarm.common.specs.gpu_reservations import with_gpus_named
 from pyswarm.common.specs.runtime_config import config_from_spec
 from pyswarm.common.template.placeholders import render_placeholders
@@ -76,6 +77,16 @@ def container_config(
         volatile=member.is_sidecar or is_attached,
         stdin_once=is_attached,
     )
+
+
+def compose_labels(accepted: AcceptedTask, member: TaskMember) -> dict[str, str]:
+    """Return the labels that Compose would give the container, if it stands for a service of a Compose file."""
+    if accepted.spec.one_off is not None:
+        return {}
+    if member.companion is not None:
+        return task_labels(member.companion.container_spec.labels, slot=accepted.task.slot, published=())
+    published = (f"{port.target_port}/{port.protocol}" for port in accepted.ports)
+    return task_labels(member.spec.labels, slot=accepted.task.slot, published=published)
 
 
 def _docker_labels(accepted: AcceptedTask, node_id: str) -> dict[str, str]:

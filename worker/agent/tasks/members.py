@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.compose_labels import SERVICE_LABEL
 from pyswarm.common.specs.gpu_reservations import units_by_container
 from pyswarm.proto.model.resources import GenericResource, Resources
 from pyswarm.proto.model.spec import Companion, ContainerSpec, TaskSpec
@@ -77,7 +78,8 @@ def _with_task_settings(companion: ContainerSpec, main: ContainerSpec) -> Contai
     """Return a companion's spec with the task-wide settings from the main container's spec."""
     return replace(
         companion,
-        labels={**main.labels, **companion.labels},
+        # A service of a Compose file has only its own labels: a proxy would get the other's routes twice.
+        labels=companion.labels if SERVICE_LABEL in companion.labels else {**main.labels, **companion.labels},
         hostname=main.hostname,
         domainname=main.domainname,
         dns_servers=main.dns_servers,

@@ -8,6 +8,7 @@ from lib.builders import a_service
 from lib.elevated import container, port, template, volume
 from msgspec.structs import replace
 
+from pyswarm.common.specs.compose_labels import NAME_LABEL
 from pyswarm.manager.api.access.scope import Scope, check_scope
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
@@ -60,6 +61,19 @@ async def test_a_stack_goes_through_its_whole_life() -> None:
     await api.control.RemoveStack(pb.RemoveStackRequest(name="shop"), None)
     assert [service.spec.name for service in api.store.view.services()] == ["blog_web"]
     assert [secret.spec.name for secret in api.store.view.secrets()] == ["blog_key"]
+
+
+async def test_a_container_name_outside_the_stack_can_be_kept_but_not_taken() -> None:
+    api = await AccessApi.start()
+    postgres, other = (container(labels={NAME_LABEL: name}) for name in ("postgres", "blog-db-1"))
+    await api.create(postgres(WEB))
+    api.act_as(SHOP_OPERATOR)
+    await api.update(container(env=("A=1",))(postgres(WEB)))
+    with pytest.raises(PermissionDenied, match="container name blog-db-1 is outside your stacks"):
+        await api.update(other(WEB))
+    with pytest.raises(PermissionDenied, match="container name postgres is outside your stacks"):
+        await api.create(postgres(in_stack("shop_db")))
+    await api.update(container(labels={NAME_LABEL: "shop-front"})(WEB))
 
 
 async def test_a_secret_can_be_removed_and_created_again() -> None:

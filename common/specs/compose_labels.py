@@ -1,0 +1,65 @@
+"""Make a task look like a container of Compose in Docker's API: its labels, name and exposed ports (pure).
+
+`up` and `migrate` record a container's part of the Compose file in labels of its spec, which every release stores. The
+agent derives the rest for each task. docs/decisions/245-compose-containers.md has the reasons.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+from itertools import islice
+from typing import Final
+
+from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
+
+SERVICE_LABEL: Final = "com.pyswarm.compose.service"
+NAME_LABEL: Final = "com.pyswarm.compose.container-name"
+EXPOSE_LABEL: Final = "com.pyswarm.compose.expose"
+CONFIG_HASH_LABEL: Final = "com.docker.compose.config-hash"
+"""Compose selects containers by this label, together with PROJECT_LABEL."""
+
+EXPOSED_PORTS: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
+_EXPOSED_PORTS_MAX: Final = 1024
+_NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
+
+
+def spec_labels(service: str, *, container_name: str = "", expose: Iterable[str] = ()) -> dict[str, str]:
+    """`service` is the key in the Compose file. `container_name` may contain `{{.Task.Slot}}`."""
+    labels = {SERVICE_LABEL: service, NAME_LABEL: container_name, EXPOSE_LABEL: ",".join(expose)}
+    return {key: value for key, value in labels.items() if value}
+
+
+def task_labels(labels: Mapping[str, str], *, slot: int, published: Iterable[str]) -> dict[str, str]:
+    """Return what a task's container gets in addition to its spec's `labels`. `published` are its target ports.
+
+    The project is the stack, because the managers check that label against a user's scope.
+    """
+    project, service, number = labels.get(STACK_LABEL), labels.get(SERVICE_LABEL), str(slot or 1)
+    if not project or not service:
+        return {}
+    name = labels.get(NAME_LABEL, f"{project}-{service}-{number}").replace("{{.Task.Slot}}", number)
+    return {
+        PROJECT_LABEL: project,
+        f"{PROJECT_LABEL}.config_files": "",
+        "com.docker.compose.service": service,
+        "com.docker.compose.container-number": number,
+        "com.docker.compose.oneoff": "False",
+        CONFIG_HASH_LABEL: "",
+        COMPOSE_NAME_LABEL: name if _NAME.fullmatch(name) else "",
+        EXPOSE_LABEL: ",".join(filter(None, (*published, labels.get(EXPOSE_LABEL)))),
+    }
+
+
+def exposed_ports(labels: Mapping[str, str]) -> list[str]:
+    """Return the ports in a container's labels as "80/tcp". Their number is limited, as every list repeats them."""
+    ports = (
+        f"{port}/{protocol or 'tcp'}"
+        for first, last, protocol in EXPOSED_PORTS.findall(labels.get(EXPOSE_LABEL, ""))
+        for port in range(max(int(first), 1), min(int(last or first), 65535) + 1)
+    )
+    return list(islice(ports, _EXPOSED_PORTS_MAX))
+
+
+def is_stacks_own_name(name: str, stack: str) -> bool:
+    """Whether a scoped user or a preview may give a container this name. Others could be meant for any container."""
+    return name.startswith((f"{stack}-", f"{stack}_"))
