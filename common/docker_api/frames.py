@@ -2,7 +2,8 @@
 
 import struct
 from collections.abc import Collection
-from functools import lru_cache
+from functools import lru_cache, partial
+from io import BytesIO
 from operator import add
 from typing import Final
 from urllib.parse import quote_plus
@@ -22,7 +23,7 @@ def frame(stream: int, data: bytes) -> bytes:
     return _HEADER.pack(stream, len(data)) + data
 
 
-def log_bytes(
+def log_parts(
     record: pb.LogRecord,
     streams: Collection[int],
     *,
@@ -30,11 +31,11 @@ def log_bytes(
     timestamps: bool = False,
     details: bool = False,
     by_lines: bool = True,
-) -> bytes:
+) -> list[bytes]:
     """Encode the chunks of a log record that belong to these streams.
 
-    With `by_lines`, each line gets its own frame: Portainer cuts eight bytes off every line, and log collectors treat a
-    frame as a line.
+    With `by_lines`, each line gets its own frame and part: Portainer cuts eight bytes off every line, and log
+    collectors treat a frame or an HTTP chunk as a line.
     """
     details_prefix = _details(record.details) if details else b""
     parts: list[bytes] = []
@@ -46,26 +47,16 @@ def log_bytes(
         if prefix := (f"{rfc3339(chunk.timestamp)} ".encode() if timestamps else b"") + details_prefix:
             data = prefix + data.replace(b"\n", b"\n" + prefix)
         end = b"" if chunk.unfinished else b"\n"
-        if not framed:
-            parts += data, end
-        elif by_lines:
-            parts.append(_frame_lines(stream, data, end))
+        if by_lines:
+            # No Python-level loop over lines: a log has millions.
+            lines = BytesIO(data + end).readlines()
+            parts += map(add, map(_LINE_HEADER[stream], map(len, lines)), lines) if framed else lines
         else:
-            parts += _HEADER.pack(stream, len(data) + len(end)), data, end
-    return b"".join(parts)
+            parts.append(frame(stream, data + end) if framed else data + end)
+    return parts
 
 
-def _frame_lines(stream: int, data: bytes, end: bytes) -> bytes:
-    # No Python-level loop over lines: a log has millions.
-    lines = data.split(b"\n")
-    last = frame(stream, lines.pop() + end)
-    return b"\n".join([*map(add, map(_LINE_HEADER[stream], map(len, lines)), lines), last])
-
-
-_LINE_HEADER: Final = {
-    stream: lru_cache(1024)(lambda length, stream=stream: _HEADER.pack(stream, length + 1))
-    for stream in (STDOUT, STDERR)
-}
+_LINE_HEADER: Final = {stream: lru_cache(1024)(partial(_HEADER.pack, stream)) for stream in (STDOUT, STDERR)}
 
 
 def _details(details: str) -> bytes:

@@ -73,14 +73,17 @@ class ResponseWriter:
         if not (self._is_http_1_0 or self._head_only):
             await self._wire.write(b"0\r\n\r\n")
 
-    async def _chunk(self, response: Streamed, chunk: bytes) -> None:
+    async def _chunk(self, response: Streamed, chunk: bytes | list[bytes]) -> None:
         if not self.has_begun:
             chunked = {} if self._is_http_1_0 else {"Transfer-Encoding": "chunked"}
             await self._write(
                 response, self._head(200, response.content_type, {**response.headers, **chunked}, is_streaming=True)
             )
         if chunk and not self._head_only:
-            await self._write(response, chunk if self._is_http_1_0 else b"%x\r\n%b\r\n" % (len(chunk), chunk))
+            parts = chunk if isinstance(chunk, list) else [chunk]
+            if not self._is_http_1_0:
+                parts = [b"%x\r\n%b\r\n" % (len(part), part) for part in parts if part]
+            await self._write(response, b"".join(parts))
 
     async def _write(self, response: Streamed, data: bytes) -> None:
         try:

@@ -17,6 +17,8 @@ RAW_STREAM: Final = "application/vnd.docker.raw-stream"
 
 
 HijackHandler = Callable[[Wire], Awaitable[None]]
+Chunks = AsyncGenerator[bytes | list[bytes], None]
+"""The items of a list are separate HTTP chunks that are sent with one write."""
 
 
 @dataclass(frozen=True)
@@ -46,7 +48,7 @@ class Streamed:
     yield.
     """
 
-    chunks: AsyncGenerator[bytes, None]
+    chunks: Chunks
     content_type: str = ""
     headers: Mapping[str, str] = field(default_factory=dict)
     on_disconnect: OnDisconnect = OnDisconnect.END_AT_NEXT_WRITE
@@ -103,7 +105,7 @@ def stream_type(version: tuple[int, int], *, tty: bool) -> str:
     return RAW_STREAM if tty or version < (1, 42) else "application/vnd.docker.multiplexed-stream"
 
 
-def log_response(chunks: AsyncGenerator[bytes, None], version: tuple[int, int], *, tty: bool, follow: bool) -> Streamed:
+def log_response(chunks: Chunks, version: tuple[int, int], *, tty: bool, follow: bool) -> Streamed:
     """Return a log response. `chunks` must already be multiplexed frames, unless the container has a TTY."""
 
     def error_line(message: str) -> bytes:

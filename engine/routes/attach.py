@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.docker_api.frames import STDERR, STDOUT, log_bytes
+from pyswarm.common.docker_api.frames import STDERR, STDOUT, log_parts
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS, parse_keys
 from pyswarm.engine.http import websocket
 from pyswarm.engine.http.request import Request
@@ -102,7 +102,7 @@ async def _prepare_attach(
             if request.flag("logs"):
                 logs_request = pb.ReadLogsRequest(id=container.id, tail=-1, until=since, in_pieces=True, joined=True)
                 async for record in node.runtime.ReadLogs(logs_request):
-                    await client.write(log_bytes(record, client.streams, framed=client.framed))
+                    await client.write(b"".join(log_parts(record, client.streams, framed=client.framed)))
             if call is not None:
                 relay = Relay(call, client, input_options)
                 await relay.run_until_exit_or_detach()

@@ -10,7 +10,7 @@ from pyswarm.common.clients.container_lookup import add_current_ids
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.events import FILTERS, event_json, matches_filters
 from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.responses import JSON, OnDisconnect, Response, Streamed, json_line
+from pyswarm.engine.http.responses import JSON, Chunks, OnDisconnect, Response, Streamed, json_line
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container_id
 from pyswarm.engine.node import Node
@@ -41,13 +41,13 @@ async def events(request: Request) -> Response:
     is_past = bool(until) and until <= now
     queue: asyncio.Queue[Event | None] = asyncio.Queue(_QUEUE_SIZE)
 
-    async def lines() -> AsyncGenerator[bytes, None]:
+    async def lines() -> Chunks:
         yield b""
         if since:
             end = until if is_past else now
             past = [e for source in (_node_events, cluster_events) async for e in source(node, since, end)]
             past.sort(key=lambda e: e["timeNano"])
-            yield b"".join(json_line(e) for e in past if matches_filters(e, filters))
+            yield [json_line(e) for e in past if matches_filters(e, filters)]
         while not is_past and (event := await queue.get()) is not None:
             if matches_filters(event, filters):
                 yield json_line(event)

@@ -5,13 +5,22 @@ from contextlib import aclosing, suppress
 from typing import Final
 
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.docker_api.frames import STDERR, STDOUT, log_bytes
+from pyswarm.common.docker_api.frames import STDERR, STDOUT, log_parts
 from pyswarm.common.printable import escape_message
 from pyswarm.common.specs.log_settings import log_settings
 from pyswarm.common.values.units import whole_number
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.responses import JSON, Buffered, OnDisconnect, Response, Streamed, json_line, log_response
+from pyswarm.engine.http.responses import (
+    JSON,
+    Buffered,
+    Chunks,
+    OnDisconnect,
+    Response,
+    Streamed,
+    json_line,
+    log_response,
+)
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container, is_standalone, is_up
 from pyswarm.engine.node import Node
@@ -44,10 +53,13 @@ async def logs(request: Request) -> Response:
     # The `docker` CLI makes one system call per frame, so it gets large frames rather than one per line.
     by_lines = not request.headers.get("user-agent", "").startswith("Docker-Client/")
 
-    async def chunks() -> AsyncGenerator[bytes, None]:
+    async def chunks() -> Chunks:
         yield b""
         async for record in request.node.runtime.ReadLogs(rpc_request):
-            yield log_bytes(record, streams, framed=not tty, timestamps=timestamps, details=details, by_lines=by_lines)
+            parts = log_parts(
+                record, streams, framed=not tty, timestamps=timestamps, details=details, by_lines=by_lines
+            )
+            yield parts if by_lines else b"".join(parts)
 
     return log_response(chunks(), request.version, tty=tty, follow=rpc_request.follow)
 

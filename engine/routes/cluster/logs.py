@@ -1,6 +1,6 @@
 """`/services/ID/logs` and `/tasks/ID/logs`: task logs from all nodes. Only on managers."""
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,7 +11,7 @@ from pyswarm.common.rpc.log_order import in_timestamp_order
 from pyswarm.common.rules.log_deduplication import chunks_of
 from pyswarm.common.values.units import whole_number
 from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.responses import Response, log_response
+from pyswarm.engine.http.responses import Chunks, Response, log_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.routes.cluster.managers import list_services
 from pyswarm.engine.routes.cluster.tasks import one_task
@@ -59,7 +59,7 @@ def _response(request: Request, source: _Source) -> Response:
     return log_response(_chunks(request, source, options), request.version, tty=source.tty, follow=options.follow)
 
 
-async def _chunks(request: Request, source: _Source, options: LogOptions) -> AsyncGenerator[bytes, None]:
+async def _chunks(request: Request, source: _Source, options: LogOptions) -> Chunks:
     logs = LogsStub(request.node.channel(request.node.paths.manager_socket))
     selector = {"task_ids": [source.task_id]} if source.task_id else {"service_ids": [source.service_id]}
     calls: list[Any] = []
@@ -89,7 +89,7 @@ async def _chunks(request: Request, source: _Source, options: LogOptions) -> Asy
         raise Unavailable(f"{warning}: {', '.join(failure_notes)}")
 
 
-def _lines(request: Request, source: _Source, message: LogMessage) -> bytes:
+def _lines(request: Request, source: _Source, message: LogMessage) -> list[bytes]:
     """Return one frame per line: Docker's CLI parses the details from the start of each frame."""
     details = ""
     if request.flag("details"):
@@ -104,4 +104,4 @@ def _lines(request: Request, source: _Source, message: LogMessage) -> bytes:
             stream = STDERR if chunk.stream == "stderr" else STDOUT
             prefixed = (prefix + line + b"\n" for line in chunk.data.split(b"\n"))
             lines += list(prefixed) if source.tty else [frame(stream, line) for line in prefixed]
-    return b"".join(lines)
+    return lines

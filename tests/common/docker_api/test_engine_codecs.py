@@ -11,7 +11,7 @@ from lib.examples import examples
 
 from pyswarm.common.docker_api import events
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.docker_api.frames import frame, log_bytes
+from pyswarm.common.docker_api.frames import frame, log_parts
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.docker_api.times import parse_timestamp, rfc3339
@@ -92,17 +92,17 @@ LOG = pb.LogRecord(
 
 
 def test_each_line_of_a_log_has_a_frame() -> None:
-    frames = frame(1, b"one\r\n") + frame(1, b"\n") + frame(1, b"two\n") + b"\2\0\0\0\0\0\0\2hi"
-    assert log_bytes(LOG, (1, 2), framed=True) == frames
-    large = log_bytes(LOG, (1, 2), framed=True, by_lines=False)
-    assert large == frame(1, b"one\r\n\ntwo\n") + frame(2, b"hi")
-    assert log_bytes(LOG, (1, 2), framed=False) == b"one\r\n\ntwo\nhi"
+    frames = [frame(1, b"one\r\n"), frame(1, b"\n"), frame(1, b"two\n"), b"\2\0\0\0\0\0\0\2hi"]
+    assert log_parts(LOG, (1, 2), framed=True) == frames
+    large = log_parts(LOG, (1, 2), framed=True, by_lines=False)
+    assert large == [frame(1, b"one\r\n\ntwo\n"), frame(2, b"hi")]
+    assert log_parts(LOG, (1, 2), framed=False) == [b"one\r\n", b"\n", b"two\n", b"hi"]
 
 
 def test_timestamp_and_details_prefix_each_line() -> None:
     before = b"1970-01-01T00:00:01.500000000Z a=b+c "
-    output = log_bytes(LOG, (1,), framed=False, timestamps=True, details=True)
-    assert output == before + b"one\r\n" + before + b"\n" + before + b"two\n"
+    output = log_parts(LOG, (1,), framed=False, timestamps=True, details=True)
+    assert output == [before + b"one\r\n", before + b"\n", before + b"two\n"]
 
 
 TASK = "t" * 25

@@ -5,6 +5,7 @@ import base64
 import json
 import os
 import subprocess
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -134,6 +135,23 @@ async def test_a_stop_removes_at_once_and_only_automatic_removals_are_remembered
     assert (await engine.ask("GET", f"{stopped}/json")).status == 404
     assert json.loads((await engine.ask("POST", f"{stopped}/wait")).body)["StatusCode"] == 137
     assert (await engine.ask("POST", f"{removed}/wait")).status == 404
+
+
+@pytest.mark.parametrize("tty", [False, True])
+async def test_each_line_of_a_log_is_an_http_chunk(engine: Engine, tty: bool) -> None:
+    """rsyslog's imdocker reads the first frame of each chunk, and drops the others."""
+    container = await engine.run("printf 'a\\nb\\nc\\n'", Tty=tty)
+    await engine.ask("POST", f"{container}/wait")
+    async with engine.asking("GET", f"{container}/logs?stdout=1") as (_, chunks):
+        received = [chunk async for chunk in chunks]
+    assert received == [line + b"\r\n" if tty else frame(1, line + b"\n") for line in (b"a", b"b", b"c")]
+
+
+async def test_each_past_event_is_an_http_chunk(engine: Engine) -> None:
+    container = await engine.run("true")
+    await engine.ask("POST", f"{container}/wait")
+    async with engine.asking("GET", f"/events?since=0&until={time.time()}") as (_, chunks):
+        assert {"create", "start"} <= {json.loads(chunk)["Action"] async for chunk in chunks}
 
 
 async def test_logs_precede_live_output_and_the_detach_keys_detach(engine: Engine) -> None:
