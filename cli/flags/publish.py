@@ -1,7 +1,7 @@
 """Apply `--publish`, `--publish-add` and `--publish-rm` to a service's ports and routes (pure)."""
 
 import re
-from collections.abc import Hashable, Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -9,7 +9,7 @@ from pyswarm.cli.flags.merge import merged
 from pyswarm.cli.flags.values import is_route, parse_publish, parse_route
 from pyswarm.common.values.routes import ANY_HOST, format_address, parse_host, parse_path, route_key
 from pyswarm.proto.model.routes import NO_OPTIONS, Route
-from pyswarm.proto.model.spec import EndpointSpec
+from pyswarm.proto.model.spec import EndpointSpec, PortConfig
 
 _PORT_RANGE = re.compile(r"[0-9\s-]*")
 _ROUTE_TARGET = re.compile(r":[0-9]{1,5}/https?$", re.IGNORECASE)
@@ -19,9 +19,9 @@ def with_published(endpoint: EndpointSpec, *, added: Sequence[str], removed: Seq
     """Apply the changes. A new port replaces one with the same published port, and a new route replaces one with the
     same host and path. It keeps the options that it does not name, unless the old route is also removed.
     """
-    removed_keys = set(map(removal_key, removed))
-    ports = [port for port in endpoint.ports if ((port.target_port, port.protocol),) not in removed_keys]
-    routes = [route for route in endpoint.routes if route_key(route) not in removed_keys]
+    tests = list(map(removal_test, removed))
+    ports = [port for port in endpoint.ports if not any(test(port) for test in tests)]
+    routes = [route for route in endpoint.routes if not any(test(route) for test in tests)]
     new_ports = [port for text in added if not is_route(text) for port in parse_publish(text)]
     options = {route_key(route): route.options for route in routes}
     new_routes = []
@@ -38,7 +38,8 @@ def with_published(endpoint: EndpointSpec, *, added: Sequence[str], removed: Seq
 
 def removal_texts(endpoint: EndpointSpec) -> tuple[str, ...]:
     """Return a value of `--publish-rm` for each port and route."""
-    return (*(f"{port.target_port}/{port.protocol}" for port in endpoint.ports), *map(_removal_text, endpoint.routes))
+    ports = (f"{port.published_port}:{port.target_port}/{port.protocol}".removeprefix("0:") for port in endpoint.ports)
+    return (*ports, *map(_removal_text, endpoint.routes))
 
 
 def _removal_text(route: Route) -> str:
@@ -48,11 +49,29 @@ def _removal_text(route: Route) -> str:
     return format_address(route)
 
 
-def removal_key(text: str) -> Hashable:
-    """Return a key that is equal for `443`, `443/tcp` and `8443:443`, or `a.test/api` and `a.test/api:80/https`."""
+def removal_test(text: str) -> Callable[[PortConfig | Route], bool]:
+    """Return a test for the entries that have all that a value of `--publish-rm` names. Raises InvalidArgument.
+
+    `443` matches every port with that target, and `8443:443` only that pair.
+    """
     host, slash, path = text.partition("/")
     if not ("=" in text or ":" in host or _PORT_RANGE.fullmatch(host) or _ROUTE_TARGET.search(path)):
-        return route_key(Route(parse_host(host), parse_path(slash + path)))
+        key = route_key(Route(parse_host(host), parse_path(slash + path)))
+        return lambda entry: isinstance(entry, Route) and route_key(entry) == key
+    named = {part.partition("=")[0].strip().lower() for part in text.split(",")}
     if is_route(text):
-        return route_key(parse_route(text))
-    return tuple((port.target_port, port.protocol) for port in parse_publish(text))
+        route, has_protocol = parse_route(text), "=" not in text or "protocol" in named
+        return lambda entry: (
+            isinstance(entry, Route)
+            and (route_key(entry), entry.target_port) == (route_key(route), route.target_port)
+            and (entry.protocol == route.protocol or not has_protocol)
+        )
+    ports = parse_publish(text)
+    pairs = {(port.published_port, port.target_port) for port in ports}
+    return lambda entry: (
+        isinstance(entry, PortConfig)
+        and not pairs.isdisjoint({(entry.published_port, entry.target_port), (0, entry.target_port)})
+        and entry.protocol == ports[0].protocol
+        and (entry.publish_mode is ports[0].publish_mode or "mode" not in named)
+        and ports[0].name in ("", entry.name)
+    )

@@ -333,7 +333,9 @@ _UPDATE = (
         "Add or update a published port, or a route: HOST[/PATH]:TARGET/https",
     ),
     Option(
-        "--publish-rm", "TARGET[/PROTOCOL]...", "Remove a published port by its target port, or a route by HOST[/PATH]"
+        "--publish-rm",
+        "[PUBLISHED:]TARGET[/PROTOCOL]...",
+        "Remove a published port, all ports of a target, or a route by HOST[/PATH]",
     ),
     Option("--constraint-add", "CONSTRAINT...", "Add a placement constraint"),
     Option("--constraint-rm", "CONSTRAINT...", "Remove a placement constraint"),

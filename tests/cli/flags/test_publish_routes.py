@@ -43,10 +43,49 @@ def test_removing_a_port_keeps_the_routes_to_it() -> None:
     assert (endpoint.ports, endpoint.routes) == ((), ROUTES)
 
 
+@pytest.mark.parametrize(
+    ("text", "left"),
+    [
+        ("8581:80", [8580, 8582, 8583, 8581]),
+        ("published=8581,target=80", [8580, 8582, 8583, 8581]),
+        ("8580-8581:80", [8582, 8583, 8581]),
+        ("target=80,mode=host", [8580, 8581, 8583, 8581]),
+        ("80", [8583, 8581]),
+        ("80-81", [8581]),
+        ("8581:80/udp", [8580, 8581, 8582, 8583]),
+    ],
+)
+def test_only_the_ports_that_have_all_of_the_value_are_removed(text: str, left: list[int]) -> None:
+    published = ("8580:80", "8581:80", "published=8582,target=80,mode=host", "8583:81", "8581:80/udp")
+    spec = new_spec(name="web", image="app", args=(), flags={"publish": published}, environment={})
+    assert [port.published_port for port in changed_spec(spec, {"publish_rm": (text,)}, {}).endpoint_spec.ports] == left
+
+
+@pytest.mark.parametrize(
+    ("flag", "present", "other"),
+    [
+        ("publish", "8580:80", "8581:80"),
+        ("publish", "a.test:80/https", "a.test:81/https"),
+        ("publish", "a.test:80/https", "a.test:80/http"),
+        ("env", "A=1=1", "A=2"),
+        ("label", "a=1", "a="),
+        ("container_label", "a=1", "a=2"),
+        ("sysctl", "net.core.somaxconn=1", "net.core.somaxconn=2"),
+        ("ulimit", "nofile=10:20", "nofile=10"),
+        ("generic_resource", "gpu=2", "gpu=1"),
+    ],
+)
+def test_an_entry_with_another_value_is_not_removed(flag: str, present: str, other: str) -> None:
+    spec = new_spec(name="web", image="app", args=(), flags={flag: (present,)}, environment={})
+    with pytest.raises(NotFound, match="not found in the service"):
+        changed_spec(spec, {f"{flag}_rm": (other,)}, {})
+    assert changed_spec(spec, {f"{flag}_rm": (present,)}, {}) != spec
+
+
 def test_removing_a_missing_route_lists_the_existing_ones() -> None:
     with pytest.raises(NotFound) as raised:
         changed_spec(WEB, {"publish_rm": ("b.test",)}, {})
-    assert "80/tcp, a.test, a.test/http, " in raised.value.remedy
+    assert "8080:80/tcp, a.test, a.test/http, " in raised.value.remedy
 
 
 @pytest.mark.parametrize("text", ["host=,target=80,protocol=http", "host=a.test", "host=a.test,target=80,published=1"])
