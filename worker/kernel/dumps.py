@@ -67,11 +67,6 @@ class RuleCounts:
         return not lacks_hook and not lacks_rule and self._tables == {table for table, _ in current}
 
 
-def listening_tcp_ports() -> set[int]:
-    """Return the listening IPv4 and IPv6 ports. Raises OSError on a kernel without `tcp_diag`."""
-    return {port for _, port in listening_tcp_sockets()}
-
-
 def listening_tcp_sockets() -> list[tuple[bytes, int]]:
     """Return each listening socket's packed address and port. Raises OSError on a kernel without `tcp_diag`."""
     sockets: list[tuple[bytes, int]] = []

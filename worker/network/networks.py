@@ -38,6 +38,7 @@ from pyswarm.worker.network.model.views import Views
 from pyswarm.worker.network.node.connected import ManualConnections
 from pyswarm.worker.network.node.host_network import AttachOptions, NodeNetwork, Ports
 from pyswarm.worker.network.node.hostname_ports import redirect_ports_to
+from pyswarm.worker.network.node.loopback6 import relay_service_ports
 from pyswarm.worker.network.node.port_map import exempt_from_port_maps, map_ports
 from pyswarm.worker.network.node.sandboxes import StandaloneSandboxes
 from pyswarm.worker.network.node.view_file import ViewFile
@@ -106,6 +107,7 @@ class Networks:
             group.create_task(repair_on_table_deletion(self.host.resync, self._guard.resync), name="monitor-ruleset")
             for part in (self._guard, self._overlay, self.host, self._dns, self._prober):
                 group.create_task(part.run(), name=f"run-{type(part).__name__}")
+            group.create_task(relay_service_ports(self.host, self.standalone.proxy), name="relay-service-ports")
             await self.standalone.proxy.run()
 
     # -- updates from the managers, and reports to them

@@ -11,27 +11,35 @@ from pyswarm.worker.kernel import dumps
 from pyswarm.worker.kernel.socket_tables import parse_endpoint
 
 _TABLES = Path("/proc/thread-self/net")
+_LOOPBACK6 = bytes(15) + b"\1"
 _LISTENING_STATES = {"tcp": "0A", "udp": "07"}
 """The state of a socket that accepts packets from any peer (include/net/tcp_states.h)."""
 
 
 def listening_ports() -> frozenset[tuple[str, int]]:
-    """Return (protocol, port) of all listeners, at any address. Unlike `probe`, it never binds a port."""
-    try:
-        tcp = dumps.listening_tcp_ports()
-    except OSError:  # fall back to the slower /proc tables
-        tcp = {port for _, port in _sockets("tcp")}
-    return frozenset([*(("tcp", port) for port in tcp), *(("udp", port) for _, port in _sockets("udp"))])
+    """Return (protocol, port) of all listeners. Unlike `probe`, it never binds a port.
+
+    Those at ::1 are left out: no rule takes their clients, and the worker's own relay listens there.
+    """
+    return frozenset(
+        (protocol, port)
+        for protocol in _LISTENING_STATES
+        for address, port in _listeners(protocol)
+        if address != _LOOPBACK6
+    )
 
 
 def ipv6_listening_ports(protocol: str) -> frozenset[int]:
     """Return the ports of the TCP or UDP listeners that other machines can reach over IPv6."""
-    try:
-        sockets = dumps.listening_tcp_sockets() if protocol == "tcp" else _sockets(protocol)
-    except OSError:  # fall back to the slower /proc tables
-        sockets = _sockets(protocol)
-    listeners = ((unmapped_address(packed), port) for packed, port in sockets)
+    listeners = ((unmapped_address(packed), port) for packed, port in _listeners(protocol))
     return frozenset(port for ip, port in listeners if ip.version == 6 and not (ip.is_loopback or ip.is_link_local))
+
+
+def _listeners(protocol: str) -> list[tuple[bytes, int]]:
+    try:
+        return dumps.listening_tcp_sockets() if protocol == "tcp" else _sockets(protocol)
+    except OSError:  # fall back to the slower /proc tables
+        return _sockets(protocol)
 
 
 def _sockets(protocol: str) -> list[tuple[bytes, int]]:

@@ -6,7 +6,7 @@ running tasks, and the view of the mesh. All kernel work is serialized on one th
 
 import asyncio
 import ipaddress
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
@@ -75,6 +75,8 @@ class NodeNetwork:
     ) -> None:
         self.publishes_ipv6 = publishes_ipv6
         self.failures = RepairFailures()
+        self.has_changed = asyncio.Event()
+        """Set after all kernel work, which may have changed `served_ports`."""
         network = _parse_subnet(subnet) if subnet is not None else None
         overlay = overlay_namespace or namespaces_directory.with_name("overlay")
         self._settings = HostSettings(
@@ -220,6 +222,12 @@ class NodeNetwork:
         """Return the open ports by task id."""
         return self._published
 
+    def served_ports(self) -> Iterator[tuple[str, int]]:
+        """Yield the bound protocol and number of each port that leads to a task, here or through the mesh."""
+        yield from ((protocol, number) for ports in self._published.values() for protocol, number, _ in ports)
+        if self._views is not None and self._views.place.is_entry:
+            yield from ((share.protocol, share.port) for share in self._views.mesh.shares.values())
+
     async def set_access(self, container_id: str, access: ContainerAccess) -> None:
         """Set a standalone container's published ports."""
         await self._run(lambda: self._side.host_access.put(container_id, access))
@@ -337,7 +345,9 @@ class NodeNetwork:
             await self.detach(task_id)
 
     async def _run(self, work: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._thread, work)
+        result = await asyncio.get_running_loop().run_in_executor(self._thread, work)
+        self.has_changed.set()
+        return result
 
 
 def _veth_identity(member: AttachedTask) -> tuple[str, str, bool]:

@@ -1,4 +1,4 @@
-"""Relay published ports from IPv6 to a container's IPv4 address, where NAT cannot.
+"""Relay published ports from IPv6 to a container's IPv4 address or a service's port, where NAT cannot.
 
 The kernel translates neither between IP versions nor from ::1. As with Docker's userland proxy, the container sees its
 gateway as the client. The sockets belong to the worker, so a restart of the worker ends the relayed connections.
@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from pyswarm.common.descriptors import wait_until_ready
 from pyswarm.common.log import get_logger
+from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.proto.errors import AlreadyExists
 from pyswarm.worker.network.standalone.access_rules import ProxiedPort
 from pyswarm.worker.tcp_relay import copy_both_ways
@@ -108,7 +109,9 @@ class PortProxy:
 
     async def _serve_tcp(self, port: ProxiedPort, listener: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        async with asyncio.TaskGroup() as group:
+        async with asyncio.TaskGroup() as own_group:
+            # A service's port closes before its task has finished its requests, so those connections must outlive it.
+            group = self._group if self._group is not None and port.target.address == LOOPBACK else own_group
             while True:
                 try:
                     client, _ = await loop.sock_accept(listener)
