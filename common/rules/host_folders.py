@@ -22,6 +22,10 @@ TO_CREATE: Final = "create"
 
 DOCKER_SOCKETS: Final = ("/var/run/docker.sock", "/run/docker.sock")
 DOCKER_ROOT: Final = "/var/lib/docker"
+DOCKER_ROOT_NOTE: Final = (
+    "that mount has only the folder `volumes`, with pyswarm's volumes. "
+    "A program that reads Docker's containers or images there finds none."
+)
 
 
 def project_stack(spec: ServiceSpec) -> str:

@@ -48,7 +48,7 @@ class StandaloneComponents:
         self._networks.stored_specs = lambda: (entry.spec for entry in self.table)
         shared = SharedNamespaces(paths, provider)
         self.controller = Controller(self.table, runtime, self._networks, shared, SYSTEM_CLOCK, tasks)
-        self._containers = Containers(self.table, self.controller, runtime, self._networks, SYSTEM_ENTROPY)
+        self._containers = Containers(self.table, self.controller, runtime, self._networks, SYSTEM_ENTROPY, paths)
         self.local_servicer = LocalServicer(self.table, self._containers, self._networks, tasks)
         self.networks_servicer = LocalNetworksServicer(self._networks, self.local_servicer.change)
 

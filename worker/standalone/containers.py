@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.rules.host_folders import DOCKER_SOCKETS
 from pyswarm.common.values.signals import is_signal
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason, SwarmError, Unavailable
@@ -21,8 +22,10 @@ from pyswarm.proto.model.confinement import Tuning
 from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.standalone import StandaloneRestartPolicy, StandaloneSpec
 from pyswarm.proto.model.states import MountType
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
+from pyswarm.worker.agent.tasks.docker_paths import docker_path_warnings, map_docker_paths, substitute_for
 from pyswarm.worker.runtime.client import CREATE_SECONDS, RuntimeClient
 from pyswarm.worker.standalone import config, lifecycle
 from pyswarm.worker.standalone.controller import Controller, wake_waiters
@@ -50,15 +53,16 @@ class Containers:
         runtime: RuntimeClient,
         networks: StandaloneNetworks,
         entropy: Entropy,
+        paths: NodePaths,
     ) -> None:
         self._table, self._controller, self._networks, self._entropy = table, controller, networks, entropy
-        self._runtime = runtime
+        self._runtime, self._paths = runtime, paths
         self.has_any = asyncio.Event()
 
     async def create(self, requested: StandaloneSpec) -> Entry:
         name = requested.name and normalize_name(requested.name)
         validate(requested)
-        await _check_sources(requested)
+        await _check_sources(requested, self._paths)
         spec, owner_hostname = await self._networks.check(requested), ""
         if shares_anything(spec):
             response = await self._runtime.stub.ListContainers(
@@ -74,6 +78,7 @@ class Containers:
         )
         spec = replace(spec, name=name or generate_name(container_id, self._table.by_name))
         request = pb.CreateContainerRequest(id=container_id, config=config.runtime_config(spec, hostname))
+        map_docker_paths(request.config, self._paths)
         entry = self._table.add(ContainerRecord(container_id, hostname, spec))
         self.has_any.set()
         async with entry.lock, entry.changing():
@@ -95,6 +100,9 @@ class Containers:
                 raise
             entry.observed, entry.is_created = observed_state_of(created), True
         return entry
+
+    def warnings(self, entry: Entry) -> list[str]:
+        return docker_path_warnings(entry.spec.container_spec.mounts, self._paths)
 
     async def start(self, entry: Entry) -> bool:
         async with self._locked(entry):
@@ -316,11 +324,18 @@ def _waiter(waiters: set[asyncio.Future[int]]) -> Iterator[asyncio.Future[int]]:
         waiters.discard(future)
 
 
-async def _check_sources(spec: StandaloneSpec) -> None:
+async def _check_sources(spec: StandaloneSpec, paths: NodePaths) -> None:
     """Reject a missing bind source unless it will be created. Uses a thread, since a file server may be down."""
+
+    def exists(source: str) -> bool:
+        path = os.path.normpath(source)
+        substitute = substitute_for(path, paths)
+        # `map_docker_paths` explains a missing socket.
+        return path in DOCKER_SOCKETS or os.path.exists(source if substitute == path else substitute)
+
     for mount in spec.container_spec.mounts:
         is_needed = mount.type is MountType.BIND and not mount.create_source
-        if is_needed and not await asyncio.to_thread(os.path.exists, mount.source):
+        if is_needed and not await asyncio.to_thread(exists, mount.source):
             raise InvalidArgument(
                 f'invalid mount config for type "bind": bind source path does not exist: {mount.source}',
                 remedy="Create it first, or use -v, which creates a missing directory.",

@@ -36,7 +36,8 @@ class LocalServicer(local_pb2_grpc.LocalServicer):
     ) -> pb.CreateOwnContainerResponse:
         check_understood(request)
         entry = await self._run_to_completion(self._containers.create(from_message(request.spec, StandaloneSpec)))
-        return pb.CreateOwnContainerResponse(container=to_message(self._describe(entry), pb.StandaloneContainer))
+        container = to_message(self._describe(entry), pb.StandaloneContainer)
+        return pb.CreateOwnContainerResponse(container=container, warnings=self._containers.warnings(entry))
 
     async def StartOwnContainer(self, request: pb.ContainerSelector, context: Any) -> pb.ChangeResult:
         entry = await self._table.find_settled(request.container)

@@ -10,7 +10,7 @@ from itertools import islice
 
 from msgspec import Struct
 
-from pyswarm.common.rules.host_folders import DOCKER_ROOT, DOCKER_SOCKETS, FOLDER_LABEL, host_path
+from pyswarm.common.rules.host_folders import DOCKER_ROOT, DOCKER_ROOT_NOTE, DOCKER_SOCKETS, FOLDER_LABEL, host_path
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.log_settings import JOURNALD, SYSLOG, complete_log_driver_problems, log_settings
 from pyswarm.common.specs.privileges import task_privileges
@@ -105,8 +105,7 @@ def warnings_of(check: PathCheck, answers: Answers) -> list[str]:
 
 def docker_root_warnings(specs: Iterable[ServiceSpec]) -> list[str]:
     return [
-        f"service {spec.name}: on a node without {DOCKER_ROOT}, that mount has only the folder `volumes`, with "
-        "pyswarm's volumes. A program that reads Docker's containers or images there finds none."
+        f"service {spec.name}: on a node without {DOCKER_ROOT}, {DOCKER_ROOT_NOTE}"
         for spec in specs
         if DOCKER_ROOT in map(host_path, mounts_of(spec.task_template))
     ]

@@ -5,9 +5,12 @@ Nothing is created on the host, so Docker can still be installed there.
 
 import os
 import posixpath
+from collections.abc import Iterable
 
-from pyswarm.common.rules.host_folders import DOCKER_ROOT, DOCKER_SOCKETS, is_within
+from pyswarm.common.rules.host_folders import DOCKER_ROOT, DOCKER_ROOT_NOTE, DOCKER_SOCKETS, host_path, is_within
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import MountType
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
@@ -31,6 +34,13 @@ def map_docker_paths(config: pb.ContainerConfig, paths: NodePaths) -> None:
             parent = types_pb2.Mount(type=types_pb2.TMPFS, target=mount.target, tmpfs_size_bytes=1 << 20)
             mount.target = posixpath.join(mount.target, "volumes")
             config.mounts.append(parent)
+
+
+def docker_path_warnings(mounts: Iterable[Mount], paths: NodePaths) -> list[str]:
+    """For a standalone container. The managers warn about a service."""
+    is_mounted = any(mount.type is MountType.BIND and host_path(mount) == DOCKER_ROOT for mount in mounts)
+    is_mapped = is_mounted and substitute_for(DOCKER_ROOT, paths) != DOCKER_ROOT
+    return [f"this node has no {DOCKER_ROOT}, so {DOCKER_ROOT_NOTE}"] if is_mapped else []
 
 
 def substitute_for(path: str, paths: NodePaths) -> str:
