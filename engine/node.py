@@ -11,6 +11,7 @@ import grpc.aio
 
 from pyswarm.common.clients.managers import Managers, needs_manager_pool, open_manager_pool
 from pyswarm.common.daemon.supervisor_client import call_supervisor
+from pyswarm.common.docker_api.versions import NEWEST
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.rpc.client import ManagerPool, open_unix_channel
 from pyswarm.engine.buildkit.rendezvous import BuildKitState
@@ -49,7 +50,7 @@ class Node:
     has_local_access = True
     """Whether the client may use this node's runtime, worker and pyswarmd. Viewers and operators may not."""
 
-    def __init__(self, paths: NodePaths, *, newest_version: tuple[int, int] = (1, 44)) -> None:
+    def __init__(self, paths: NodePaths, *, newest_version: tuple[int, int] = NEWEST) -> None:
         self.paths = paths
         self.newest_version = newest_version
         self.execs = Execs()

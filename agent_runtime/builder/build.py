@@ -112,6 +112,7 @@ class Builder:
             async with session.step("exporting to image") as progress:
                 image = await self.store.writer.add(config, names, bases.blobs, for_cluster=request.is_relayed)
                 progress.status(f"writing image {image.id} done")
+                self.parts.inventory.events.emit_for("image", "create", image.id, {"name": image.id})
                 for name in names:
                     progress.status(f"naming to {name} done")
                     self.parts.inventory.events.emit_for("image", "tag", image.id, {"name": name})

@@ -109,6 +109,7 @@ class Committer:
             image_state = with_layer(image_state, stack[-1], self.clock.now(), **history)
             image = await self.store.writer.add(image_config(document, image_state), names, blobs)
         self.parts.inventory.events.emit("commit", record, comment=request.comment, imageID=image.id)
+        self.parts.inventory.events.emit_for("image", "create", image.id, {"name": image.id})
         return self._tagged_result(image, names)
 
     def _pack(self, record: ContainerRecord, file: Path) -> None:

@@ -41,7 +41,7 @@ class EngineSettings:
 
     enabled: bool = True
     group: str = ""
-    max_version: str = "1.44"
+    max_version: str = "1.52"
     listen: str = ""
     certificate: str = "docker-api/cert.pem"
     key: str = "docker-api/key.pem"

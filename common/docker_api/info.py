@@ -17,7 +17,6 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 
 Json = dict[str, Any]
 
-_NO_COMMIT: Final = {"ID": "N/A", "Expected": "N/A"}
 _LOOPBACK: Final = "127.0.0.0/8"
 
 
@@ -88,7 +87,8 @@ def info_json(
         "Runtimes": {"runc": {"path": "pyswarm-runtime"}},
         "DefaultRuntime": "runc",
         "LiveRestoreEnabled": True,
-        **dict.fromkeys(("ContainerdCommit", "RuncCommit", "InitCommit"), _NO_COMMIT),
+        **{name: {"ID": "N/A", "Expected": "N/A"} for name in ("ContainerdCommit", "RuncCommit", "InitCommit")},
+        "FirewallBackend": {"Driver": "nftables"},
         "SecurityOptions": security_options(runtime),
         **({"DefaultAddressPools": pools} if pools else {}),
     }

@@ -26,6 +26,9 @@ OPTIONS: Final[Mapping[MountType, str]] = {
     MountType.VOLUME: "VolumeOptions",
     MountType.TMPFS: "TmpfsOptions",
 }
+ALL_TYPES: Final = {**TYPES, "image": MountType.IMAGE}
+ALL_OPTIONS: Final = {**OPTIONS, MountType.IMAGE: "ImageOptions"}
+"""With image mounts, which containers have from API 1.48 on."""
 
 
 def read_mount(kind: MountType, request: JsonObject) -> Mount:

@@ -7,7 +7,14 @@ from pyswarm.proto.version import VERSION
 OLDEST: Final = (1, 24)
 """Traefik up to 3.6.0 uses this version without negotiating."""
 
+NEWEST: Final = (1, 52)
+
+UNVERSIONED_OLDEST: Final = (1, 44)
+"""A request without a version keeps the fields of this one: scripts and libraries such as dockerode depend on them."""
+
 _RELEASES: Final = (
+    ((1, 52), "29.0.0"), ((1, 51), "28.3.0"), ((1, 50), "28.2.0"), ((1, 49), "28.1.0"), ((1, 48), "28.0.0"),
+    ((1, 47), "27.2.0"), ((1, 46), "27.0.1"), ((1, 45), "26.0.0"),
     ((1, 44), "25.0.0"), ((1, 43), "24.0.0"), ((1, 42), "23.0.0"), ((1, 41), "20.10.0"), ((1, 40), "19.03.0"),
     (OLDEST, "1.12.0"),
 )  # fmt: skip

@@ -157,7 +157,7 @@ def text(value: object) -> str:
 
 
 def api_version(value: object) -> str:
-    if value not in [f"1.{minor}" for minor in range(24, 45)]:
+    if value not in [f"1.{minor}" for minor in range(24, 53)]:
         raise ValueError("unsupported Docker API version")
     return str(value)
 

@@ -338,8 +338,8 @@ class NodeSettings:
         str,
         SettingInfo(
             checks.api_version,
-            "1.44",
-            'one of "1.24" to "1.44"',
+            "1.52",
+            'one of "1.24" to "1.52"',
             "the advertised API version; requests for a newer one are rejected",
             section="docker-api",
         ),

@@ -3,12 +3,30 @@
 Building a row costs ten times as much as checking that its records are unchanged.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
 from pyswarm.common.docker_api.container_list import Images, list_json
 from pyswarm.common.docker_api.container_state import ContainerView, status_text
+from pyswarm.engine.docker_json.version_changes import ClientVersions, Json, container_for_client
+
+
+def rows_json(
+    containers: Sequence[ContainerView],
+    images: Images,
+    *,
+    now: float,
+    versions: ClientVersions,
+    written: Mapping[str, int] | None = None,
+) -> list[Json]:
+    """Return the result of `list_json` for a client of these versions."""
+    rows = list_json(containers, images, now=now, version=versions.newest, written=written)
+    for row, record in zip(rows, containers, strict=True):
+        health = record.container.health
+        row["Health"] = {"Status": health.status or "none", "FailingStreak": health.failing_streak}
+        row["HostConfig"]["Annotations"] = dict(record.standalone.spec.annotations)
+    return [container_for_client("container row", row, versions) for row in rows]
 
 
 class RowCache:
@@ -17,19 +35,19 @@ class RowCache:
         """Maps a container's id to a hash of its row's inputs, and the encoded row up to the value of `Status`."""
 
     def encoded(
-        self, containers: Sequence[ContainerView], images: Images, *, now: float, version: tuple[int, int]
+        self, containers: Sequence[ContainerView], images: Images, *, now: float, versions: ClientVersions
     ) -> bytes:
-        """Return the result of `list_json`, encoded."""
+        """Return the result of `rows_json`, encoded."""
         names = {image_id: tuple(image.references) for image_id, image in images.items()}
         rows = []
         for record in containers:
             container = record.container
             # Store only a hash: the records would take more memory than the rows.
             records = container.SerializeToString(), record.standalone.SerializeToString()
-            fingerprint = hash((records, names.get(container.image_id), version))
+            fingerprint = hash((records, names.get(container.image_id), versions))
             cached_fingerprint, head = self._rows.get(container.id, (None, b""))
             if cached_fingerprint != fingerprint:
-                (row,) = list_json([record], images, now=now, version=version)
+                (row,) = rows_json([record], images, now=now, versions=versions)
                 del row["Status"]
                 head = msgspec.json.encode(row)[:-1] + b',"Status":'
                 self._rows[container.id] = (fingerprint, head)

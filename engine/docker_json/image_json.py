@@ -8,11 +8,16 @@ from datetime import datetime
 from typing import Any, Final
 
 from pyswarm.common.docker_api.image_list import names_of
+from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.docker_api.times import NEVER, rfc3339
+from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 Json = dict[str, Any]
 
+_CONFIG_MEDIA_TYPE: Final = "application/vnd.oci.image.config.v1+json"
+_PLATFORM_KEYS: Final = ("os", "architecture", "variant")
+_PLATFORM_REMEDY: Final = 'Send a platform such as {"os":"linux","architecture":"amd64"}.'
 _EMPTY_CONFIG: Final[Json] = {
     "Hostname": "", "Domainname": "", "User": "", "AttachStdin": False, "AttachStdout": False, "AttachStderr": False,
     "Tty": False, "OpenStdin": False, "StdinOnce": False, "Env": None, "Cmd": None, "Image": "", "Volumes": None,
@@ -41,6 +46,39 @@ def summary_json(image: pb.Image, version: tuple[int, int], *, containers: int =
         "SharedSize": image.details.shared_bytes if with_shared else -1,
         **_sizes(image, version),
     }
+
+
+def manifests_json(image: pb.Image, container_ids: Sequence[str]) -> list[Json]:
+    """Return `Manifests`: an image has one platform, and only its unpacked layers take space.
+
+    The entry has the image's id. Compose labels containers with it, and would recreate them if it differed.
+    """
+    platform = {"architecture": image.platform.architecture, "os": image.platform.os or "linux"}
+    unpacked = image.details.unpacked_bytes
+    return [
+        {
+            "ID": image.id,
+            "Descriptor": {"mediaType": _CONFIG_MEDIA_TYPE, "digest": image.id, "size": 0, "platform": platform},
+            "Available": True,
+            "Size": {"Content": 0, "Total": unpacked},
+            "Kind": "image",
+            "ImageData": {"Platform": platform, "Size": {"Unpacked": unpacked}, "Containers": list(container_ids)},
+        }
+    ]
+
+
+def check_platform(name: str, config: Mapping[str, Any], requested: JsonObject) -> None:
+    """Raise NotFound unless the image is for this OCI platform, and InvalidArgument if that is incomplete."""
+    wanted = [requested.text(key).lower() for key in _PLATFORM_KEYS]
+    if not all(wanted[:2]):
+        raise InvalidArgument("both OS and Architecture must be provided", remedy=_PLATFORM_REMEDY)
+    actual = [str(config.get(key) or "") for key in _PLATFORM_KEYS]
+    if any(ours and theirs and ours != theirs for ours, theirs in zip(actual, wanted, strict=True)):
+        raise NotFound(
+            f"image with reference {name} was found but does not provide the specified platform "
+            f"({'/'.join(filter(None, wanted))})",
+            remedy=f"A node has one platform of each image, here {'/'.join(filter(None, actual))}.",
+        )
 
 
 def inspect_json(image: pb.Image, config: Mapping[str, Any], version: tuple[int, int]) -> Json:

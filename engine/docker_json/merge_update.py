@@ -124,10 +124,10 @@ def as_shown(service: Service) -> ServiceSpec:
 
 
 def _version_known_to_client(requested: tuple[int, int], user_agent: str) -> tuple[int, int]:
-    """Return the client's own API version. Newer clients negotiate down to 1.44, but still send later fields."""
-    if requested < (1, 44):
+    """Return the client's own API version. With `max-version` 1.44, or no version, it may know later fields."""
+    if requested != (1, 44):
         return requested
-    return _NEWEST_VERSION_OF.get(user_agent.partition(".")[0], max(requested, (1, 46)))
+    return _NEWEST_VERSION_OF.get(user_agent.partition(".")[0], (1, 46))
 
 
 def _made_consistent(merged: ContainerSpec, stored: ContainerSpec) -> ContainerSpec:

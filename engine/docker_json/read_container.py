@@ -5,7 +5,7 @@ from typing import Final
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.docker_api.cluster.template_json import CONTAINER_SPEC, DNS_CONFIG
 from pyswarm.common.docker_api.field_tables import HEALTHCHECK, ULIMIT, from_json
-from pyswarm.common.docker_api.mount_options import OPTIONS, TYPES, read_mount
+from pyswarm.common.docker_api.mount_options import ALL_OPTIONS, ALL_TYPES, read_mount
 from pyswarm.common.rules.windows import check_named_pipe, credential_spec_of, parse_isolation
 from pyswarm.proto.model.confinement import UNCONFINED, Confinement
 from pyswarm.proto.model.spec import (
@@ -81,12 +81,11 @@ def _confinement(body: RecordingObject) -> Confinement | None:
 
 
 def _mount(body: RecordingObject) -> Mount:
-    kind = body.choice("Type", {**TYPES, "image": MountType.IMAGE, "npipe": MountType.BIND}, MountType.BIND)
+    kind = body.choice("Type", {**ALL_TYPES, "npipe": MountType.BIND}, MountType.BIND)
     if body.text("Type") == "npipe":
         check_named_pipe(body.text("Source"))
     body.choice("Consistency", _CONSISTENCIES, None)
-    options = {**OPTIONS, MountType.IMAGE: "ImageOptions"}
-    for name in ("ClusterOptions", *(name for owner, name in options.items() if owner is not kind)):
+    for name in ("ClusterOptions", *(name for owner, name in ALL_OPTIONS.items() if owner is not kind)):
         if body.value(name):
             raise body.unsupported(
                 name, f"A mount of type {kind.name.lower()} does not take these options: remove them."

@@ -30,6 +30,7 @@ def stats_json(current: pb.ContainerStats, previous: pb.ContainerStats, *, shown
         "memory_stats": _memory(current),
         "name": f"/{name}",
         "id": shown_id,
+        "os_type": "linux",
         **({"networks": networks} if networks else {}),
     }
 

@@ -9,6 +9,7 @@ import h11
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
+from pyswarm.engine.docker_json.version_changes import ClientVersions
 from pyswarm.engine.http.body import RequestReader
 from pyswarm.engine.http.errors import ClientDisconnected, HttpError, message_of, status_of
 from pyswarm.engine.http.request import Request
@@ -108,6 +109,7 @@ class _Exchange:
         request = Request(
             node=self._node, method=method, path=target.path, name=name, version=target.version, query=target.query,
             headers=headers, incoming=self._incoming, received_at=received_at,
+            versions=ClientVersions(target.oldest_version, target.version),
         )  # fmt: skip
         return await self._dispatch(route, request)
 

@@ -9,6 +9,7 @@ from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.json_object import JsonObject, parse_json
 from pyswarm.common.docker_api.times import parse_timestamp
 from pyswarm.engine.docker_json.query_filters import parse_filters
+from pyswarm.engine.docker_json.version_changes import ClientVersions
 from pyswarm.engine.http.body import RequestReader
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.node import Node
@@ -32,6 +33,8 @@ class Request:
     """The value of `{name}` in the route's path; it may contain slashes."""
     version: tuple[int, int]
     """The API version that the client requested: `request.version >= (1, 42)`."""
+    versions: ClientVersions
+    """For responses: both are `version`, unless the path has no version."""
     query: Mapping[str, list[str]]
     headers: Mapping[str, str]
     """Keyed by lower-case name. Repeated values are joined by ", "."""

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import parse_qs, quote, unquote
 
-from pyswarm.common.docker_api.versions import OLDEST, version_text
+from pyswarm.common.docker_api.versions import OLDEST, UNVERSIONED_OLDEST, version_text
 from pyswarm.proto.errors import InvalidArgument
 
 FIELDS_MAX: Final = 10_000
@@ -23,6 +23,8 @@ class Target:
     path: str
     query: dict[str, list[str]]
     redirect_to: str = ""
+    oldest_version: tuple[int, int] = UNVERSIONED_OLDEST
+    """The version whose retired fields the client still gets. It is `version`, unless the path has none."""
 
 
 def read_target(target: str, newest: tuple[int, int]) -> Target:
@@ -48,6 +50,7 @@ def read_target(target: str, newest: tuple[int, int]) -> Target:
             f"{version_text(OLDEST)}, please upgrade your client to a newer version"
         )
     try:
-        return Target(version, clean, parse_qs(query, keep_blank_values=True, max_num_fields=FIELDS_MAX))
+        fields = parse_qs(query, keep_blank_values=True, max_num_fields=FIELDS_MAX)
     except ValueError as error:
         raise InvalidArgument(f"invalid query: more than {FIELDS_MAX} parameters") from error
+    return Target(version, clean, fields, oldest_version=version if versioned else min(version, UNVERSIONED_OLDEST))

@@ -174,10 +174,13 @@ async def cancel(request: Request) -> Response:
 
 @routes.on("POST", "/build/prune")
 async def prune(request: Request) -> Response:
+    if request.version >= (1, 48) and request.integer("min-free-space"):
+        raise InvalidArgument("min-free-space is not supported", remedy="Use reserved-space.")
+    limit = request.integer("max-used-space") if request.version >= (1, 48) else 0
     rpc_request = build_cache_request(
         request.filters(*BUILD_CACHE_FILTERS),
         everything=request.flag("all"),
-        keep_bytes=max(0, request.integer("keep-storage") or request.integer("reserved-space") or 0),
+        keep_bytes=max(0, limit or 0, request.integer("keep-storage") or request.integer("reserved-space") or 0),
         now=SYSTEM_CLOCK.now(),
     )
     removed = (await request.node.builder.PruneBuildCache(rpc_request, timeout=FOREVER_SECONDS)).records

@@ -22,8 +22,9 @@ from pyswarm.common.docker_api.prune import (
     prune_event,
     select_containers,
 )
-from pyswarm.engine.docker_json.container_rows import RowCache
+from pyswarm.engine.docker_json.container_rows import RowCache, rows_json
 from pyswarm.engine.docker_json.image_progress import platform_from_query, platform_mismatch
+from pyswarm.engine.docker_json.version_changes import container_for_client
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import JSON, Buffered, Response, empty, json_response
 from pyswarm.engine.http.router import Routes
@@ -76,9 +77,9 @@ async def list_containers(request: Request) -> Response:
     matching = container_list.for_compose(matching, filters, include_all=include_all)[: limit or None]
     if not with_sizes:
         _rows.retain(containers)
-        return Buffered(200, _rows.encoded(matching, images, now=SYSTEM_CLOCK.now(), version=request.version), JSON)
+        return Buffered(200, _rows.encoded(matching, images, now=SYSTEM_CLOCK.now(), versions=request.versions), JSON)
     sizes, now = await _writable_layer_sizes(request.node, matching), SYSTEM_CLOCK.now()
-    return json_response(container_list.list_json(matching, images, now=now, version=request.version, written=sizes))
+    return json_response(rows_json(matching, images, now=now, versions=request.versions, written=sizes))
 
 
 async def list_containers_and_images(
@@ -112,7 +113,7 @@ async def inspect(request: Request) -> Response:
         from pyswarm.engine.routes.task_fields import task_fields
 
         result |= await task_fields(request)
-    return json_response(result)
+    return json_response(container_for_client("container", result, request.versions))
 
 
 async def _container_view(node: Node, name: str) -> ContainerView:

@@ -9,8 +9,9 @@ from typing import Any, Final
 from pyswarm.common.clients.container_lookup import add_current_ids
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.events import FILTERS, event_json, matches_filters
+from pyswarm.engine.docker_json.version_changes import event_stream_format, for_client, is_known_event
 from pyswarm.engine.http.request import Request
-from pyswarm.engine.http.responses import JSON, Chunks, OnDisconnect, Response, Streamed, json_line
+from pyswarm.engine.http.responses import Chunks, OnDisconnect, Response, Streamed, json_line
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.lookup import find_container_id
 from pyswarm.engine.node import Node
@@ -40,6 +41,11 @@ async def events(request: Request) -> Response:
         filters = await add_current_ids(filters, "container", partial(find_container_id, node))
     is_past = bool(until) and until <= now
     queue: asyncio.Queue[Event | None] = asyncio.Queue(_QUEUE_SIZE)
+    content_type, prefix = event_stream_format(request.headers.get("accept", ""), request.versions)
+
+    def encoded(event: Event) -> bytes:
+        is_shown = matches_filters(event, filters) and is_known_event(event, request.versions)
+        return prefix + json_line(for_client("event", event, request.versions)) if is_shown else b""
 
     async def lines() -> Chunks:
         yield b""
@@ -47,10 +53,10 @@ async def events(request: Request) -> Response:
             end = until if is_past else now
             past = [e for source in (_node_events, cluster_events) async for e in source(node, since, end)]
             past.sort(key=lambda e: e["timeNano"])
-            yield [json_line(e) for e in past if matches_filters(e, filters)]
+            yield [line for line in map(encoded, past) if line]
         while not is_past and (event := await queue.get()) is not None:
-            if matches_filters(event, filters):
-                yield json_line(event)
+            if line := encoded(event):
+                yield line
 
     # Start from the time of the request, so that no event is lost between sending the headers and subscribing.
     async def follow_node() -> None:
@@ -62,9 +68,8 @@ async def events(request: Request) -> Response:
         async with aclosing(cluster_events(node, max(now, since), until)) as source:
             await _forward(source, queue)
 
-    return Streamed(
-        lines(), JSON, on_disconnect=OnDisconnect.CANCEL, feeders=() if is_past else (follow_node, follow_cluster)
-    )
+    feeders = () if is_past else (follow_node, follow_cluster)
+    return Streamed(lines(), content_type, on_disconnect=OnDisconnect.CANCEL, feeders=feeders)
 
 
 async def _node_events(node: Node, since: float, until: float) -> AsyncGenerator[Event, None]:

@@ -11,16 +11,18 @@ from pyswarm.common.docker_api.prune import (
     prune_event,
     select_images,
 )
+from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.node.kept_images import read_kept_images
-from pyswarm.engine.docker_json.image_json import history_json, inspect_json, summary_json
+from pyswarm.engine.docker_json.image_json import history_json, inspect_json, manifests_json, summary_json
 from pyswarm.engine.docker_json.image_progress import reference_from_query
 from pyswarm.engine.docker_json.image_removal import check_removal, removal_json
+from pyswarm.engine.docker_json.version_changes import for_client
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, empty, json_response
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import FOREVER_SECONDS, Node
-from pyswarm.engine.routes.image_lookup import all_images, find_image
+from pyswarm.engine.routes.image_lookup import all_images, find_image, requested_platforms, require_platforms
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -34,7 +36,22 @@ async def list_images(request: Request) -> Response:
         filters = filters.with_value("reference", request.text("filter"))
     matching = image_list.filter_images(await all_images(request.node), filters, SYSTEM_CLOCK.now())
     with_shared = request.flag("shared-size") and request.version >= (1, 42)
-    return json_response([summary_json(image, request.version, with_shared=with_shared) for image in matching])
+    rows = [summary_json(image, request.version, with_shared=with_shared) for image in matching]
+    with_manifests, with_counts = request.flag("manifests") and request.version >= (1, 47), request.version >= (1, 51)
+    users = await _containers_by_image(request.node) if with_manifests or with_counts else {}
+    for row, image in zip(rows, matching, strict=True):
+        if with_counts:
+            row["Containers"] = len(users.get(image.id, ()))
+        if with_manifests:
+            row["Manifests"] = manifests_json(image, users.get(image.id, ()))
+    return json_response(rows)
+
+
+async def _containers_by_image(node: Node) -> dict[str, list[str]]:
+    ids: dict[str, list[str]] = {}
+    for container in (await node.runtime.ListContainers(pb.ListContainersRequest())).containers:
+        ids.setdefault(container.image_id, []).append(shown_id(container.id))
+    return ids
 
 
 @routes.on("GET", "/images/search")
@@ -44,13 +61,18 @@ async def search(_: Request) -> Response:
 
 @routes.on("GET", "/images/{name}/json")
 async def inspect(request: Request) -> Response:
+    await require_platforms(request.node, request.name, requested_platforms(request, since=(1, 49)))
     image = await find_image(request.node, request.name, with_sizes=True)
     config = await request.node.runtime.GetImageConfig(pb.GetImageConfigRequest(reference=image.id))
-    return json_response(inspect_json(image, msgspec.json.decode(config.json), request.version))
+    result = inspect_json(image, msgspec.json.decode(config.json), request.version)
+    if request.flag("manifests") and request.version >= (1, 48):
+        result["Manifests"] = manifests_json(image, (await _containers_by_image(request.node)).get(image.id, ()))
+    return json_response(for_client("image", result, request.versions))
 
 
 @routes.on("GET", "/images/{name}/history")
 async def history(request: Request) -> Response:
+    await require_platforms(request.node, request.name, requested_platforms(request, since=(1, 48)))
     image = await find_image(request.node, request.name)
     rpc_request = pb.GetImageConfigRequest(reference=image.id, with_layer_sizes=True)
     config = await request.node.runtime.GetImageConfig(rpc_request, timeout=FOREVER_SECONDS)
@@ -70,6 +92,7 @@ async def tag(request: Request) -> Response:
 @routes.on("DELETE", "/images/{name}")
 async def remove(request: Request) -> Response:
     node, force = request.node, request.flag("force")
+    await require_platforms(node, request.name, requested_platforms(request, since=(1, 50), key="platforms"))
     image = await find_image(node, request.name)
     containers = (await node.runtime.ListContainers(pb.ListContainersRequest())).containers
     check_removal(request.name, image, [c for c in containers if c.image_id == image.id], force=force)

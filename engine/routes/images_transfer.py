@@ -30,7 +30,7 @@ from pyswarm.engine.http.responses import TAR, OnDisconnect, Response, Streamed,
 from pyswarm.engine.http.router import Routes
 from pyswarm.engine.node import FOREVER_SECONDS, Node
 from pyswarm.engine.routes.commit import import_image
-from pyswarm.engine.routes.image_lookup import find_image
+from pyswarm.engine.routes.image_lookup import find_image, requested_platforms, require_platforms
 from pyswarm.engine.routes.registry_errors import docker_registry_errors
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, Reason, SwarmError, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -88,6 +88,9 @@ async def _pull_progress(
 @routes.on("POST", "/images/{name}/push")
 async def push(request: Request) -> Response:
     reference, all_tags = reference_from_query(request.name, request.text("tag"))
+    if (platforms := requested_platforms(request, since=(1, 46))) and all_tags:
+        raise InvalidArgument("pushing all tags for a platform is not supported", remedy="Name one tag.")
+    await require_platforms(request.node, str(reference), platforms)
     rpc_request = pb.PushImageRequest(reference=str(reference), all_tags=all_tags, login=_login(request))
 
     async def lines() -> _Lines:
@@ -132,6 +135,10 @@ def _login(request: Request) -> pb.RegistryLogin:
 
 @routes.on("POST", "/images/load", precondition=400)
 async def load(request: Request) -> Response:
+    if requested_platforms(request, since=(1, 48)):
+        raise InvalidArgument(
+            "choosing a platform to load is not supported", remedy="Leave it out: of several, the node's is loaded."
+        )
     body_errors: list[Exception] = []
 
     async def chunks() -> AsyncIterator[pb.LoadImageChunk]:
@@ -165,20 +172,22 @@ async def _failed_stream(error: SwarmError) -> _Lines:
 
 @routes.on("GET", "/images/get")
 async def save_several(request: Request) -> Response:
-    return _save_response(request.node, request.texts("names"))
+    return await _save_response(request, request.texts("names"))
 
 
 @routes.on("GET", "/images/{name}/get")
 async def save(request: Request) -> Response:
-    return _save_response(request.node, [request.name])
+    return await _save_response(request, [request.name])
 
 
-def _save_response(node: Node, names: list[str]) -> Response:
+async def _save_response(request: Request, names: list[str]) -> Response:
     if not names:
         raise InvalidArgument("no image specified", remedy="Set the `names` parameter.")
+    for name in names:
+        await require_platforms(request.node, name, requested_platforms(request, since=(1, 48)))
 
     async def archive_chunks() -> AsyncGenerator[bytes, None]:
-        call = node.runtime.SaveImages(pb.SaveImagesRequest(references=names))
+        call = request.node.runtime.SaveImages(pb.SaveImagesRequest(references=names))
         try:
             with streaming_heap_thresholds():
                 async for chunk in call:

@@ -11,6 +11,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.info import Json, Machine, info_json
 from pyswarm.common.node.settings_file import effective_settings
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS, settings_of
+from pyswarm.engine.docker_json.version_changes import for_client
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, json_response
 from pyswarm.engine.http.router import Routes
@@ -27,7 +28,8 @@ async def info(request: Request) -> Response:
     node = request.node
     result, own_warnings = await _node_info(node) if node.has_local_access else (_public_info(node), [])
     swarm, warnings = await swarm_info(node)
-    return json_response(result | {"Swarm": swarm, "Warnings": [*warnings, *own_warnings] or None})
+    result |= {"Swarm": swarm, "Warnings": [*warnings, *own_warnings] or None}
+    return json_response(for_client("info", result, request.versions))
 
 
 async def _node_info(node: Node) -> tuple[Json, list[str]]:

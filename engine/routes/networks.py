@@ -14,6 +14,7 @@ from pyswarm.common.docker_api.prune import (
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.engine.docker_json.network_requests import new_network
+from pyswarm.engine.docker_json.network_status import status_json
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import Response, empty, json_response
@@ -52,7 +53,10 @@ async def inspect(request: Request) -> Response:
     node = request.node
     network, view = await find_network(node, request.name, scope=request.text("scope"), with_view=True)
     attached = await _containers_on(node, network) if node.has_local_access else {}
-    return json_response(docker_networks.network_json(network, view, attached, verbose=request.flag("verbose")))
+    result = docker_networks.network_json(network, view, attached, verbose=request.flag("verbose"))
+    if request.version >= (1, 52) and (node.has_local_access or not is_standalone_id(network.id)):
+        result["Status"] = status_json(network, view, attached)
+    return json_response(result)
 
 
 @routes.on("POST", "/networks/create", precondition=403)
@@ -93,7 +97,7 @@ async def remove(request: Request) -> Response:
 async def connect(request: Request) -> Response:
     node, body = request.node, await request.json(typed=True)
     container = await find_container(node, body.text("Container"))
-    endpoint = endpoint_of(request.name, body.inner("EndpointConfig"))
+    endpoint = endpoint_of(request.name, body.inner("EndpointConfig"), request.version)
     try:
         if is_standalone(container):
             endpoint_message = to_message(endpoint, local_pb2.StandaloneEndpoint)

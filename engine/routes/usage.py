@@ -9,6 +9,7 @@ from pyswarm.common.docker_api.container_state import name_of
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.engine.docker_json.stats import stats_json
 from pyswarm.engine.docker_json.top import top_json
+from pyswarm.engine.docker_json.version_changes import Json, for_client
 from pyswarm.engine.http.errors import HttpError
 from pyswarm.engine.http.request import Request
 from pyswarm.engine.http.responses import JSON, OnDisconnect, Response, Streamed, json_line, json_response
@@ -40,18 +41,22 @@ async def stats(request: Request) -> Response:
         raise InvalidArgument("cannot have stream=true and one-shot=true")
     node = request.node
     container = await find_container(node, request.name)
-    names = {"shown_id": shown_id(container.id), "name": name_of(container)}
+
+    def document(current: pb.ContainerStats, previous: pb.ContainerStats) -> Json:
+        result = stats_json(current, previous, shown_id=shown_id(container.id), name=name_of(container))
+        return for_client("stats", result, request.versions)
+
     first = await _sample(node, container.id)
     if not streams:
         if one_shot or not first.read_at:
-            return json_response(stats_json(first, pb.ContainerStats(), **names))
+            return json_response(document(first, pb.ContainerStats()))
         await asyncio.sleep(SAMPLE_SECONDS)
-        return json_response(stats_json(await _sample(node, container.id), first, **names))
+        return json_response(document(await _sample(node, container.id), first))
 
     async def samples() -> AsyncGenerator[bytes, None]:
         previous, current = pb.ContainerStats(), first
         while True:
-            yield json_line(stats_json(current, previous, **names))
+            yield json_line(document(current, previous))
             await asyncio.sleep(SAMPLE_SECONDS)
             try:
                 previous, current = current, await _sample(node, container.id)

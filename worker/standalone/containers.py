@@ -63,6 +63,7 @@ class Containers:
         name = requested.name and normalize_name(requested.name)
         validate(requested)
         await _check_sources(requested, self._paths)
+        await self._check_mounted_images(requested)
         spec, owner_hostname = await self._networks.check(requested), ""
         if shares_anything(spec):
             response = await self._runtime.stub.ListContainers(
@@ -100,6 +101,16 @@ class Containers:
                 raise
             entry.observed, entry.is_created = observed_state_of(created), True
         return entry
+
+    async def _check_mounted_images(self, spec: StandaloneSpec) -> None:
+        """Raise InvalidArgument for a missing image. On NotFound, clients would pull the container's own image."""
+        for mount in (mount for mount in spec.container_spec.mounts if mount.type is MountType.IMAGE):
+            request = pb.GetImageConfigRequest(reference=mount.source)
+            try:
+                await self._runtime.stub.GetImageConfig(request, timeout=CREATE_SECONDS, wait_for_ready=True)
+            except NotFound as error:
+                message = f"cannot mount image {mount.source} at {mount.target}: it is not on this node"
+                raise InvalidArgument(message, remedy="Pull it first.") from error
 
     def warnings(self, entry: Entry) -> list[str]:
         return docker_path_warnings(entry.spec.container_spec.mounts, self._paths)

@@ -15,7 +15,7 @@ from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
 from pyswarm.proto.model.confinement import Tuning
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, Resources
-from pyswarm.proto.model.spec import SWITCHES, ContainerSpec, HealthConfig, Mount, image_of_mount
+from pyswarm.proto.model.spec import SWITCHES, ContainerSpec, HealthConfig, Mount
 from pyswarm.proto.model.standalone import RESTART_POLICIES, StandaloneSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.worker.standalone.lifecycle import has_policy
@@ -47,7 +47,8 @@ def _problems(spec: StandaloneSpec) -> Iterator[Problem]:
         ("drain delays", container.drain_delay_seconds),
         ("generic resources", spec.limits.generic),
         ("task volumes", any(mount.type is MountType.TASK for mount in container.mounts)),
-        ("image mounts and volume seeds", any(image_of_mount(m) or m.merge_image for m in container.mounts)),
+        ("writable image mounts", any(mount.writable for mount in container.mounts)),
+        ("volume seeds", any(mount.seed_image or mount.merge_image for mount in container.mounts)),
         ("subpaths that are created", any(mount.create_subpath for mount in container.mounts)),
         ("Windows paths and options", has_windows_paths(container) or container.isolation or container.credential_spec),
     ):

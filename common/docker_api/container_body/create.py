@@ -1,6 +1,7 @@
 """Parse the body of `POST /containers/create`: `Config`, and the `HostConfig` fields that no sibling module handles."""
 
 import json
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -83,7 +84,17 @@ def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tu
         console_size=_console_size(host) if version >= (1, 42) else (),
         as_sent=json.dumps(body.sent, separators=(",", ":")),
     )
-    return spec, warnings
+    return spec, [*warnings, *_newer_warnings(host, version)]
+
+
+def _newer_warnings(host: JsonObject, version: Version) -> Iterator[str]:
+    """Yield the warnings that dockerd gives only from a later API version on."""
+    volumes = (mount.inner("VolumeOptions") for mount in host.each("Mounts") if mount.text("Type") == "volume")
+    if version >= (1, 48) and host.text("VolumeDriver") and not all(v.inner("DriverConfig") for v in volumes):
+        yield "VolumeDriver is ignored for volumes in Mounts. Use --mount type=volume,volume-driver=DRIVER."
+    bindings = host.inner("PortBindings")
+    if version >= (1, 52) and (ports := [key for key in bindings.sent if not bindings.values(key)]):
+        yield f"PortBindings has an empty list for {', '.join(ports)}: not published. Send [{{}}] for any free port."
 
 
 def _refuse_unsupported(host: JsonObject) -> None:

@@ -5,7 +5,14 @@ import posixpath
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.common.docker_api.mount_options import OPTIONS, TYPES, read_mount, refuse_cluster_mounts
+from pyswarm.common.docker_api.mount_options import (
+    ALL_OPTIONS,
+    ALL_TYPES,
+    OPTIONS,
+    TYPES,
+    read_mount,
+    refuse_cluster_mounts,
+)
 from pyswarm.common.specs.mount_text import parse_volume, tmpfs_mount
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.proto.errors import InvalidArgument
@@ -50,13 +57,15 @@ def _with_driver(mount: Mount, driver: str) -> Mount:
 def _mount(request: JsonObject, version: tuple[int, int]) -> Mount:
     name = request.text("Type")
     error_prefix = f'invalid mount config for type "{name}"'
-    if name not in TYPES:
-        raise InvalidArgument(f"{error_prefix}: mount type unknown", remedy="Use bind, volume, tmpfs.")
-    kind = TYPES[name]
-    for owner, other in OPTIONS.items():
+    types, options = (ALL_TYPES, ALL_OPTIONS) if version >= (1, 48) else (TYPES, OPTIONS)
+    if name not in types:
+        remedy = "Use bind, volume, tmpfs, or from version 1.48 of the API on, image."
+        raise InvalidArgument(f"{error_prefix}: mount type unknown", remedy=remedy)
+    kind = types[name]
+    for owner, other in options.items():
         if owner is not kind and other in request and (version >= (1, 42) or request.inner(other)):
             raise InvalidArgument(f"{error_prefix}: field {other} must not be specified", remedy="Leave it out.")
-    for needed in ("Target", "Source") if kind is MountType.BIND else ("Target",):
+    for needed in ("Target", "Source") if kind in (MountType.BIND, MountType.IMAGE) else ("Target",):
         if not request.text(needed):
             raise InvalidArgument(f"{error_prefix}: field {needed} must not be empty", remedy="Use an absolute path.")
     request.text("Consistency")  # validated only: it is for Docker Desktop and has no effect on Linux

@@ -126,7 +126,7 @@ async def update(request: Request) -> Response:
         if rpc_request.rollback:
             return json_response({"Warnings": await _roll_back(control.UpdateService, rpc_request, service) or None})
         user_agent = request.headers.get("user-agent", "")
-        spec = merge_service_update(service.spec, body, version=request.version, user_agent=user_agent)
+        spec = merge_service_update(service.spec, body, version=request.versions.oldest, user_agent=user_agent)
         spec, notes = await _pin_image(request, spec, service.spec)
         spec, scaling_notes = without_manual_scaling(service.spec, spec, current=listing.statuses[0].desired)
         notes += scaling_notes

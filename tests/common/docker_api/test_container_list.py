@@ -15,6 +15,7 @@ from pyswarm.engine.docker_json.container_rows import RowCache
 from pyswarm.engine.docker_json.image_json import summary_json
 from pyswarm.engine.docker_json.image_removal import check_removal
 from pyswarm.engine.docker_json.query_filters import parse_filters
+from pyswarm.engine.docker_json.version_changes import ClientVersions
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import local_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -105,8 +106,8 @@ def test_cached_rows_follow_the_clock_the_records_and_image_names() -> None:
     ]
     for step, change in enumerate(changes):
         change()
-        when = {"now": 10.0 + step, "version": (1, 44)}
-        assert json.loads(rows.encoded(seen, images, **when)) == container_list.list_json(seen, images, **when)
+        encoded = rows.encoded(seen, images, now=10.0 + step, versions=ClientVersions((1, 44), (1, 44)))
+        assert json.loads(encoded) == container_list.list_json(seen, images, now=10.0 + step, version=(1, 44))
 
 
 def test_a_tasks_container_is_inspected_without_a_spec() -> None:

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 Connect = Callable[[], Awaitable[RawClient]]
 
 DEFAULT_HEADERS = re.compile(
-    rb"Api-Version: 1.44\r\nDocker-Experimental: false\r\nOstype: linux\r\nServer: Docker/\S+ \(linux\)\r\n"
+    rb"Api-Version: 1.52\r\nDocker-Experimental: false\r\nOstype: linux\r\nServer: Docker/\S+ \(linux\)\r\n"
 )
 RAW = "Content-Type: application/vnd.docker.raw-stream\n"
 UPGRADED = f"HTTP/1.1 101 UPGRADED\n{RAW}Connection: Upgrade\nUpgrade: tcp\n\n"
@@ -79,7 +79,7 @@ def sized(line: str, body: str, headers: str = "") -> str:
 
 
 TYPED = "Content-Type: application/json; charset=utf-8\n"
-A = whole("200 OK", "a 44 False")
+A = whole("200 OK", "a 52 False")
 
 TABLE = {
     "without a version it is the newest": (ask("GET /t/a"), A),
@@ -87,7 +87,7 @@ TABLE = {
     "what is false": (ask("GET /t/a?all=None"), A),
     "too new": (
         ask("GET /v1.99/t/a"),
-        refused("400 Bad Request", "client version 1.99 is too new. Maximum supported API version is 1.44"),
+        refused("400 Bad Request", "client version 1.99 is too new. Maximum supported API version is 1.52"),
     ),
     "too old, by number and not by letter": (
         ask("GET /v1.3/t/a"),
@@ -109,11 +109,11 @@ TABLE = {
         whole("301 Moved Permanently", "", "Location: /t/%0D%0AX:%20y\n"),
     ),
     "a whole address, as to a proxy": (ask("GET http://docker/t/a"), A),
-    "HEAD has no body": (ask("HEAD /t/a") + ask("GET /t/a"), A.removesuffix("a 44 False") + A),
+    "HEAD has no body": (ask("HEAD /t/a") + ask("GET /t/a"), A.removesuffix("a 52 False") + A),
     "HEAD of a stream": (ask("HEAD /t/tar") + ask("GET /t/a"), f"HTTP/1.1 200 OK\n*{CHUNKED}\n" + A),
     "304 has no length": (ask("POST /t/same") + ask("GET /t/a"), "HTTP/1.1 304 Not Modified\n*\n" + A),
     "an unread body": (sized("GET /t/a", "xyz") + "\n" + ask("GET /t/a"), A + A),
-    "close is the last": (ask("GET /t/a", CLOSE) + ask("GET /t/a"), whole("200 OK", "a 44 False", last=CLOSE)),
+    "close is the last": (ask("GET /t/a", CLOSE) + ask("GET /t/a"), whole("200 OK", "a 52 False", last=CLOSE)),
     "HTTP/1.0 has no chunks": ("GET /t/tar HTTP/1.0\n\n", f"HTTP/1.1 200 OK\n*{CLOSE}\nabc"),
     "chunks in, with an extension and a trailer": (
         ask("POST /t/echo", CHUNKED, "2;x=y\nab\n1\nc\n0\nT: v\n\n") + ask("GET /t/a"),

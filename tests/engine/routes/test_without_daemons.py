@@ -70,7 +70,7 @@ async def test_a_login_is_checked_at_the_registry(engine: EngineClient, password
 async def test_the_version_needs_no_daemon(engine: EngineClient) -> None:
     version = (await engine.ask("GET", "/version")).json
     assert (version["ApiVersion"], version["MinAPIVersion"], version["Components"][0]["Name"]) == (
-        "1.44",
+        "1.52",
         "1.24",
         "Engine",
     )

@@ -151,7 +151,7 @@ def _image_replies() -> dict[str, Any]:
     return {
         "ListImages": pb.ListImagesResponse(images=[image]),
         "PullImage": [pb.PullProgress(image=image)],
-        "GetImageConfig": lambda _: pb.ImageConfig(json=b"{}"),
+        "GetImageConfig": lambda _: pb.ImageConfig(json=b'{"architecture": "amd64"}'),
         "BuildImage": [
             build_pb2.BuildOutput(question=build_pb2.SessionQuery(number=1, login=REGISTRY)),
             build_pb2.BuildOutput(result=build_pb2.BuildResult(image_id=image.id)),

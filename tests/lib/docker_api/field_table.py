@@ -1,6 +1,6 @@
-"""What the engine does with each query parameter, header and body field of Docker's API 1.44.
+"""What the engine does with each query parameter, header and body field of Docker's API 1.52.
 
-The names are those of api/docs/v1.44.yaml in moby/moby. What dockerd itself ignores was read from its source at
+The names are those of api/docs/v1.52.yaml in moby/moby. What dockerd itself ignores was read from its source at
 v25.0.0. `tests/engine/routes/test_request_fields.py` proves each row, and `tests/peers/docker_api/fields.py` compares
 the names with such a file and writes the reference page.
 """
@@ -38,7 +38,7 @@ _CLUSTER_VOLUME_SPEC = (
     *inert(
         {"Availability": "drain", "CapacityRange.RequiredBytes": _MIB, "CapacityRange.LimitBytes": _MIB}
         | {"Secrets[].Key": "a", "Secrets[].Secret": "a"}
-        | {"AccessibilityRequirements.Requisite": [{}], "AccessibilityRequirements.Preferred": [{}]},
+        | {f"AccessibilityRequirements.{kind}[].Segments": _MAP for kind in ("Requisite", "Preferred")},
         under="AccessMode.",
         note="Docker's description nests these in `AccessMode`, where dockerd does not read them either",
     ),
@@ -79,6 +79,9 @@ _MOUNT = (
         given=_VOLUME,
     ),
     *applied({"TmpfsOptions.SizeBytes": _MIB, "TmpfsOptions.Mode": 0o700}, given={"Type": "tmpfs", "Target": "/data"}),
+    *applied({"TmpfsOptions.Options": [["exec"]]}, given={"Type": "tmpfs", "Target": "/data"}),
+    *applied({"VolumeOptions.Subpath": "sub"}, given=_VOLUME),
+    *applied({"ImageOptions.Subpath": "sub"}, given={"Type": "image", "Source": IMAGE, "Target": "/data"}),
 )  # fmt: skip
 _ENDPOINT = (
     *applied(
@@ -95,6 +98,7 @@ _ENDPOINT = (
         },
         note="output of inspect, which tools send back",
     ),
+    *refused({"GwPriority": 1}, note="except 0; the default route uses `bridge`, or else the first network"),
 )  # fmt: skip
 _LIMITS = (
     *applied(
@@ -305,36 +309,59 @@ _NETWORK = (
     *applied({"IPAM.Options": _MAP}, note="it is stored, and the response warns that it has no effect"),
     *inert({"CheckDuplicate": True}, note="names are always unique, as in Docker from API 1.44"),
     *refused({"Ingress": True}, note="the routing mesh needs no network"),
+    *refused({"EnableIPv4": False}, note="except `true`", words="without IPv4"),
     *refused({"IPAM.Driver": "other"}, note="except `default`"),
 )  # fmt: skip
 _PLUGINS = ("GET /plugins/privileges", "POST /plugins/pull", "POST /plugins/create")
+_OTHER_PLATFORM = {"os": "linux", "architecture": "s390x"}
+_ONE_PLATFORM = "except the image's own, because a node has one platform of each image"
+_PLATFORM = refused({"?platform": _OTHER_PLATFORM}, note=_ONE_PLATFORM)
 _OF_A_PLUGIN = ("enable", "disable", "upgrade", "set")
 
 _NODE = (
     Operation(
         "GET /images/json",
         {},
-        applied({"?shared-size": "1", **_NO_SUCH_LABEL})
+        applied({"?shared-size": "1", "?manifests": "1", **_NO_SUCH_LABEL})
         + inert({"?all": "1"}, note=_NO_PARENTS)
         + inert({"?digests": "1"}, note="digests are always listed, as in Docker"),
     ),
     Operation("POST /build", {}, _BUILD),
-    Operation("POST /build/prune", {}, applied({"?keep-storage": _MIB, "?all": "1", "?filters": {"id": ["a"]}})),
+    Operation(
+        "POST /build/prune",
+        {},
+        applied({"?all": "1", "?filters": {"id": ["a"]}})
+        + applied(dict.fromkeys(("?keep-storage", "?reserved-space", "?max-used-space"), _MIB))
+        + refused({"?min-free-space": _MIB}),
+    ),
+    Operation("GET /images/{name}/json", {}, applied({"?manifests": "1"}) + _PLATFORM, target=IMAGE),
+    Operation("GET /images/{name}/history", {}, _PLATFORM, target=IMAGE),
+    Operation("GET /images/{name}/get", {}, _PLATFORM, target=IMAGE),
     Operation(
         "POST /images/create",
         _PULL,
         applied({"?fromImage": f"{REGISTRY}/other", "?tag": "2", "?platform": "linux/amd64", **_AUTH})
         + applied({"?fromSrc": "web.test/a", "?repo": "a", "?message": "a", "?changes": "USER a"}, given=_IMPORT),
     ),
-    Operation("POST /images/{name}/push", {}, applied({"?tag": "2", **_AUTH}), target=f"{REGISTRY}/web"),
+    Operation("POST /images/{name}/push", {}, applied({"?tag": "2", **_AUTH}) + _PLATFORM, target=f"{REGISTRY}/web"),
     Operation("POST /images/{name}/tag", {"?repo": "new"}, applied({"?repo": "other", "?tag": "2"}), target=IMAGE),
     Operation(
-        "DELETE /images/{name}", {}, applied({"?force": "1"}) + inert({"?noprune": "1"}, note=_NO_PARENTS), target=IMAGE
+        "DELETE /images/{name}",
+        {},
+        applied({"?force": "1"})
+        + inert({"?noprune": "1"}, note=_NO_PARENTS)
+        + refused({"?platforms": _OTHER_PLATFORM}, note=_ONE_PLATFORM, words="platform"),
+        target=IMAGE,
     ),
     Operation("GET /images/search", refusal=501),
     Operation("POST /images/prune", {"?filters": {"dangling": ["false"]}}, applied(_NO_SUCH_LABEL)),
-    Operation("GET /images/get", {"?names": IMAGE}, applied({"?names": "other"})),
-    Operation("POST /images/load", {}, inert({"?quiet": "1"}, note="only the loaded images are reported anyway")),
+    Operation("GET /images/get", {"?names": IMAGE}, applied({"?names": "other"}) + _PLATFORM),
+    Operation(
+        "POST /images/load",
+        {},
+        inert({"?quiet": "1"}, note="only the loaded images are reported anyway")
+        + refused({"?platform": _OTHER_PLATFORM}, note="of several platforms in an archive, the node's is loaded"),
+    ),
     Operation("POST /commit", {"?container": "web"}, _COMMIT),
     Operation(
         "POST /auth",
@@ -343,7 +370,7 @@ _NODE = (
         + inert({"email": "ann@web.test"}, note=_AS_DOCKERD),
     ),
     Operation("GET /events", {"?until": "9"}, applied({"?since": "5", "?until": "8", **_NO_SUCH_LABEL})),
-    Operation("GET /system/df", {}, applied({"?type": "volume"})),
+    Operation("GET /system/df", {}, applied({"?type": "volume", "?verbose": "1"})),
     Operation("GET /volumes", {}, applied(_NO_SUCH_LABEL)),
     Operation(
         "POST /volumes/create",
@@ -401,7 +428,7 @@ _TASK_CONTAINER = (
             "DNSConfig.Nameservers": ["10.0.0.1"], "DNSConfig.Search": ["test"], "DNSConfig.Options": ["ndots:2"],
             "Init": True, "Sysctls": {"net.core.somaxconn": "9"}, "CapabilityAdd": ["CAP_NET_ADMIN"],
             "CapabilityDrop": ["CAP_CHOWN"], "Privileges.Seccomp.Mode": "unconfined",
-            "Privileges.AppArmor.Mode": "disabled",
+            "Privileges.AppArmor.Mode": "disabled", "OomScoreAdj": 100,
         }
     ),
     *applied(
@@ -440,6 +467,7 @@ _TASK = (
             "ForceUpdate": 1, "LogDriver.Name": "none",
         }
     ),
+    *applied({"SwapBytes": _MIB, "MemorySwappiness": 10}, under="Resources.", given={"Limits.MemoryBytes": 64 * _MIB}),
     *applied({"Options": {"max-size": "1m"}}, under="LogDriver.", given={"Name": "json-file"}),
     *refused(
         {f"{_GENERIC}NamedResourceSpec": {"Kind": "a", "Value": "x"}},

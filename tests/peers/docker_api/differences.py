@@ -26,6 +26,11 @@ DIFFERENCES = (
     Difference(r"^status .*(nonsense|'\{'|: 1\}'|link=1)$", "[45]00", "a bad request is 400, " + _NEWER),
     Difference("members /containers/json", '"(default|bridge)"', "the mode names the network, " + _NEWER),
     Difference("members /networks", r"^\| EnableIPv4", _NEWER),
+    Difference(
+        "inspect", r"^\| NetworkSettings\.(EndpointID|Gateway|IP\w+|MacAddress)=.*", "retired in API 1.52", "29"
+    ),
+    Difference("network inspect", r"^\| Status\.IPAM.*", "added in API 1.52", "29"),
+    *(Difference("inspect", r"^\| \S*Aliases\.\d=ID", "retired in API 1.45", client) for client in ("28", "29")),
     # -- containers
     Difference("members /version", r"^\| BuildTime", "nothing is built"),
     Difference("inspect", r"^\| GraphDriver.Data.*", "our layers do not lie as those of Docker's driver"),

@@ -6,8 +6,9 @@ from hypothesis import strategies as st
 from lib.standalone_containers import a_spec
 
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.spec import HealthConfig, SecretReference
+from pyswarm.proto.model.spec import HealthConfig, Mount, SecretReference
 from pyswarm.proto.model.standalone import StandaloneEndpoint, StandaloneSpec
+from pyswarm.proto.model.states import MountType
 from pyswarm.worker.standalone.config import hostname_of, hosts_of, runtime_config
 from pyswarm.worker.standalone.names import generate_name, normalize_name
 from pyswarm.worker.standalone.validation import validate
@@ -35,6 +36,8 @@ def test_a_generated_name_is_valid_and_free(id: bytes):
         (a_spec(restart="always", auto_remove=True), "can't create 'AutoRemove' container with restart policy"),
         (a_spec(volumes_from=("web:rx",)), "invalid mode: rx"),
         (a_spec(container={"secrets": (SecretReference(secret_name="s"),)}), "secrets are only supported for services"),
+        (a_spec(container={"mounts": (Mount(MountType.IMAGE, "a:1", "/a", writable=True),)}), "writable image mounts"),
+        (a_spec(container={"mounts": (Mount(MountType.VOLUME, "a", "/a", seed_image="a:1"),)}), "volume seeds"),
         (a_spec(container={"hostname": "{{.Task.ID}}"}), "invalid hostname"),
         (a_spec(container={"env": ("=x",)}), "has no name"),
     ],

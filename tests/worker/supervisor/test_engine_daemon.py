@@ -66,7 +66,7 @@ async def test_the_first_client_starts_the_engine_and_ending_it_removes_its_file
     daemon = await reloaded(paths)
     await asyncio.sleep(0)
     assert (daemon.process, daemon.addresses) == (None, [f"unix://{paths.docker_socket}"])
-    assert await announced(paths) == "1.44"
+    assert await announced(paths) == "1.52"
     engine = daemon.process
     await daemon.leave_running()
     assert engine is not None

@@ -1,7 +1,7 @@
 # The API itself, by curl: statuses, types and forms that the commands do not show.
 # clients: 20.10
 ask GET /_ping
-ask GET /v1.99/version | sed 's/is 1\.4.$/is OURS/'
+ask GET /v1.99/version | sed 's/is 1\.[45].$/is OURS/'
 api GET /nosuch
 status GET //containers/json
 status GET /containers/json?filters=nonsense
