@@ -15,7 +15,7 @@ def test_managers_listen_on_ipv4_and_workers_only_while_tasks_need_ports(web: Cl
     manager, worker = web.lab.host("m1"), web.lab.host("w1")
     own, for_tasks = (
         {f"0.0.0.0:{port}" for port in PORTS},
-        {f"0.0.0.0:{port}" for port in (DEFAULT_DATA_PATH_PORT, LAYERS_PORT)},
+        {f"0.0.0.0:{port}" for port in (DEFAULT_DATA_PATH_PORT, LAYERS_PORT)} | {"[::1]:8080"},
     )
     web.until(lambda: (listening(manager), listening(worker)) == (own | for_tasks, for_tasks), "these ports alone")
     web.remove_web()

@@ -58,7 +58,7 @@ def update(site: Cluster, name: str, *flags: str) -> None:
 
 def listening(site: Cluster, name: str) -> set[int]:
     lines = site.lab.host(name).run("ss", "-Hltn").stdout.splitlines()
-    return {int(line.split()[3].rpartition(":")[2]) for line in lines} - {7947}
+    return {int(line.split()[3].rpartition(":")[2]) for line in lines if "[::1]:" not in line} - {7947}
 
 
 def until_ready(site: Cluster, *names: str) -> None:
