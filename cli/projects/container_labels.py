@@ -9,8 +9,8 @@ from pyswarm.cli.compose.project.copies import is_preview
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import container_name_of, running_services
 from pyswarm.cli.compose.trees import nodes_at, services_of, text_at
+from pyswarm.common.docker_api.container_networks_mounts import EXPOSED_PORTS
 from pyswarm.common.specs.compose_labels import (
-    EXPOSED_PORTS,
     NAME_LABEL,
     SERVICE_LABEL,
     is_stacks_own_name,

@@ -14,12 +14,10 @@ from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.image_list import find_image
 from pyswarm.common.rules.container_references import container_candidate
 from pyswarm.common.rules.reference_resolution import any_refers_to, resolve, service_in
-from pyswarm.common.specs.compose_labels import CONFIG_HASH_LABEL
-from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL, TASK_LABEL, container_name
+from pyswarm.common.values.container_name import TASK_LABEL, container_name
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.units import whole_number
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.proto.model.objects import PROJECT_LABEL
+from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
@@ -48,27 +46,6 @@ def filter_containers(
     tests = [_PREDICATES[key](filters, containers, images) for key in filters.by_key if key in _PREDICATES]
     include_all = include_all or "status" in filters
     return [item for item in containers if (include_all or item.state in UP) and all(test(item) for test in tests)]
-
-
-def for_compose(matching: list[ContainerView], filters: Filters, *, include_all: bool) -> list[ContainerView]:
-    """Keep `docker compose` from changing the tasks of a project. Other clients' lists are returned unchanged.
-
-    Its `ps` and `exec` list running containers. The commands that would replace or remove tasks list all of them, and
-    get FailedPrecondition, unless they have containers of their own to work on.
-    """
-    selectors = filters.values("label")
-    projects = [text.partition("=")[2] for text in selectors if text.startswith(f"{PROJECT_LABEL}=")]
-    if CONFIG_HASH_LABEL not in selectors or not projects:
-        return matching
-    own = [item for item in matching if item.is_standalone]
-    # Any spec or image can have Compose's labels, but only the agent sets this one.
-    tasks = [item for item in matching if COMPOSE_NAME_LABEL in item.container.config.labels and not item.is_standalone]
-    if include_all and tasks and not own:
-        raise FailedPrecondition(
-            f"project {projects[0]} runs as a stack of pyswarm, so `docker compose` can only run `ps` and `exec` on it",
-            remedy="Use `pyswarm up`, `pyswarm down` or `pyswarm compose`.",
-        )
-    return own or tasks
 
 
 def list_json(

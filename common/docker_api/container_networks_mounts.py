@@ -1,15 +1,19 @@
 """A container's networks, ports and mounts in Docker's JSON, shared by inspect and list (pure)."""
 
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Mapping
+from itertools import islice
 from typing import Any, Final
 
 from pyswarm.common.docker_api.container_state import ContainerView
-from pyswarm.common.specs.compose_labels import exposed_ports
+from pyswarm.common.values.container_name import EXPOSE_LABEL
 from pyswarm.proto.v1 import local_pb2, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 Json = dict[str, Any]
 
+EXPOSED_PORTS: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
+_EXPOSED_PORTS_MAX: Final = 1024
 _BUILT_IN: Final = ("bridge", "host", "none")
 _DEFAULT_ENDPOINT: Final = local_pb2.StandaloneEndpoint()
 
@@ -67,6 +71,16 @@ def all_exposed_ports(record: ContainerView, image_ports: Iterable[str]) -> list
     published = (f"{port.target_port}/{port.protocol or 'tcp'}" for port in (*standalone.spec.ports, *standalone.ports))
     exposed = (key.lower() if "/" in key else f"{key}/tcp" for key in (*standalone.spec.exposed_ports, *image_ports))
     return sorted({*exposed, *published, *exposed_ports(record.container.config.labels)})
+
+
+def exposed_ports(labels: Mapping[str, str]) -> list[str]:
+    """Return the ports in a container's labels as "80/tcp". Their number is limited, as every list repeats them."""
+    ports = (
+        f"{port}/{protocol or 'tcp'}"
+        for first, last, protocol in EXPOSED_PORTS.findall(labels.get(EXPOSE_LABEL, ""))
+        for port in range(max(int(first), 1), min(int(last or first), 65535) + 1)
+    )
+    return list(islice(ports, _EXPOSED_PORTS_MAX))
 
 
 def open_ports(record: ContainerView, image_ports: Iterable[str]) -> dict[str, list[tuple[str, int]]]:

@@ -6,20 +6,16 @@ agent derives the rest for each task. docs/decisions/245-compose-containers.md h
 
 import re
 from collections.abc import Iterable, Mapping
-from itertools import islice
 from typing import Final
 
-from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL
+from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL, EXPOSE_LABEL
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
 
 SERVICE_LABEL: Final = "com.pyswarm.compose.service"
 NAME_LABEL: Final = "com.pyswarm.compose.container-name"
-EXPOSE_LABEL: Final = "com.pyswarm.compose.expose"
 CONFIG_HASH_LABEL: Final = "com.docker.compose.config-hash"
 """Compose selects containers by this label, together with PROJECT_LABEL."""
 
-EXPOSED_PORTS: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp|sctp))?")
-_EXPOSED_PORTS_MAX: Final = 1024
 _NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{1,254}")
 
 
@@ -48,16 +44,6 @@ def task_labels(labels: Mapping[str, str], *, slot: int, published: Iterable[str
         COMPOSE_NAME_LABEL: name if _NAME.fullmatch(name) else "",
         EXPOSE_LABEL: ",".join(filter(None, (*published, labels.get(EXPOSE_LABEL)))),
     }
-
-
-def exposed_ports(labels: Mapping[str, str]) -> list[str]:
-    """Return the ports in a container's labels as "80/tcp". Their number is limited, as every list repeats them."""
-    ports = (
-        f"{port}/{protocol or 'tcp'}"
-        for first, last, protocol in EXPOSED_PORTS.findall(labels.get(EXPOSE_LABEL, ""))
-        for port in range(max(int(first), 1), min(int(last or first), 65535) + 1)
-    )
-    return list(islice(ports, _EXPOSED_PORTS_MAX))
 
 
 def is_stacks_own_name(name: str, stack: str) -> bool:

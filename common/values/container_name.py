@@ -11,6 +11,8 @@ CONTAINER_LABEL: Final = "pyswarm.task.container"
 """The container's name within its task. Set on every container of a task that has companions."""
 COMPOSE_NAME_LABEL: Final = "pyswarm.task.compose-name"
 """The name that Compose would give the container. The tasks that follow each other in a slot all have it."""
+EXPOSE_LABEL: Final = "com.pyswarm.compose.expose"
+"""The container's exposed ports and port ranges, separated by commas."""
 
 
 def container_name(container_id: str, config: "ContainerConfig") -> str:

@@ -22,6 +22,7 @@ from pyswarm.common.docker_api.prune import (
     prune_event,
     select_containers,
 )
+from pyswarm.engine.docker_json.compose_lists import for_compose
 from pyswarm.engine.docker_json.container_rows import RowCache, rows_json
 from pyswarm.engine.docker_json.image_progress import platform_from_query, platform_mismatch
 from pyswarm.engine.docker_json.version_changes import container_for_client
@@ -74,7 +75,7 @@ async def list_containers(request: Request) -> Response:
     containers, images = await list_containers_and_images(request.node, with_sizes=with_sizes)
     include_all = request.flag("all") or limit > 0
     matching = container_list.filter_containers(containers, images, filters, include_all=include_all)
-    matching = container_list.for_compose(matching, filters, include_all=include_all)[: limit or None]
+    matching = for_compose(matching, filters, include_all=include_all)[: limit or None]
     if not with_sizes:
         _rows.retain(containers)
         return Buffered(200, _rows.encoded(matching, images, now=SYSTEM_CLOCK.now(), versions=request.versions), JSON)

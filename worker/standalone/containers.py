@@ -337,16 +337,12 @@ def _waiter(waiters: set[asyncio.Future[int]]) -> Iterator[asyncio.Future[int]]:
 
 async def _check_sources(spec: StandaloneSpec, paths: NodePaths) -> None:
     """Reject a missing bind source unless it will be created. Uses a thread, since a file server may be down."""
-
-    def exists(source: str) -> bool:
-        path = os.path.normpath(source)
-        substitute = substitute_for(path, paths)
-        # `map_docker_paths` explains a missing socket.
-        return path in DOCKER_SOCKETS or os.path.exists(source if substitute == path else substitute)
-
     for mount in spec.container_spec.mounts:
-        is_needed = mount.type is MountType.BIND and not mount.create_source
-        if is_needed and not await asyncio.to_thread(exists, mount.source):
+        # `map_docker_paths` explains a missing socket.
+        is_needed = mount.type is MountType.BIND and not mount.create_source and mount.source not in DOCKER_SOCKETS
+        path = os.path.normpath(mount.source)
+        source = mount.source if (substitute := substitute_for(path, paths)) == path else substitute
+        if is_needed and not await asyncio.to_thread(os.path.exists, source):
             raise InvalidArgument(
                 f'invalid mount config for type "bind": bind source path does not exist: {mount.source}',
                 remedy="Create it first, or use -v, which creates a missing directory.",

@@ -8,12 +8,13 @@ from msgspec.structs import replace
 from pyswarm.cli.compose.project.networking import with_compose_networking
 from pyswarm.cli.projects.container_labels import ContainerLabels
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
-from pyswarm.common.docker_api.container_list import filter_containers, for_compose
+from pyswarm.common.docker_api.container_list import filter_containers
 from pyswarm.common.docker_api.container_networks_mounts import all_exposed_ports
 from pyswarm.common.docker_api.container_state import ContainerView
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.rules.container_references import container_candidate
 from pyswarm.common.rules.reference_resolution import resolve
+from pyswarm.engine.docker_json.compose_lists import for_compose
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import NodeDescription, Task
 from pyswarm.proto.model.spec import OneOff, ServiceSpec

@@ -10,7 +10,8 @@ from lib.cluster import Cluster
 from lib.project_lab import BUSYBOX, Developer
 from peers.docker_api import clients
 
-from pyswarm.common.specs.compose_labels import EXPOSE_LABEL, NAME_LABEL, SERVICE_LABEL
+from pyswarm.common.specs.compose_labels import NAME_LABEL, SERVICE_LABEL
+from pyswarm.common.values.container_name import EXPOSE_LABEL
 from pyswarm.proto.paths import NodePaths
 
 PROGRAMS = clients.PROGRAMS["29"].parent
