@@ -30,18 +30,22 @@ WAYS = tuple(_WAYS)
 
 @dataclass(frozen=True)
 class Scenario:
-    """A file with a command on each line. A line "# clients: 29" names the only generations that it is for."""
+    """A file with a command on each line. A line "# clients: 29" names the only generations that it is for.
+
+    With the line "# recorded on: pyswarm" the expected answers are our own, for what Debian's dockerd is too old for.
+    """
 
     name: str
     commands: list[str]
     clients: list[str]
+    is_for_dockerd: bool = True
 
     @classmethod
     def read(cls, path: Path) -> "Scenario":
         lines = path.read_text().splitlines()
         named = [line.split()[2:] for line in lines if line.startswith("# clients:")]
         commands = [line for line in lines if line and not line.startswith("#")]
-        return cls(path.stem, commands, named[0] if named else list(PROGRAMS))
+        return cls(path.stem, commands, named[0] if named else list(PROGRAMS), "# recorded on: pyswarm" not in lines)
 
     @property
     def recording(self) -> Path:
@@ -49,6 +53,7 @@ class Scenario:
 
 
 def play(scenario: Scenario, client: str, way: str, *, on_dockerd: bool = False) -> list[Answer]:
+    on_dockerd &= scenario.is_for_dockerd
     with lab_with_image() as lab:
         host = (boot_dockerd if on_dockerd else boot_ours)(lab, "m1")
         work = inside(host, WORK)
