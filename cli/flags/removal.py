@@ -19,7 +19,8 @@ from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.common.specs.generic_resources import parse_reservation
 from pyswarm.common.validation.host_settings import parse_host, parse_ulimit
 from pyswarm.proto.errors import InvalidArgument, NotFound
-from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.routes import Route
+from pyswarm.proto.model.spec import PortConfig, ServiceSpec
 
 Normalize = Callable[[str], Hashable]
 
@@ -33,7 +34,7 @@ def resolve_removals(flags: Mapping[str, Any], spec: ServiceSpec) -> dict[str, A
         keys_by_form = {normalize(key): key for key in reversed(keys)}
         texts = flags.get(flag, ())
         if flag == "publish_rm":  # one value may match several entries
-            entries = (*spec.endpoint_spec.ports, *spec.endpoint_spec.routes)
+            entries: list[PortConfig | Route] = [*spec.endpoint_spec.ports, *spec.endpoint_spec.routes]
             keys_by_form = {text: text for text in texts if any(map(removal_test(text), entries))}
         unmatched = [text for text in texts if normalize(text) not in keys_by_form]
         missing += [f"--{flag.replace('_', '-')} {text}: not found in the service" for text in unmatched]
