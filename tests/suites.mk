@@ -15,7 +15,9 @@ DIRECTORY_SUITES = test-identity test-operations test-projects test-kubernetes t
   test-migration
 PREPARE_kubernetes = $(PY) tests/lib/manifest_tools.py
 PREPARE_migration = PYTHONPATH=tests $(PY) -c "from lib.migration_lab import docker_programs; docker_programs()"
-PREPARE_projects = deploy/install-prerequisites.sh --projects && PYTHONPATH=tests $(PY) -c "from peers.docker_api import clients; clients.install()"
+PREPARE_projects = deploy/install-prerequisites.sh --projects && PYTHONPATH=tests $(PY) -c "from peers.docker_api import clients; clients.install()" \
+  && deploy/install-prerequisites.sh mmdebstrap \
+  && PYTHONPATH=tests $(PY) -c "from lib import log_collector, vault; log_collector.collector_files(); vault.install()"
 PREPARE_routes = deploy/install-prerequisites.sh libnginx-mod-stream && $(PY) tests/lib/manifest_tools.py
 PREPARE_unattended = deploy/install-prerequisites.sh keepalived wireguard-go wireguard-tools
 PREPARE_volumes = $(PY) tests/lib/backup_stores.py

@@ -17,6 +17,8 @@ from lib.vm.user_emulation import run_with_arm64_emulation
 ADDRESS = "10.78.0.11"
 SUITE = "bookworm"
 DISK_BYTES = 4 << 30
+ACCEPT_LAGGING_MIRROR = '--aptopt=Acquire::Check-Valid-Until "false"'
+"""The index of Debian testing expires after a week, which a mirror can lag behind. The signature is still checked."""
 
 
 @dataclass(frozen=True)
@@ -114,6 +116,8 @@ def unpacked(recipe: Recipe) -> Path:
         with tempfile.TemporaryDirectory(dir=root.parent) as folder:
             options = ["--quiet", "--variant=extract", "--skip=check/qemu", f"--architectures={recipe.architecture}"]
             options.append(f"--include={','.join(recipe.packages)}")
+            if recipe.suite == "testing":
+                options.append(ACCEPT_LAGGING_MIRROR)
             subprocess.run(["mmdebstrap", *options, recipe.suite, Path(folder, "root")], check=True)
             Path(folder, "root").rename(root)
     return root

@@ -17,6 +17,7 @@ from pathlib import Path
 from lib.installation.bare_machine import BareMachine
 from lib.source import ROOT
 from lib.vm.guest_agent import CommandResult
+from lib.vm_image import ACCEPT_LAGGING_MIRROR
 from lib.vm_node import until
 
 from pyswarm.deploy.lab.cgroups import hierarchies, remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree
@@ -118,8 +119,7 @@ def install(system: System, root: Path) -> None:
     packages = ["git", "make", *(["systemd-sysv", "dbus"] if system.has_systemd else [])]
     command = ["mmdebstrap", "--quiet", "--mode=root", "--variant=apt", "--dpkgopt=force-unsafe-io"]
     if system.suite == "testing":
-        # Its index expires after a week, which a mirror can lag behind. The signature is still checked.
-        command.append('--aptopt=Acquire::Check-Valid-Until "false"')
+        command.append(ACCEPT_LAGGING_MIRROR)
     subprocess.run([*command, f"--include={','.join(packages)}", system.suite, root], check=True)
     (root / "etc/resolv.conf").write_text(f"nameserver {_RESOLVER}\n")
     (root / "etc/hostname").write_text("fresh\n")
