@@ -81,12 +81,12 @@ async def start(request: Request) -> Response:
             # The connection's task keeps running, to record the exit code.
             wire.close()
             no_output = ClientStream(wire, (), framed=False)
-            await _follow(instance, Relay(instance.call, no_output, InputOptions(forwards_stdin=False)))
+            await _follow(node, instance, Relay(instance.call, no_output, InputOptions(forwards_stdin=False)))
         else:
             options = InputOptions(
                 forwards_stdin=instance.config.stdin, keys=instance.keys if instance.config.tty else b""
             )
-            await _follow(instance, Relay(instance.call, client, options))
+            await _follow(node, instance, Relay(instance.call, client, options))
 
     if detach:
         return Hijacked(handler, headers={"Content-Length": "0", "Connection": "close"})
@@ -170,22 +170,21 @@ async def _start_process(node: Node, instance: Exec, size: pb.TerminalSize | Non
     try:
         first = await call.first()
     except BaseException:
-        instance.call, instance.exit_code = None, _CANNOT_EXECUTE
+        node.execs.end(instance, _CANNOT_EXECUTE)
         raise
     instance.pid = first.pid
     if not first.HasField("end"):
         return ""
     call.close()
-    instance.call, instance.exit_code = None, first.end.exit_code
+    node.execs.end(instance, first.end.exit_code)
     return f"OCI runtime exec failed: {escape_message(in_docker_wording(first.end.error))}"
 
 
-async def _follow(instance: Exec, relay: Relay) -> None:
+async def _follow(node: Node, instance: Exec, relay: Relay) -> None:
     """Relay the process's streams, and record its exit code before sending EOF: the client asks for it next."""
     assert instance.call is not None
     try:
         await relay.run_until_exit()
     finally:
         instance.call.close()
-        instance.call = None
-        instance.exit_code = _UNKNOWN_EXIT_CODE if relay.outcome is None else relay.outcome.exit_code
+        node.execs.end(instance, _UNKNOWN_EXIT_CODE if relay.outcome is None else relay.outcome.exit_code)

@@ -1,5 +1,7 @@
 """Exec instances, from their creation until some time after they exit. As in dockerd, they are kept only in memory."""
 
+import time
+from collections import OrderedDict
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -11,6 +13,9 @@ if TYPE_CHECKING:
 
 BYTES_MAX: Final = 8 << 20
 """The size limit for all exec instances together. The oldest that are not running are evicted to make room."""
+
+ENDED_SECONDS: Final = 600.0
+"""How long an exec that has ended can be inspected. dockerd forgets it after 5 to 10 minutes."""
 
 _RECORD_BYTES: Final = 1024
 
@@ -37,16 +42,24 @@ class Execs:
     def __init__(self) -> None:
         self._by_id: dict[str, tuple[Exec, int]] = {}
         self._by_container: dict[str, dict[str, Exec]] = {}
+        self._ended_at = OrderedDict[str, float]()
         self._bytes = 0
 
     def add(self, instance: Exec) -> None:
         """Raises ResourceExhausted."""
+        while self._ended_at and next(iter(self._ended_at.values())) < time.monotonic() - ENDED_SECONDS:
+            self._remove(next(iter(self._ended_at)))
         size = _RECORD_BYTES + instance.config.ByteSize()
         while self._bytes + size > BYTES_MAX:
             self._evict_oldest()
         self._by_id[instance.config.id] = instance, size
         self._by_container.setdefault(instance.config.container, {})[instance.config.id] = instance
         self._bytes += size
+
+    def end(self, instance: Exec, exit_code: int) -> None:
+        instance.call, instance.exit_code = None, exit_code
+        if instance.config.id in self._by_id:  # it may have been evicted just before its start
+            self._ended_at[instance.config.id] = time.monotonic()
 
     def get(self, exec_id: str) -> Exec:
         if exec_id not in self._by_id:
@@ -59,10 +72,15 @@ class Execs:
         return [exec_id for exec_id, instance in execs.items() if instance.is_running or not instance.was_started]
 
     def _evict_oldest(self) -> None:
-        oldest = next((instance.config for instance, _ in self._by_id.values() if instance.call is None), None)
+        oldest = next((exec_id for exec_id, (instance, _) in self._by_id.items() if instance.call is None), None)
         if oldest is None:
             raise ResourceExhausted(f"too many running execs: the limit is {len(self._by_id)}", remedy="Stop some.")
-        self._bytes -= self._by_id.pop(oldest.id)[1]
-        del self._by_container[oldest.container][oldest.id]
-        if not self._by_container[oldest.container]:
-            del self._by_container[oldest.container]
+        self._remove(oldest)
+
+    def _remove(self, exec_id: str) -> None:
+        instance, size = self._by_id.pop(exec_id)
+        self._bytes -= size
+        self._ended_at.pop(exec_id, None)
+        del self._by_container[instance.config.container][exec_id]
+        if not self._by_container[instance.config.container]:
+            del self._by_container[instance.config.container]
