@@ -2,6 +2,8 @@
 
 from google.protobuf.message import Message
 
+from pyswarm.manager.store.kinds import KIND_OF
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.object_union import Object
 
@@ -27,3 +29,8 @@ class EncodingCache:
             del self._cache[next(iter(self._cache))]
         self._cache[obj.id] = (obj, encoded)
         return encoded
+
+    def forget_removed(self, snapshot: Snapshot, record: type[Object]) -> None:
+        """Call this with each listing. It scans the cache only if that has more objects than the store."""
+        if len(self._cache) > snapshot.count(KIND_OF[record].name):
+            self._cache = {id: entry for id, entry in self._cache.items() if snapshot.find(record, id) is not None}

@@ -28,6 +28,7 @@ Redactor = Callable[[Any], Any]
 
 class ServiceListEncoder:
     def __init__(self, store: Store) -> None:
+        self._store = store
         self._healths = HealthCache(store)
         self._services = EncodingCache(pb.ListServicesResponse, "services", types_pb2.Service)
         self._networks = EncodingCache(pb.ListServicesResponse, "networks", types_pb2.Network)
@@ -56,6 +57,8 @@ class ServiceListEncoder:
         networks = networks_with(
             snapshot, (vip.network_id for service, _ in services for vip in service.virtual_addresses)
         )
+        self._services.forget_removed(self._store.view, Service)
+        self._networks.forget_removed(self._store.view, Network)
         return await encode_in_batches(
             pb.ListServicesResponse(version=snapshot.version, assessed_at=now),
             (self._services.of(redact(service)) for service, _ in services),

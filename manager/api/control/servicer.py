@@ -104,6 +104,7 @@ class ControlServicer(
         # Each name is matched against all nodes, which is too slow for the event loop.
         nodes = await asyncio.to_thread(find_nodes, snapshot, [*request.ids, *request.id_prefixes])
         members, rights = self._consensus.members(), caller_rights()
+        self._listed_nodes.forget_removed(self._store.view, Node)
         return await encode_in_batches(
             pb.ListNodesResponse(version=snapshot.version),
             (self._listed_nodes.of(with_reachability(rights.redact(node), members, self._consensus)) for node in nodes),

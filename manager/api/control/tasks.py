@@ -41,6 +41,7 @@ class TaskMethods(StoreServicer):
         snapshot, redact = await visible_part(self._store.view, rights), rights.redact
         # This may scan all tasks, which is too slow for the event loop.
         listing = await asyncio.to_thread(list_tasks, snapshot, request)
+        self._nodes_of_tasks.forget_removed(self._store.view, Node)
         return await encode_in_batches(
             pb.ListTasksResponse(version=snapshot.version, alike_revisions=listing.alike_revisions),
             (self._nodes_of_tasks.of(redact(node)) for node in listing.nodes),

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from pyswarm.manager.api import encoding_cache
 from pyswarm.manager.api.batched_encoding import encode_in_batches
 from pyswarm.manager.api.encoding_cache import EncodingCache
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -45,3 +46,11 @@ def test_the_cache_is_bounded(cache, monkeypatch: pytest.MonkeyPatch):
     assert cache.of(nodes[2]) is cache.of(nodes[2])
     assert cache.of(nodes[0]) is not first
     assert cache.of(nodes[0]) == first
+
+
+def test_removed_objects_are_not_retained(cache):
+    stays, goes = a_node("n1"), a_node("n2")
+    encodings = cache.of(stays), cache.of(goes)
+    cache.forget_removed(Snapshot.of(stays), type(stays))
+    assert cache.of(stays) is encodings[0]
+    assert cache.of(goes) is not encodings[1]
