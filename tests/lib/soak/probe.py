@@ -32,7 +32,19 @@ def _on_signal(*_: object) -> None:
     os.rename(f"{path}.new", path)
 
 
+def _empty_bounded_caches() -> None:
+    """A cache with thousands of places fills during the whole run, which looks like a leak, and would hide one."""
+    for module in list(sys.modules.values()):
+        for value in list(vars(module).values()) if type(module) is type(sys) else ():
+            if type(value) is type(_libc) and value.cache_info().maxsize is not None:
+                value.cache_clear()
+    if interning := sys.modules.get("pyswarm.manager.store.interning"):
+        interning._parts.clear()
+    sys._clear_type_cache()
+
+
 def _report() -> dict[str, object]:
+    _empty_bounded_caches()
     if "pyswarm.manager.store.gc_tuning" in sys.modules:
         sys.modules["gc"].collect()
     gauges = {"Python blocks": sys.getallocatedblocks(), "heap": _trim_heap()}

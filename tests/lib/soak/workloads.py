@@ -28,7 +28,8 @@ RESIDENT = "resident"
 """A global service, in whose tasks commands are executed."""
 
 _SITE_PORT = 8099
-_SITE_DEPLOY_CYCLES = 10
+_SITE_DEPLOY_CYCLES = 3
+"""Often enough that the history of its tasks is full after the warm-up."""
 _CRASHES = 4
 _POLL_SECONDS = 0.3
 """Each poll is a process, on the cores that the daemons need."""
