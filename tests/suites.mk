@@ -142,6 +142,7 @@ test-images: test-prerequisites
 # Docker's real clients against our engine, compared with dockerd's recorded answers. OPTIONS=--short is CI's part.
 .PHONY: test-clients
 test-clients: test-prerequisites
+	@command -v npm > /dev/null || deploy/install-prerequisites.sh npm
 	@$(PY) tests/peers/docker_api/run.py $(OPTIONS)
 
 # The plans of `up` for the public projects of tests/peers/compose_projects.tsv, against Compose. Needs micromamba.

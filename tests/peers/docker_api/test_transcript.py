@@ -1,5 +1,6 @@
 """The comparison with dockerd's answers can fail, and every scenario has its recording. `run.py` plays them."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -12,6 +13,8 @@ from differences import Difference  # noqa: E402
 from transcript import answer_of, from_text, to_text, unexplained  # noqa: E402
 
 sys.path.remove(str(HERE))
+
+VERSION = r"\d+\.\d+\.\d+"
 
 
 def test_only_ids_and_times_are_ignored():
@@ -32,9 +35,31 @@ def test_a_difference_applies_only_to_its_own_command():
     assert unexplained("ps", ("| Path=a",), (), listed) == ["- | Path=a"]
 
 
-@pytest.mark.parametrize("scenario", sorted((HERE / "scenarios").glob("*.sh")), ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "scenario", sorted([*HERE.glob("scenarios/*.sh"), *HERE.glob("tools/*.sh")]), ids=lambda path: path.stem
+)
 def test_a_scenarios_recording_is_up_to_date(scenario: Path):
     text = (HERE / "recorded" / f"{scenario.stem}.txt").read_text()
     commands, recording = from_text(text)
     assert commands == [line for line in scenario.read_text().splitlines() if line and not line.startswith("#")]
     assert from_text(to_text(commands, recording)) == (commands, recording)
+
+
+@pytest.mark.parametrize("scenario", sorted(HERE.glob("tools/*.sh")), ids=lambda path: path.stem)
+def test_every_command_of_a_tool_succeeded_on_dockerd(scenario: Path):
+    lines = (HERE / "recorded" / f"{scenario.stem}.txt").read_text().splitlines()
+    assert not [line for line in lines if line.startswith("= ") or line == "| waited in vain"]
+
+
+@pytest.mark.parametrize("scenario", sorted(HERE.glob("tools/*.sh")), ids=lambda path: path.stem)
+def test_the_guide_names_the_versions_that_a_tools_scenario_runs_or_replays(scenario: Path):
+    guide = (HERE.parents[2] / "docs/guides/docker-clients.md").read_text()
+    run, _, replayed = guide.partition("never been run")
+    headline = scenario.read_text().splitlines()[0]
+    if headline.startswith("# Replays"):
+        versions, table = re.findall(VERSION, headline), replayed
+    else:
+        recording = (HERE / "recorded" / f"{scenario.stem}.txt").read_text()
+        versions, table = " ".join(re.findall(rf"(?m)^\| ((?:{VERSION} ?)+)$", recording)).split(), run
+    assert versions
+    assert set(versions) <= set(re.findall(VERSION, table))

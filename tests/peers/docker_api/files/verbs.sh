@@ -21,9 +21,9 @@ flat() {
 # show 'JQ FILTER' ARGUMENTS OF `docker`: a part of the first object that an inspect prints.
 show() { docker "${@:2}" | jq ".[0] | $1" | flat; }
 
-# eventually TEXT COMMAND…: repeat it until its output has the text, and print that output.
+# eventually TEXT COMMAND…: repeat it until its output has the text, for $PATIENCE seconds at most, and print that output.
 eventually() {
-  local said end=$((SECONDS + 40))
+  local said end=$((SECONDS + ${PATIENCE:-40}))
   until said=$("${@:2}" 2>&1); [[ $said == *"$1"* ]] || ((SECONDS > end)); do sleep 0.1; done
   echo "$said"
   [[ $said == *"$1"* ]] || echo "waited in vain"
