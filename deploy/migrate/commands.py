@@ -17,14 +17,14 @@ from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.deploy.migrate import switching
 from pyswarm.deploy.migrate.machines import Fleet, locked
 from pyswarm.deploy.migrate.options import with_fleet
-from pyswarm.deploy.migrate.planning import make_plan
+from pyswarm.deploy.migrate.plan.planning import make_plan
 from pyswarm.deploy.migrate.reading import read_inventory
 from pyswarm.deploy.migrate.report import show_plan
 
 _PACKAGE = "pyswarm.deploy.migrate"
 _LAZY = {
     "finish": Lazy(f"{_PACKAGE}.finish:finish", "Copy the data into pyswarm's storage, and leave Docker's swarm."),
-    "decrypt": Lazy(f"{_PACKAGE}.swarm_removal:decrypt", "Decrypt the archive of Docker's swarm."),
+    "decrypt": Lazy(f"{_PACKAGE}.docker.swarm_removal:decrypt", "Decrypt the archive of Docker's swarm."),
 }
 
 _stacks_argument = click.argument("stacks", metavar="[STACK...]", nargs=-1)
@@ -96,7 +96,7 @@ async def back(fleet: Fleet, timeout_seconds: int, force: bool, stacks: tuple[st
 @pass_settings
 def copy_volume(settings: Settings, name: str) -> None:
     require_linux()
-    from pyswarm.deploy.migrate.volume_copy import replace_with_copy  # it imports only on Linux
+    from pyswarm.deploy.migrate.target.volume_copy import replace_with_copy  # it imports only on Linux
 
     check_volume_name(name)
     replace_with_copy(settings.paths.volumes, name)

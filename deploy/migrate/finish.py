@@ -14,16 +14,16 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.common.retry import poll
 from pyswarm.common.values.human import size
-from pyswarm.deploy.migrate import volumes
-from pyswarm.deploy.migrate.checks import check_all_nodes_named, has_begun_leaving
-from pyswarm.deploy.migrate.holders import holder_names, remove_holders, running_containers
+from pyswarm.deploy.migrate.docker.holders import holder_names, remove_holders, running_containers
+from pyswarm.deploy.migrate.docker.swarm_removal import leave_swarm
 from pyswarm.deploy.migrate.machines import Fleet, Machine, locked
 from pyswarm.deploy.migrate.options import with_fleet
-from pyswarm.deploy.migrate.pausing import mounted_volumes, next_update_after_resume, paused, resumed
-from pyswarm.deploy.migrate.planning import make_plan
+from pyswarm.deploy.migrate.plan.checks import check_all_nodes_named, has_begun_leaving
+from pyswarm.deploy.migrate.plan.pausing import mounted_volumes, next_update_after_resume, paused, resumed
+from pyswarm.deploy.migrate.plan.planning import make_plan
 from pyswarm.deploy.migrate.reading import read_inventory
-from pyswarm.deploy.migrate.swarm_removal import leave_swarm
 from pyswarm.deploy.migrate.switching import check_switched
+from pyswarm.deploy.migrate.target import volumes
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, ResourceExhausted, SwarmError, Unavailable
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState

@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.compose import read_projects
+from pyswarm.deploy.migrate.docker.compose import read_projects
 from pyswarm.deploy.migrate.machines import Fleet, Machine
-from pyswarm.deploy.migrate.records import HOLDER_LABEL, DockerTask, Host, Inventory, Swarm, Target
-from pyswarm.deploy.migrate.swarm_specs import docker_service
+from pyswarm.deploy.migrate.plan.records import HOLDER_LABEL, DockerTask, Host, Inventory, Swarm, Target
+from pyswarm.deploy.migrate.plan.swarm_specs import docker_service
 from pyswarm.proto.errors import NotFound
 
 _UPDATING = ("updating", "paused", "rollback_started")

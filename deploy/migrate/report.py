@@ -14,7 +14,7 @@ import click
 from pyswarm.cli.atomic_file import write_private_files
 from pyswarm.common.node.addresses import with_port
 from pyswarm.common.printable import escape_line
-from pyswarm.deploy.migrate.records import Group, Inventory, Plan
+from pyswarm.deploy.migrate.plan.records import Group, Inventory, Plan
 from pyswarm.proto.errors import AlreadyExists
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
 from pyswarm.proto.model.spec import mounts_of

@@ -17,18 +17,19 @@ from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.records import StackDeploy
 from pyswarm.common.retry import poll
-from pyswarm.deploy.migrate import cluster, compose, images, payloads, swarm, volumes
-from pyswarm.deploy.migrate.checks import (
+from pyswarm.deploy.migrate.docker import compose, swarm
+from pyswarm.deploy.migrate.machines import Fleet
+from pyswarm.deploy.migrate.plan.checks import (
     changes_since_switch,
     check_not_finishing,
     missing_stacks,
     select_groups,
     service_names,
 )
-from pyswarm.deploy.migrate.machines import Fleet
-from pyswarm.deploy.migrate.planning import make_plan
+from pyswarm.deploy.migrate.plan.planning import make_plan
+from pyswarm.deploy.migrate.plan.records import Group, Inventory, Plan
 from pyswarm.deploy.migrate.reading import read_inventory
-from pyswarm.deploy.migrate.records import Group, Inventory, Plan
+from pyswarm.deploy.migrate.target import cluster, images, payloads, volumes
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.states import NodeState
 

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.checks import (
+from pyswarm.deploy.migrate.plan.checks import (
     LEAVING_LABEL,
     changes_since_switch,
     check_all_nodes_named,
@@ -13,8 +13,18 @@ from pyswarm.deploy.migrate.checks import (
     select_groups,
     services_in_group,
 )
-from pyswarm.deploy.migrate.pausing import paused
-from pyswarm.deploy.migrate.records import DockerService, Group, Host, Inventory, Plan, Stack, Swarm, Target, Volume
+from pyswarm.deploy.migrate.plan.pausing import paused
+from pyswarm.deploy.migrate.plan.records import (
+    DockerService,
+    Group,
+    Host,
+    Inventory,
+    Plan,
+    Stack,
+    Swarm,
+    Target,
+    Volume,
+)
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.routes import Route

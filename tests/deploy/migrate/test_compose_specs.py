@@ -8,9 +8,9 @@ from pyswarm.common.docker_api.container_networks_mounts import exposed_ports
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.specs.compose_labels import task_labels
 from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL
-from pyswarm.deploy.migrate.compose_containers import service_containers, start_order
-from pyswarm.deploy.migrate.compose_specs import translate_project
-from pyswarm.deploy.migrate.records import Host, Project
+from pyswarm.deploy.migrate.plan.compose_containers import service_containers, start_order
+from pyswarm.deploy.migrate.plan.compose_specs import translate_project
+from pyswarm.deploy.migrate.plan.records import Host, Project
 from pyswarm.proto.model.spec import Dependency, PortConfig, VolumeSpec
 from pyswarm.proto.model.states import PublishMode, RestartCondition, StartCondition
 

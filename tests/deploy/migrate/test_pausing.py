@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from pyswarm.deploy.migrate.pausing import mounted_volumes, next_update_after_resume, paused, resumed
+from pyswarm.deploy.migrate.plan.pausing import mounted_volumes, next_update_after_resume, paused, resumed
 from pyswarm.proto.model.spec import (
     Autoscale,
     ContainerSpec,

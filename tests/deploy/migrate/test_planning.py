@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.compose import parse_stack
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.planning import make_plan
-from pyswarm.deploy.migrate.records import DockerService, DockerTask, Group, Host, Inventory, Swarm, Target
+from pyswarm.deploy.migrate.plan.planning import make_plan
+from pyswarm.deploy.migrate.plan.records import DockerService, DockerTask, Group, Host, Inventory, Swarm, Target
 from pyswarm.deploy.migrate.report import plan_json, show_plan
 from pyswarm.proto.errors import AlreadyExists
 from pyswarm.proto.model.objects import STACK_LABEL

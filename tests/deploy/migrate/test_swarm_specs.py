@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.records import DockerService, DockerTask
-from pyswarm.deploy.migrate.swarm_specs import NO_NODE, docker_service, restored_spec, stopped_spec
+from pyswarm.deploy.migrate.plan.records import DockerService, DockerTask
+from pyswarm.deploy.migrate.plan.swarm_specs import NO_NODE, docker_service, restored_spec, stopped_spec
 
 ANONYMOUS = "a" * 64
 DATA = {"Type": "volume", "Source": "data", "Target": "/data"}

@@ -9,9 +9,9 @@ import pytest
 
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.agent_runtime.volume.volumes import DIRECTORY, Volumes
-from pyswarm.deploy.migrate import volume_copy
-from pyswarm.deploy.migrate.volume_copy import replace_with_copy
-from pyswarm.deploy.migrate.volumes import BORROWER_LABEL, COPIED_MARK, STAGING
+from pyswarm.deploy.migrate.target import volume_copy
+from pyswarm.deploy.migrate.target.volume_copy import replace_with_copy
+from pyswarm.deploy.migrate.target.volumes import BORROWER_LABEL, COPIED_MARK, STAGING
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 
 

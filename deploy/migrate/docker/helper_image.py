@@ -4,7 +4,7 @@ from contextlib import suppress
 from typing import Final
 
 from pyswarm.deploy.migrate.machines import Machine
-from pyswarm.deploy.migrate.records import HOLDER_LABEL
+from pyswarm.deploy.migrate.plan.records import HOLDER_LABEL
 from pyswarm.proto.errors import NotFound
 from pyswarm.worker.docker.engine.errors import EngineConflict
 

@@ -21,9 +21,9 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.dedicated_thread import run_in_dedicated_thread
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.retry import poll
-from pyswarm.deploy.migrate.checks import LEAVING_LABEL, has_begun_leaving
 from pyswarm.deploy.migrate.machines import Fleet, Machine
-from pyswarm.deploy.migrate.records import Inventory
+from pyswarm.deploy.migrate.plan.checks import LEAVING_LABEL, has_begun_leaving
+from pyswarm.deploy.migrate.plan.records import Inventory
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
 from pyswarm.worker.docker.engine.errors import EngineFailure
 

@@ -7,11 +7,12 @@ from typing import Any, Final
 import click
 
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate import compose, swarm_specs
-from pyswarm.deploy.migrate.compose_containers import is_stopped
-from pyswarm.deploy.migrate.holders import running_containers
+from pyswarm.deploy.migrate.docker import compose
+from pyswarm.deploy.migrate.docker.holders import running_containers
 from pyswarm.deploy.migrate.machines import Fleet, Machine
-from pyswarm.deploy.migrate.records import DockerService, Group
+from pyswarm.deploy.migrate.plan import swarm_specs
+from pyswarm.deploy.migrate.plan.compose_containers import is_stopped
+from pyswarm.deploy.migrate.plan.records import DockerService, Group
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.worker.docker.engine.errors import EngineFailure
 

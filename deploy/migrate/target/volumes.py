@@ -16,9 +16,9 @@ from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.retry import poll
-from pyswarm.deploy.migrate.holders import hold, remove_holders
+from pyswarm.deploy.migrate.docker.holders import hold, remove_holders
 from pyswarm.deploy.migrate.machines import Fleet, Machine
-from pyswarm.deploy.migrate.records import Group
+from pyswarm.deploy.migrate.plan.records import Group
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 from pyswarm.proto.model.spec import VolumeSpec, mounts_of
 from pyswarm.proto.v1 import runtime_pb2 as pb

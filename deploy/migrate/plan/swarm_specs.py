@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.records import DockerService, DockerTask
+from pyswarm.deploy.migrate.plan.records import DockerService, DockerTask
 
 LABEL: Final = "pyswarm.migrate.stopped"
 NO_NODE: Final = "node.id==switched-to-pyswarm"

@@ -10,9 +10,14 @@ from typing import Final
 
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.helper_image import HELPER_LABELS, import_helper_image, program_mounts, remove_helper_image
+from pyswarm.deploy.migrate.docker.helper_image import (
+    HELPER_LABELS,
+    import_helper_image,
+    program_mounts,
+    remove_helper_image,
+)
 from pyswarm.deploy.migrate.machines import Machine
-from pyswarm.deploy.migrate.records import HOLDER_LABEL
+from pyswarm.deploy.migrate.plan.records import HOLDER_LABEL
 from pyswarm.proto.errors import NotFound, SwarmError
 from pyswarm.worker.docker.engine.errors import EngineConflict
 

@@ -16,9 +16,14 @@ from pyswarm.cli.input_files import read_bytes
 from pyswarm.common.docker_api.cluster.payload_json import P
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.retry import poll
-from pyswarm.deploy.migrate.helper_image import HELPER_LABELS, import_helper_image, program_mounts, remove_helper_image
+from pyswarm.deploy.migrate.docker.helper_image import (
+    HELPER_LABELS,
+    import_helper_image,
+    program_mounts,
+    remove_helper_image,
+)
 from pyswarm.deploy.migrate.machines import Fleet, Machine
-from pyswarm.deploy.migrate.records import Inventory
+from pyswarm.deploy.migrate.plan.records import Inventory
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Config, Secret
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec

@@ -5,8 +5,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.deploy.migrate.pausing import PAUSED_LABEL
-from pyswarm.deploy.migrate.records import Group, Inventory, Plan, Stack
+from pyswarm.deploy.migrate.plan.pausing import PAUSED_LABEL
+from pyswarm.deploy.migrate.plan.records import Group, Inventory, Plan, Stack
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec

@@ -19,7 +19,7 @@ from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.volumes import SEAL, read_volume, write_volume
 from pyswarm.common.atomic_file import Sync, atomic_write, sync_directory
-from pyswarm.deploy.migrate.volumes import BORROWER_LABEL, COPIED_MARK, STAGING
+from pyswarm.deploy.migrate.target.volumes import BORROWER_LABEL, COPIED_MARK, STAGING
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 
 UNMOUNT_SECONDS: Final = 10.0

@@ -23,7 +23,7 @@ from pyswarm.common.specs.privileges import task_privileges
 from pyswarm.common.template.placeholders import escape_placeholders
 from pyswarm.common.validation.specs import service_problems
 from pyswarm.common.values.object_name import stack_service_name
-from pyswarm.deploy.migrate.compose_containers import (
+from pyswarm.deploy.migrate.plan.compose_containers import (
     LABEL_PREFIX,
     ComposeContainer,
     compose_label,
@@ -31,7 +31,7 @@ from pyswarm.deploy.migrate.compose_containers import (
     service_containers,
     start_order,
 )
-from pyswarm.deploy.migrate.records import ANONYMOUS_VOLUME, Host, Project, Volume
+from pyswarm.deploy.migrate.plan.records import ANONYMOUS_VOLUME, Host, Project, Volume
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model import spec as model
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, OVERLAY, NetworkReference, NetworkSpec, Subnet

@@ -16,7 +16,7 @@ from pyswarm.cli.compose.endpoints import LOOPBACK_KEY
 from pyswarm.cli.kubernetes.nodes import Value, table
 from pyswarm.common.specs.device_text import device_text
 from pyswarm.common.values.units import format_duration, format_nano_cpus
-from pyswarm.deploy.migrate.records import Stack
+from pyswarm.deploy.migrate.plan.records import Stack
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import Confinement, Tuning
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, OVERLAY, NetworkSpec

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.records import Project
+from pyswarm.deploy.migrate.plan.records import Project
 
 LABEL_PREFIX: Final = "com.docker.compose."
 _MARKED_NAME: Final = re.compile(r"(.+)\.pyswarm-(running|stopped)-([a-z-]+)-([0-9]+)")

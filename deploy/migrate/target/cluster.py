@@ -18,9 +18,9 @@ from pyswarm.cli.progress.follow import follow, prepare_goal
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.records import StackDeploy
 from pyswarm.common.clients.image_pinning import ALWAYS
-from pyswarm.deploy.migrate.checks import missing_stacks, service_names, services_in_group
 from pyswarm.deploy.migrate.machines import Fleet
-from pyswarm.deploy.migrate.records import MARKER_PREFIX, Group
+from pyswarm.deploy.migrate.plan.checks import missing_stacks, service_names, services_in_group
+from pyswarm.deploy.migrate.plan.records import MARKER_PREFIX, Group
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.spec import ConfigSpec

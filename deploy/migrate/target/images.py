@@ -12,7 +12,7 @@ from pyswarm.cli.commands.images.cluster_images import PUSH_TIMEOUT_SECONDS
 from pyswarm.common.clients.image_offers import ImageOffers
 from pyswarm.common.retry import poll
 from pyswarm.deploy.migrate.machines import Fleet, Machine
-from pyswarm.deploy.migrate.records import Group, Image
+from pyswarm.deploy.migrate.plan.records import Group, Image
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Unavailable
 
 _LOAD_SECONDS: Final = 3600.0

@@ -8,9 +8,14 @@ from typing import Final
 
 from pyswarm.common.dedicated_task import run_together
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.compose_containers import ComposeContainer, compose_label, service_containers, start_order
 from pyswarm.deploy.migrate.machines import Machine
-from pyswarm.deploy.migrate.records import Project
+from pyswarm.deploy.migrate.plan.compose_containers import (
+    ComposeContainer,
+    compose_label,
+    service_containers,
+    start_order,
+)
+from pyswarm.deploy.migrate.plan.records import Project
 from pyswarm.proto.errors import FailedPrecondition
 
 _WAIT_SECONDS: Final = 120.0

@@ -21,9 +21,9 @@ from pyswarm.common.specs.constraint import parse_constraint, preference_warning
 from pyswarm.common.template.placeholders import expand_placeholders, fields_used
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.specs import validate_service_spec
-from pyswarm.deploy.migrate.compose_containers import is_stopped
-from pyswarm.deploy.migrate.compose_specs import translate_project
-from pyswarm.deploy.migrate.records import (
+from pyswarm.deploy.migrate.plan.compose_containers import is_stopped
+from pyswarm.deploy.migrate.plan.compose_specs import translate_project
+from pyswarm.deploy.migrate.plan.records import (
     ANONYMOUS_VOLUME,
     DockerService,
     Group,

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from pyswarm.deploy.migrate.records import MARKER_PREFIX, Group, Host, Inventory, Plan, Stack
-from pyswarm.deploy.migrate.stack_file import stack_of
-from pyswarm.deploy.migrate.translation import Translation
+from pyswarm.deploy.migrate.plan.records import MARKER_PREFIX, Group, Host, Inventory, Plan, Stack
+from pyswarm.deploy.migrate.plan.stack_file import stack_of
+from pyswarm.deploy.migrate.plan.translation import Translation
 from pyswarm.proto.model.networks import BUILT_IN
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import MountType
