@@ -40,6 +40,9 @@ STACK_LABEL = "com.docker.stack.namespace"
 PROJECT_LABEL = "com.docker.compose.project"
 """On the services that `up` deploys: the name of their Compose project."""
 
+FIRST_START_LABEL = "pyswarm.first-start"
+"""On a service: the Unix time before which a new slot's task does not start, as if its restart delay ended then."""
+
 VERSION_OF_LABEL = "pyswarm.version-of"
 VERSION_LABEL = "pyswarm.version"
 """Labels for the base name and number of a secret's or config's version. The first version has neither."""

@@ -34,6 +34,7 @@ from pyswarm.manager.core.orchestrator.moves.volume_moves import (
 )
 from pyswarm.manager.core.orchestrator.restart import (
     RestartDecision,
+    first_start_time,
     restart_after_exit,
     restart_after_node_loss,
     retry_after_node_fault,
@@ -352,8 +353,9 @@ class _Pass:
         elif step.add:
             replicas = "1 replica" if desired == 1 else f"{desired} replicas"
             origin = self._replica_count_source()
+            start_after = first_start_time(self.service, now=self.now)
             for number in step.add:
-                self._create(number, "", self.now, f"the service needs {replicas} ({origin})")
+                self._create(number, "", start_after, f"the service needs {replicas} ({origin})")
             self.reasons.append(f"{len(slots)} of {desired} slots filled")
 
     def _replica_count_source(self) -> str:
@@ -374,9 +376,10 @@ class _Pass:
                 why = f"its node is no longer eligible for this service (index {node.version})"
                 for task in slot.tasks:
                     self._set_desired_state(task, TaskState.REMOVE, why)
+        first_start = first_start_time(self.service, now=self.now)
         for node in self.snapshot.nodes():
             slot_or_none = slots.get(node.id)
-            start_after = self.now if slot_or_none is None else self._next_start_time(slot_or_none)
+            start_after = first_start if slot_or_none is None else self._next_start_time(slot_or_none)
             can_start = accepts_new_tasks(node)
             if start_after is not None and can_start and self._is_eligible(node) and self._supports(node):
                 self._create(0, node.id, start_after, f"one task per node (index {node.version})")

@@ -8,10 +8,11 @@ from itertools import takewhile
 
 from msgspec import Struct
 
+from pyswarm.common.values.units import whole_number
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.tasks.conditions import counts_as_attempt, is_node_fault, was_withdrawn
-from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.objects import FIRST_START_LABEL, Service, Task
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition, TaskState
 
@@ -26,6 +27,13 @@ class RestartDecision(Struct, frozen=True):
 
     start_after: float | None
     why: str
+
+
+def first_start_time(service: Service, *, now: float) -> float:
+    """Return when the first task of a slot may start. A migrated service may be in the middle of its restart delay."""
+    text = service.spec.labels.get(FIRST_START_LABEL)
+    start_at = (text and whole_number(text, maximum=2**40)) or 0
+    return max(now, min(start_at, now + service.spec.task_template.restart_policy.delay_seconds))
 
 
 def restart_after_node_loss(policy: RestartPolicy, *, now: float, why: str) -> RestartDecision:

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.restart import delay_of, restart_after_exit
 from pyswarm.manager.core.orchestrator.slots import slot_of
-from pyswarm.proto.model.objects import Task, TaskStatus
-from pyswarm.proto.model.spec import RestartPolicy
+from pyswarm.proto.model.objects import FIRST_START_LABEL, Task, TaskStatus
+from pyswarm.proto.model.spec import GlobalMode, RestartPolicy, ServiceMode
 from pyswarm.proto.model.states import RestartCondition, TaskState
 
 WEB = a_service("web")
@@ -30,6 +30,23 @@ def waits(policy: RestartPolicy, *tasks: Task) -> float | None:
 @pytest.mark.parametrize(("crashes", "seconds"), [(1, 5), (2, 10), (3, 20), (4, 40), (5, 60), (9, 60)])
 def test_a_crash_loop_waits_twice_as_long_each_time_up_to_a_limit(crashes: int, seconds: float):
     assert waits(RestartPolicy(), *(dead(n, at=1000.0 + 100 * n) for n in range(crashes))) == seconds
+
+
+@pytest.mark.parametrize("is_global", [False, True])
+@pytest.mark.parametrize(("offset", "seconds"), [(600, 600), (-600, 0), (10**6, 3600), (None, 0)])
+def test_a_first_task_waits_for_its_label_but_no_longer_than_the_restart_delay(is_global, offset, seconds):
+    world, spec = World(nodes=1), a_service_spec("web")
+    start = world.clock.now()
+    spec = replace(
+        spec,
+        labels={FIRST_START_LABEL: "soon" if offset is None else f"{start + offset:.0f}"},
+        mode=ServiceMode(global_mode=GlobalMode()) if is_global else spec.mode,
+        task_template=replace(spec.task_template, restart_policy=RestartPolicy(delay_seconds=3600)),
+    )
+    world.create(spec)
+    while not world.running("web"):
+        assert world.round() is not None
+    assert world.clock.now() - start == pytest.approx(seconds, abs=30)
 
 
 def test_a_policy_without_delay_restarts_at_once_and_backs_off_all_the_same():
