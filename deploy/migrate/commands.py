@@ -2,24 +2,31 @@
 
 import asyncio
 import os
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import click
+import msgspec
 
+from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.platforms import require_linux
 from pyswarm.common.values.volume_name import check_volume_name
-from pyswarm.deploy.migrate import switching
+from pyswarm.deploy.migrate import going_back, switching
 from pyswarm.deploy.migrate.machines import Fleet, locked
 from pyswarm.deploy.migrate.options import with_fleet
 from pyswarm.deploy.migrate.plan.planning import make_plan
+from pyswarm.deploy.migrate.plan.sites import Site, parse_url
+from pyswarm.deploy.migrate.preflight import checked_plan
+from pyswarm.deploy.migrate.probes import statuses_of
 from pyswarm.deploy.migrate.reading import read_inventory
 from pyswarm.deploy.migrate.report import show_plan
+from pyswarm.proto.errors import InvalidArgument
 
 _PACKAGE = "pyswarm.deploy.migrate"
 _LAZY = {
@@ -35,7 +42,7 @@ _timeout_option = click.option(
     default=switching.HEALTH_SECONDS,
     show_default=True,
     metavar="SECONDS",
-    help="How long the services may take to become healthy",
+    help="How long the services may take to become healthy, and then the sites to answer",
 )
 
 
@@ -53,7 +60,8 @@ def migrate() -> None:
 @with_fleet
 async def plan(fleet: Fleet, format_: str | None, output: Path | None, overwrite: bool) -> None:
     inventory = await read_inventory(fleet)
-    show_plan(inventory, make_plan(inventory), format_=format_ or "", output=output, overwrite=overwrite)
+    checked = await checked_plan(fleet, inventory, make_plan(inventory))
+    show_plan(inventory, checked, format_=format_ or "", output=output, overwrite=overwrite)
 
 
 def _parse_sources(_context: click.Context, _option: click.Parameter, texts: tuple[str, ...]) -> dict[str, Path]:
@@ -64,7 +72,9 @@ def _parse_sources(_context: click.Context, _option: click.Parameter, texts: tup
     return {name: Path(file) for name, file in pairs}
 
 
-@migrate.command(help="Move stacks and Compose projects to pyswarm. Without names, all move. Failed ones switch back.")
+@migrate.command(
+    help="Move stacks, projects and containers to pyswarm. Without names, all move. Failed ones switch back."
+)
 @_timeout_option
 @click.option(
     "--secret-source",
@@ -74,21 +84,32 @@ def _parse_sources(_context: click.Context, _option: click.Parameter, texts: tup
     metavar="NAME=FILE",
     help="The template of a templated secret, which Docker does not reveal",
 )
+@click.option("--check", "urls", multiple=True, metavar="URL", help="Switch back unless this URL still answers")
+@click.option("--no-site-checks", is_flag=True, help="Do not request the published ports and routed host names")
 @_stacks_argument
 @with_fleet
-async def switch(fleet: Fleet, timeout_seconds: int, sources: dict[str, Path], stacks: tuple[str, ...]) -> None:
+async def switch(
+    fleet: Fleet,
+    *,
+    timeout_seconds: int,
+    sources: dict[str, Path],
+    urls: tuple[str, ...],
+    no_site_checks: bool,
+    stacks: tuple[str, ...],
+) -> None:
+    options = switching.SwitchOptions(timeout_seconds, sources, tuple(map(parse_url, urls)), not no_site_checks)
     async with _moving(fleet):
-        await switching.switch(fleet, stacks, sources=sources, timeout_seconds=timeout_seconds)
+        await switching.switch(fleet, stacks, options)
 
 
-@migrate.command(help="Return stacks and Compose projects to Docker, with their data. Without names, all return.")
+@migrate.command(help="Return stacks, projects and containers to Docker, with their data. Without names, all return.")
 @_timeout_option
 @click.option("--force", is_flag=True, help="Discard the changes that were made to the services in pyswarm")
 @_stacks_argument
 @with_fleet
 async def back(fleet: Fleet, timeout_seconds: int, force: bool, stacks: tuple[str, ...]) -> None:
     async with _moving(fleet):
-        await switching.back(fleet, stacks, force=force, timeout_seconds=timeout_seconds)
+        await going_back.back(fleet, stacks, force=force, timeout_seconds=timeout_seconds)
 
 
 @migrate.command("copy-volume", hidden=True, help="Replace a borrowed volume with a copy. `finish` runs this.")
@@ -100,6 +121,17 @@ def copy_volume(settings: Settings, name: str) -> None:
 
     check_volume_name(name)
     replace_with_copy(settings.paths.volumes, name)
+
+
+@migrate.command(hidden=True, help="Request the sites on standard input, and print their statuses. `switch` runs this.")
+def probe() -> None:
+    try:
+        sites = msgspec.json.decode(sys.stdin.buffer.read(), type=list[Site])
+    except msgspec.DecodeError as error:
+        raise InvalidArgument(
+            f"invalid list of sites: {error}", remedy="Run `pyswarm migrate switch` instead."
+        ) from None
+    click.echo(msgspec.json.encode(run(statuses_of(sites))))
 
 
 @asynccontextmanager

@@ -13,25 +13,24 @@ import click
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.common.retry import poll
-from pyswarm.common.values.human import size
 from pyswarm.deploy.migrate.docker.holders import holder_names, remove_holders, running_containers
 from pyswarm.deploy.migrate.docker.swarm_removal import leave_swarm
 from pyswarm.deploy.migrate.machines import Fleet, Machine, locked
 from pyswarm.deploy.migrate.options import with_fleet
-from pyswarm.deploy.migrate.plan.checks import check_all_nodes_named, has_begun_leaving
+from pyswarm.deploy.migrate.plan.checks import check_all_nodes_named, has_begun_leaving, needs_swarm
+from pyswarm.deploy.migrate.plan.compose_containers import original_name
 from pyswarm.deploy.migrate.plan.pausing import mounted_volumes, next_update_after_resume, paused, resumed
 from pyswarm.deploy.migrate.plan.planning import make_plan
+from pyswarm.deploy.migrate.plan.records import TASK_ID_LABEL
 from pyswarm.deploy.migrate.reading import read_inventory
 from pyswarm.deploy.migrate.switching import check_switched
-from pyswarm.deploy.migrate.target import volumes
-from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, ResourceExhausted, SwarmError, Unavailable
+from pyswarm.deploy.migrate.target import standalone, volumes
+from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError, Unavailable
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState
 
-SPARE_BYTES: Final = 256 * 1024 * 1024
 _STOP_SECONDS: Final = 600.0
 _UPDATE_SECONDS: Final = 30.0
-_SPACE_SCRIPT: Final = 'df -B1 --output=avail "$1" | tail -n 1; shift; du -scB1 -D "$@" | tail -n 1 | cut -f 1'
 _DEFAULT_PORTS_TEXT: Final = """\
 If you gave pyswarm other ports, run this on each node, one manager at a time, to return to the defaults:
     pyswarm node update --advertise-addr :2377 --raft-port 7946 self
@@ -54,18 +53,21 @@ async def finish(fleet: Fleet, *, yes: bool, archive: Path | None, key_file: Pat
         for machine, borrowed in await volumes.borrowed_volumes(fleet):
             for volume in borrowed:
                 await volumes.clear_interrupted_copy(machine, volume)
-        await _edit_services(fleet, resumed)
+        await _resume(fleet)
         inventory = await read_inventory(fleet)
         if not has_begun_leaving(inventory):
             check_all_nodes_named(inventory)
             plan = make_plan(inventory)
             if plan.blockers:
                 raise FailedPrecondition("\n".join(plan.blockers), remedy="")
-            for group in plan.groups:
+            groups = [group for group in plan.groups if not group.may_stay or needs_swarm(group, inventory)]
+            if staying := [group.name for group in plan.groups if group not in groups]:
+                echo_warnings([f"these containers are not switched, and still need dockerd: {', '.join(staying)}"])
+            for group in groups:
                 await check_switched(fleet, group)
                 await volumes.borrow_again(fleet, group)
             await _copy_volumes(fleet)
-            for group in plan.groups:
+            for group in groups:
                 await check_switched(fleet, group)
             await _replace_paused_previous_specs(fleet)
         await leave_swarm(fleet, inventory, yes=yes, archive=archive, key_file=key_file)
@@ -81,11 +83,20 @@ async def _release_old_copies(machine: Machine) -> None:
     marks = await machine.run(*find, action="list Docker's volumes")
     names = sorted(mark.partition("/")[0] for mark in marks.decode().split())
     await remove_holders(machine, names)
+    query = {"all": "1", "filters": json.dumps({"volume": names})}
+    replaced = []
+    for item in (
+        await machine.engine.get_list("/containers/json", action="list containers", query=query) if names else ()
+    ):
+        name = min(item.texts("Names"), key=len)[1:]
+        if original_name(name) != name or TASK_ID_LABEL in item.text_map("Labels"):
+            replaced.append(name)
+        elif used := sorted({mount.text("Name") for mount in item.each("Mounts")}.intersection(names)):
+            echo_warnings([f"Docker's container {name} on {machine.name} mounts the old copy of {', '.join(used)}"])
+            names = [other for other in names if other not in used]
     if names:
-        query = {"all": "1", "filters": json.dumps({"volume": names})}
-        containers = await machine.engine.get_list("/containers/json", action="list containers", query=query)
-        users = sorted(min(container.texts("Names"), key=len)[1:] for container in containers)
-        removal = f"docker rm {shlex.join(users)} && " if users else ""
+        # With --force, it is no error that Swarm has removed its own containers meanwhile.
+        removal = f"docker rm --force {shlex.join(sorted(replaced))} && " if replaced else ""
         click.echo(f"To delete Docker's old copies on {machine.name}: {removal}docker volume rm {shlex.join(names)}")
     # Such as those of anonymous volumes that Docker has replaced. They stay, because the data may exist only there.
     if holders := await holder_names(machine):
@@ -99,41 +110,37 @@ async def _copy_volumes(fleet: Fleet) -> None:
     """Copy the volumes of one service at a time, so that the others keep running."""
     sources = await volumes.borrowed_volumes(fleet)
     for machine, borrowed in sources:
-        await _check_space(machine, [volume.options["device"] for volume in borrowed])
+        await volumes.check_space(machine, [volume.options["device"] for volume in borrowed])
     pending = {volume.name for _, borrowed in sources for volume in borrowed}
     while pending:
         used = (mounted_volumes(row.spec, pending) for row in await fleet.cluster.services())
         names = set(next(filter(None, used), pending))
-        click.echo(f"Copying {', '.join(sorted(names))}; the services that mount them are stopped meanwhile")
+        click.echo(f"Copying {', '.join(sorted(names))}; whatever mounts them is stopped meanwhile")
         try:
             await _pause_users(fleet, names)
             for machine, borrowed in sources:
+                await standalone.pause_users(fleet, machine, names.intersection(volume.name for volume in borrowed))
                 for volume in (volume for volume in borrowed if volume.name in names):
                     await _copy(machine, volume.name, volume.options["device"])
         except SwarmError:
-            await _edit_services(fleet, resumed)
+            await _resume(fleet)
             raise
         except asyncio.CancelledError:
             click.echo("Services may still be stopped. Run the same command again to continue.", err=True)
             raise
-        await _edit_services(fleet, resumed)
+        await _resume(fleet)
         pending -= names
 
 
-async def _check_space(machine: Machine, directories: Collection[str]) -> None:
-    command = ("sh", "-c", _SPACE_SCRIPT, "sh", str(machine.paths.volumes), *directories)
-    output = await machine.run(*command, action="measure the volumes", seconds=volumes.COPY_SECONDS)
-    free_bytes, used_bytes = map(int, output.split())
-    if free_bytes < used_bytes + SPARE_BYTES:
-        raise ResourceExhausted(
-            f"the copies of the volumes on {machine.name} need {size(used_bytes + SPARE_BYTES)}, but "
-            f"{machine.paths.volumes} has {size(free_bytes)} free",
-            remedy="Add or free disk space there. Do not prune Docker's containers or volumes: they have the data.",
-        )
+async def _resume(fleet: Fleet) -> None:
+    await _edit_services(fleet, resumed)
+    await standalone.resume(fleet)
 
 
 async def _pause_users(fleet: Fleet, names: Collection[str]) -> None:
-    ids = await _edit_services(fleet, lambda spec: paused(spec) if mounted_volumes(spec, names) else spec)
+    users = [row.service for row in await fleet.cluster.services() if mounted_volumes(row.spec, names)]
+    tasks = {user.spec.name: (await fleet.cluster.tasks(service_ids=[user.id])).tasks for user in users}
+    ids = await _edit_services(fleet, lambda spec: paused(spec, tasks[spec.name]) if spec.name in tasks else spec)
     node_ids = [machine.node_id for machine in fleet.machines if machine.node_id]
 
     async def have_stopped() -> bool:

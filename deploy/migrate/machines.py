@@ -15,9 +15,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from tempfile import TemporaryDirectory
-from typing import Final
+from typing import Any, Final
 
+from pyswarm.cli.client.containers import ContainersClient
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.runtime import RuntimeClient, runtime_channel
+from pyswarm.cli.client.standalone import StandaloneClient
+from pyswarm.cli.client.worker import worker_channel
 from pyswarm.cli.settings import Settings
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.exception_groups import first_error
@@ -36,6 +40,32 @@ _LOCK_SCRIPT: Final = 'mkdir -p "${1%/*}"; exec 9> "$1"; flock --wait "$3" 9 && 
 _IDENTITY_SCRIPT: Final = 'echo "${PYSWARM_ROOT:-/}"; cat "${PYSWARM_ROOT:-}/var/lib/pyswarm/node.json" || true'
 
 
+class NodeClients:
+    """Clients of a node's daemons. They connect once, because each connection to a remote machine starts a relay."""
+
+    def __init__(self, stack: AsyncExitStack, settings: Settings) -> None:
+        self._stack, self._settings = stack, settings
+        self._runtime: Any = None
+        self._worker: Any = None
+
+    async def runtime_channel(self) -> Any:
+        self._runtime = self._runtime or await self._stack.enter_async_context(runtime_channel(self._settings))
+        return self._runtime
+
+    async def worker_channel(self) -> Any:
+        self._worker = self._worker or await self._stack.enter_async_context(worker_channel(self._settings))
+        return self._worker
+
+    async def runtime(self) -> RuntimeClient:
+        return RuntimeClient(await self.runtime_channel())
+
+    async def containers(self) -> ContainersClient:
+        return ContainersClient(await self.runtime_channel(), self._settings)
+
+    async def standalone(self) -> StandaloneClient:
+        return StandaloneClient(await self.worker_channel())
+
+
 @dataclass(frozen=True, kw_only=True)
 class Machine:
     """`name` is the value of `--machine`. `node_id` is its pyswarm node, or "" if it has not joined a cluster.
@@ -51,6 +81,7 @@ class Machine:
     docker_api_version: str
     docker_socket: str
     settings: Settings
+    clients: NodeClients
     paths: NodePaths
     node_id: str
     cluster_id: str
@@ -161,6 +192,7 @@ async def _connect(
         docker_api_version=(await engine.get("/version", action="report its version")).text("ApiVersion"),
         docker_socket=docker_socket,
         settings=Settings(local_paths),
+        clients=NodeClients(stack, Settings(local_paths)),
         paths=paths,
         node_id=node.text("node_id"),
         cluster_id=node.text("cluster_id"),

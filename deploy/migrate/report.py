@@ -15,6 +15,7 @@ from pyswarm.cli.atomic_file import write_private_files
 from pyswarm.common.node.addresses import with_port
 from pyswarm.common.printable import escape_line
 from pyswarm.deploy.migrate.plan.records import Group, Inventory, Plan
+from pyswarm.deploy.migrate.plan.sites import find_sites
 from pyswarm.proto.errors import AlreadyExists
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
 from pyswarm.proto.model.spec import mounts_of
@@ -39,6 +40,7 @@ def plan_json(inventory: Inventory, plan: Plan) -> dict[str, Any]:
     used_volumes = {(volume.machine, volume.docker.text("Name")) for group in groups for volume in group.volumes}
     specs = [*(spec for group in groups for spec in group.services), *(s.spec for s in inventory.target.services)]
     mounted = {mount.source for spec in specs for mount in mounts_of(spec.task_template)}
+    sites = find_sites(inventory)
     used_networks = {network.name for group in groups for network in group.networks} | {"host", "bridge"}
     return {
         "Groups": [_group_json(group) for group in groups],
@@ -58,6 +60,10 @@ def plan_json(inventory: Inventory, plan: Plan) -> dict[str, Any]:
             for node in swarm.nodes
             if (labels := node.inner("Spec").text_map("Labels"))
         },
+        "Checks": {
+            "Ports": [str(port) for port in sorted({site.port for site in sites if not site.host})],
+            "Hosts": sorted({site.host for site in sites if site.host}),
+        },
         "Differences": plan.differences,
         "Blockers": plan.blockers,
         "Commands": [{"Machine": machine, "Arguments": words} for machine, words in _cluster_commands(inventory)],
@@ -69,7 +75,8 @@ def _group_json(group: Group) -> dict[str, Any]:
     return {
         "Members": group.members,
         "State": "blocked" if group.blockers else "stopped in Docker" if group.is_stopped else "ready",
-        "Projects": [f"{project.name} on {project.machine}" for project in group.projects],
+        "Projects": [f"{project.name} on {project.machine}" for project in group.projects if not project.is_standalone],
+        "Containers": [f"{project.name} on {project.machine}" for project in group.projects if project.is_standalone],
         "Services": sorted({*(spec.name for spec in group.services), *(s.name for s in group.docker_services)}),
         "Images": sorted({spec.task_template.container_spec.image for spec in group.services}),
         "Networks": [network.name for network in group.networks],
@@ -96,6 +103,7 @@ def _lines(report: Mapping[str, Any]) -> Iterator[str]:
         ("Node labels, which are copied:", _fields(report["NodeLabels"]), ""),
         ("Unused, and copied with the last group:", _fields(report["Unused"]), ""),
         ("Unused, and left in Docker:", _fields(report["LeftInDocker"]), ""),
+        ("What answers before a switch must answer after it:", _fields(report["Checks"]), ""),
         ("Will differ in general:", report["Differences"], "  - "),
         ("Nothing can be switched yet:", report["Blockers"], "  - "),
         ("Form the cluster, as root; replace TOKEN with the output of the command before it:", commands, "  "),

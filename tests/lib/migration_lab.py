@@ -267,7 +267,11 @@ class DockerSite:
         sshd_config = inside(host, Path("/run/sshd_config"))
         sshd_config.write_text(_SSH_SERVER.format(folder=self.folder / "ssh", **host.environment()))
         host.run("/usr/sbin/sshd", "-f", "/run/sshd_config", "-E", str(host.state / "var/log/sshd.log"))
-        settings = {"data-root": str(host.state / "docker"), "cgroup-parent": f"/{_docker_cgroup(host)}"}
+        settings: dict[str, object] = {
+            "data-root": str(host.state / "docker"),
+            "cgroup-parent": f"/{_docker_cgroup(host)}",
+        }
+        settings["insecure-registries"] = [REGISTRY]
         (host.state / "daemon.json").write_text(json.dumps(settings))
         self.start_dockerd(host)
         self.load_image(busybox_image(), BUSYBOX_IMAGE, on=host.name)

@@ -8,54 +8,21 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.docker.helper_image import (
-    HELPER_LABELS,
-    import_helper_image,
-    program_mounts,
-    remove_helper_image,
-)
+from pyswarm.deploy.migrate.docker.helper_image import create_sleeper, remove_helper_image
 from pyswarm.deploy.migrate.machines import Machine
 from pyswarm.deploy.migrate.plan.records import HOLDER_LABEL
-from pyswarm.proto.errors import NotFound, SwarmError
-from pyswarm.worker.docker.engine.errors import EngineConflict
+from pyswarm.proto.errors import NotFound
 
 _PREFIX: Final = "pyswarm-holds-"
-_SLEEP_SECONDS: Final = 2**31 - 1
 
 
 async def hold(machine: Machine, name: str) -> None:
     """Create and start the holder of Docker's volume, unless it runs. Raises NotFound if there is no such volume."""
     # Creating a container would also create a volume that has vanished since the inventory, empty.
     await machine.engine.get(f"/volumes/{name}", action=f"find volume {name}")
-    holder, action = _PREFIX + name, f"hold volume {name}"
-    with suppress(NotFound):
-        if (await machine.engine.get(f"/containers/{holder}/json", action=action)).inner("State").flag("Running"):
-            return
     mount = {"Type": "volume", "Source": name, "Target": "/data", "ReadOnly": True, "VolumeOptions": {"NoCopy": True}}
-    body = {
-        "Image": await import_helper_image(machine),
-        "Cmd": ["/bin/sleep", str(_SLEEP_SECONDS)],
-        "User": "65534:65534",
-        "StopSignal": "SIGKILL",  # as process 1, `sleep` would ignore SIGTERM and delay every shutdown
-        "Labels": HELPER_LABELS,
-        "HostConfig": {
-            "Mounts": [mount, *await program_mounts(machine)],
-            "RestartPolicy": {"Name": "always"},
-            "NetworkMode": "none",
-            "ReadonlyRootfs": True,
-            "CapDrop": ["ALL"],
-            "SecurityOpt": ["no-new-privileges"],
-            "LogConfig": {"Type": "none"},
-        },
-    }
-    with suppress(EngineConflict):
-        await machine.engine.call("POST", "/containers/create", action=action, query={"name": holder}, body=body)
-    try:
-        await machine.engine.call("POST", f"/containers/{holder}/start", action=f"start container {holder}")
-    except SwarmError as error:  # it must not prevent `back`, and a stopped holder still stops a volume prune
-        echo_warnings([f"do not run `docker system prune` on {machine.name}, or {name} may be lost: {error.message}"])
+    await create_sleeper(machine, _PREFIX + name, {}, [mount])
 
 
 async def remove_holders(machine: Machine, docker_names: Iterable[str]) -> None:

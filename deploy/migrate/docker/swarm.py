@@ -1,4 +1,4 @@
-"""Stop and start a group's services and Compose projects in Docker, and find out what still runs there."""
+"""Stop and start a group's services and containers in Docker, and find out what still runs there."""
 
 import asyncio
 from collections.abc import Callable
@@ -7,7 +7,7 @@ from typing import Any, Final
 import click
 
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.docker import compose
+from pyswarm.deploy.migrate.docker import compose, guards
 from pyswarm.deploy.migrate.docker.holders import running_containers
 from pyswarm.deploy.migrate.machines import Fleet, Machine
 from pyswarm.deploy.migrate.plan import swarm_specs
@@ -39,16 +39,41 @@ async def open_connections(fleet: Fleet, group: Group) -> None:
 
 async def stop(fleet: Fleet, group: Group) -> None:
     """Stop the group. The services' containers exit later."""
-    for service in services_of(group):
+    # A run that swarm-cronjob has just started fails the switch, which had better happen before anything is stopped.
+    for service in sorted(services_of(group), key=lambda service: not service.is_cronjob):
 
         def stopped(current: JsonObject, service: DockerService = service) -> dict[str, Any] | None:
             record = swarm_specs.docker_service(current, service.tasks)
-            if record.spec.sent != service.spec.sent:
+            if not record.is_stopped and record.spec.sent != service.spec.sent:
                 raise FailedPrecondition(f"service {service.name} was changed in Docker during the switch")
-            return None if record.is_stopped else swarm_specs.stopped_spec(record)
+            return None if record.is_stopped else swarm_specs.stopped_spec(service)
 
         await _update(fleet, service, stopped)
     await asyncio.gather(*(compose.stop_project(fleet.machine(project.machine), project) for project in group.projects))
+
+
+async def guard(fleet: Fleet, group: Group) -> None:
+    """Keep Docker from starting the stopped group. A second update leaves `docker service rollback` a stopped spec."""
+
+    def unchanged(current: JsonObject) -> dict[str, Any] | None:
+        now, before = (swarm_specs.LABEL in current.inner(key).text_map("Labels") for key in ("Spec", "PreviousSpec"))
+        return dict(current.inner("Spec").sent) if now and not before else None
+
+    for service in services_of(group):
+        await _update(fleet, service, unchanged)
+    for project in group.projects:
+        await guards.guard(fleet.machine(project.machine), project)
+
+
+async def stopped_containers(fleet: Fleet, group: Group) -> set[tuple[str, str]]:
+    """Return the machine and the name of each standalone container that ran until `stop`."""
+    return {
+        (project.machine, project.name)
+        for project in group.projects
+        if project.is_standalone
+        for container in await compose.current_containers(fleet.machine(project.machine), project)
+        if container.ran
+    }
 
 
 async def revert_deploy(fleet: Fleet, group: Group) -> None:
@@ -81,7 +106,22 @@ async def start(fleet: Fleet, group: Group) -> None:
 
     for service in services_of(group):
         await _update(fleet, service, restored)
-    await asyncio.gather(*(compose.start_project(fleet.machine(each.machine), each) for each in group.projects))
+    for project in group.projects:
+        await guards.remove_guards(fleet.machine(project.machine), project)
+    projects = [project for project in group.projects if not project.is_standalone]
+    await asyncio.gather(*(compose.start_project(fleet.machine(each.machine), each) for each in projects))
+    # A container is younger than those that it has links to, or whose namespaces it shares.
+    for project in sorted(group.projects, key=lambda project: project.containers[0].text("Created")):
+        if project.is_standalone:
+            await compose.start_project(fleet.machine(project.machine), project)
+
+
+async def not_started(fleet: Fleet, group: Group) -> list[str]:
+    """Name what does not run yet after `start`."""
+    names = await not_running(fleet, services_of(group))
+    for project in group.projects:
+        names += await compose.start_failed(fleet.machine(project.machine), project)
+    return names
 
 
 async def _update(fleet: Fleet, service: DockerService, edit: Callable[[JsonObject], dict[str, Any] | None]) -> None:
@@ -123,22 +163,24 @@ async def still_running(fleet: Fleet, group: Group, *, only_stopped_services: bo
     running = [f"a task of {names[task.text('ServiceID')]}" for task in await active_tasks(fleet, services)]
     for machine in fleet.machines:
         volumes = {volume.docker.text("Name") for volume in group.volumes if volume.machine == machine.name}
-        projects = {project.name for project in group.projects if project.machine == machine.name}
+        own = [project for project in group.projects if project.machine == machine.name]
+        projects = {project.name for project in own if not project.is_standalone}
+        ids = {project.containers[0].text("Id") for project in own if project.is_standalone}
         for container in await running_containers(machine):
             labels = container.text_map("Labels")
             uses_volume = any(mount.text("Name") in volumes for mount in container.each("Mounts"))
-            is_in_project = (
+            is_in_project = container.text("Id") in ids or (
                 "com.docker.compose.oneoff" in labels and labels.get("com.docker.compose.project") in projects
             )
             is_task = labels.get("com.docker.swarm.service.id") in names
             if is_task or ((uses_volume or is_in_project) and not only_stopped_services):
-                running.append(f"container {container.text('Id')[:12]} on {machine.name}")
+                running.append(f"container {min(container.texts('Names'), key=len)[1:]} on {machine.name}")
     return running
 
 
 async def not_running(fleet: Fleet, services: list[DockerService]) -> list[str]:
     """Name the services that lack running tasks. One that had none before the switch is not waited for."""
-    ids = {service.id for service in services if service.tasks}
+    ids = {service.id for service in services if service.tasks and not (service.due_at or service.has_ended)}
     rows = (
         await _manager(fleet).engine.get_list("/services", action="list services", query={"status": "1"}) if ids else []
     )
@@ -149,6 +191,13 @@ async def not_running(fleet: Fleet, services: list[DockerService]) -> list[str]:
         and row.inner("ServiceStatus").integer("RunningTasks")
         < max(1, row.inner("ServiceStatus").integer("DesiredTasks"))
     ]
+
+
+async def network_names(fleet: Fleet) -> set[str]:
+    """Return the names of the swarm's networks."""
+    manager = fleet.docker_manager
+    networks = await manager.engine.get_list("/networks", action="list networks") if manager else []
+    return {network.text("Name") for network in networks if network.text("Scope") == "swarm"}
 
 
 def _manager(fleet: Fleet) -> Machine:

@@ -5,6 +5,7 @@ has the key to its own secrets.
 """
 
 import asyncio
+import json
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +13,7 @@ from typing import Final
 
 import click
 
+from pyswarm.cli.atomic_file import write_private_files
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.backup import load_or_create_key
 from pyswarm.cli.input_files import decode_token
@@ -39,7 +41,7 @@ async def leave_swarm(
         return
     await _confirm(inventory, yes=yes)
     if not has_begun_leaving(inventory):
-        await _write_archive(manager, archive, key_file)
+        _save_definitions(inventory, await _write_archive(manager, archive, key_file))
     await _demote_other_managers(manager)
     for machine in (*(m for m in fleet.machines if m is not manager and m.docker_node_id), manager):
         click.echo(f"Leaving Docker's swarm on {machine.name}")
@@ -59,7 +61,7 @@ async def _confirm(inventory: Inventory, *, yes: bool) -> None:
         left += [f"{kind} {name}" for name in sorted(names)]
     click.echo("The data is in pyswarm's storage. Leaving Docker's swarm deletes its services, secrets and configs.")
     if left:
-        click.echo(f"These are not in pyswarm, and will be only in the archive: {', '.join(left)}.")
+        click.echo(f"These are not in pyswarm, and are only saved to files: {', '.join(left)}.")
     if yes:
         return
     if not sys.stdin.isatty():
@@ -71,7 +73,7 @@ async def _confirm(inventory: Inventory, *, yes: bool) -> None:
         raise FailedPrecondition("Docker's swarm was not left", remedy="Run the same command when you are ready.")
 
 
-async def _write_archive(manager: Machine, path: Path | None, key_file: Path | None) -> None:
+async def _write_archive(manager: Machine, path: Path | None, key_file: Path | None) -> Path:
     cluster = manager.docker_info.inner("Swarm").inner("Cluster")
     swarm_id = cluster.text("ID")
     path = path or Path(f"docker-swarm-{swarm_id[:12]}.backup").absolute()
@@ -96,6 +98,15 @@ async def _write_archive(manager: Machine, path: Path | None, key_file: Path | N
         raise
     if cluster.inner("Spec").inner("EncryptionConfig").flag("AutoLockManagers"):
         click.echo("The swarm is autolocked: keep its unlock key too.")
+    return path
+
+
+def _save_definitions(inventory: Inventory, archive: Path) -> None:
+    """Only a running dockerd can read the archive, so the specs of the jobs that stay behind are written beside it."""
+    names = {service.spec.name for service in inventory.target.services}
+    if specs := [service.spec.sent for service in inventory.swarm.services if service.name not in names]:
+        write_private_files(archive.parent, {f"{archive.name}.services.json": json.dumps(specs, indent=4)})
+        click.echo(f"The definitions of the services that are not in pyswarm are in {archive}.services.json")
 
 
 async def _demote_other_managers(manager: Machine) -> None:

@@ -5,14 +5,18 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.deploy.migrate.plan.compose_containers import project_containers
 from pyswarm.deploy.migrate.plan.pausing import PAUSED_LABEL
-from pyswarm.deploy.migrate.plan.records import Group, Inventory, Plan, Stack
+from pyswarm.deploy.migrate.plan.records import CRONJOB_ENABLE_LABEL, Group, Inventory, Plan, Stack
 from pyswarm.proto.errors import FailedPrecondition, NotFound
-from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.networks import BUILT_IN
+from pyswarm.proto.model.objects import FIRST_START_LABEL, Service
 from pyswarm.proto.model.spec import ServiceSpec
 
 LEAVING_LABEL: Final = "pyswarm.migrate.leaving"
 """On the node of Docker's manager once the archive is written. Nodes may have left since, so no plan can be made."""
+PAUSED_CONTAINER_PREFIX: Final = "pyswarm-migrate-paused."
+"""A config with such a name, followed by an id, marks a standalone container that `finish` has stopped."""
 
 
 def select_groups(plan: Plan, names: Sequence[str]) -> list[Group]:
@@ -20,8 +24,8 @@ def select_groups(plan: Plan, names: Sequence[str]) -> list[Group]:
     members = sorted(member for group in plan.groups for member in group.members)
     if unknown := [name for name in names if name not in members]:
         raise NotFound(
-            f"cannot move {', '.join(unknown)}: Docker has no stack, Compose project or service of that name on the "
-            "given machines",
+            f"cannot move {', '.join(unknown)}: Docker has no stack, Compose project, service or standalone "
+            "container of that name on the given machines",
             remedy=f"Choose from: {', '.join(members) or 'none'}. For a service in a stack, name the stack. "
             "If it runs on other machines, add them with --machine. "
             "After `pyswarm migrate finish`, `back` is no longer possible.",
@@ -35,7 +39,10 @@ def has_begun_leaving(inventory: Inventory) -> bool:
 
 def check_not_finishing(inventory: Inventory) -> None:
     """Only `finish` resumes the services that it has paused, and once it leaves the swarm it checks no group again."""
-    if has_begun_leaving(inventory) or any(PAUSED_LABEL in s.spec.labels for s in inventory.target.services):
+    has_paused = any(PAUSED_LABEL in service.spec.labels for service in inventory.target.services) or any(
+        config.spec.name.startswith(PAUSED_CONTAINER_PREFIX) for config in inventory.target.configs
+    )
+    if has_begun_leaving(inventory) or has_paused:
         raise FailedPrecondition(
             "`pyswarm migrate finish` was interrupted, and may have left services stopped", remedy="Run it again."
         )
@@ -50,6 +57,18 @@ def check_all_nodes_named(inventory: Inventory) -> None:
             "would not be copied",
             remedy=f"Name it with --machine. If it is lost for good, remove it: `docker node rm {node.text('ID')}`.",
         )
+
+
+def needs_swarm(group: Group, inventory: Inventory) -> bool:
+    """Whether the group's containers lose a network when Docker's swarm is left."""
+    containers = (container for project in group.projects for container in project_containers(project))
+    overlays = {network.text("Name") for network in inventory.swarm.networks} - set(BUILT_IN)
+    return any(overlays & container.endpoints.keys() for container in containers)
+
+
+def is_periodic(spec: ServiceSpec) -> bool:
+    """Whether it is normal for the service to have no running task."""
+    return spec.mode.is_job or FIRST_START_LABEL in spec.labels or CRONJOB_ENABLE_LABEL in spec.labels
 
 
 def service_names(group: Group) -> set[str]:
@@ -83,17 +102,23 @@ def services_in_group(group: Group, services: Sequence[Service]) -> list[Service
 
 def changes_since_switch(group: Group, services: Sequence[Service]) -> Iterator[str]:
     """Name the changes that Docker's specs lack. Values are left out, because variables may hold passwords."""
-    planned = {spec.name: _essentials(spec) for spec in group.services}
-    for name, current in ((s.spec.name, _essentials(s.spec)) for s in services if s.spec.name in planned):
-        if fields := [field for field, value in current.items() if value != planned[name][field]]:
-            yield f"{name} ({', '.join(fields)})"
+    planned = {spec.name: spec for spec in group.services}
+    # Without its image, a container's own settings cannot be told from the image's defaults.
+    lacks_image = any(c.text("Image") not in p.image_configs for p in group.projects for c in p.containers)
+    for current in (service.spec for service in services if service.spec.name in planned):
+        old, new = _essentials(planned[current.name]), _essentials(current)
+        ignored = {"image", "command", "environment"} if lacks_image else set()
+        ignored |= {"mode"} if CRONJOB_ENABLE_LABEL in current.labels else set()  # swarm-cronjob scales it
+        ignored |= {"image"} if group.is_planned_image(str(old["image"]), str(new["image"])) else set()
+        if fields := [field for field, value in new.items() if value != old[field] and field not in ignored]:
+            yield f"{current.name} ({', '.join(fields)})"
 
 
 def _essentials(spec: ServiceSpec) -> dict[str, object]:
     """The parts that the managers store as they were sent, and on which the data or the clients may depend."""
     container = spec.task_template.container_spec
     return {
-        "image": container.image.partition("@")[0],
+        "image": container.image,
         "command": (container.command, container.args),
         "environment": sorted(container.env),
         "mounts": {mount.target: mount.source for mount in container.mounts},

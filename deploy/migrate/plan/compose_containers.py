@@ -1,7 +1,8 @@
 """Read what Compose and `switch` have recorded on a container (pure).
 
 Labels cannot be changed, so `switch` stores the state and the restart policy in the container's name, with one atomic
-rename: `shop-db-1.pyswarm-running-always-0`.
+rename: `shop-db-1.pyswarm-running-always-0`. Docker fails to rename a container that runs on an overlay network, so
+while one is stopped or started, an empty container has that name in a label. The reader adds it as `RecordedName`.
 """
 
 import re
@@ -12,6 +13,8 @@ from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.deploy.migrate.plan.records import Project
 
 LABEL_PREFIX: Final = "com.docker.compose."
+GUARD_NETWORK: Final = "is-switched-to-pyswarm.Run-pyswarm-migrate-back-first"
+"""No such network exists, so Docker fails to start a container that is connected to it, and prints the name."""
 _MARKED_NAME: Final = re.compile(r"(.+)\.pyswarm-(running|stopped)-([a-z-]+)-([0-9]+)")
 
 
@@ -38,6 +41,20 @@ class ComposeContainer(NamedTuple):
         return f"{self.name}.pyswarm-{'running' if self.ran else 'stopped'}-{self.policy}-{self.max_attempts}"
 
     @property
+    def is_guarded(self) -> bool:
+        return GUARD_NETWORK in self.inspect.inner("NetworkSettings").by_key("Networks")
+
+    @property
+    def endpoints(self) -> dict[str, JsonObject]:
+        endpoints = self.inspect.inner("NetworkSettings").by_key("Networks")
+        return {name: endpoint for name, endpoint in endpoints.items() if name != GUARD_NETWORK}
+
+    @property
+    def fixed_addresses(self) -> dict[str, str]:
+        addresses = {name: item.inner("IPAMConfig").text("IPv4Address") for name, item in self.endpoints.items()}
+        return {name: address for name, address in addresses.items() if address}
+
+    @property
     def dependencies(self) -> dict[str, str]:
         """Conditions by service. Compose 2 writes `SERVICE[:CONDITION[:RESTART]],…`, and Compose 1 writes nothing."""
         entries = (f"{entry}:".split(":") for entry in compose_label(self.inspect, "depends_on").split(",") if entry)
@@ -54,9 +71,20 @@ def service_containers(containers: Iterable[JsonObject]) -> list[ComposeContaine
     return [_container(inspect) for inspect in sorted(own, key=lambda inspect: inspect.text("Created"))]
 
 
+def project_containers(project: Project) -> list[ComposeContainer]:
+    return (
+        list(map(_container, project.containers)) if project.is_standalone else service_containers(project.containers)
+    )
+
+
+def original_name(name: str) -> str:
+    """Return a container's name from before the switch."""
+    return match[1] if (match := _MARKED_NAME.fullmatch(name)) else name
+
+
 def is_stopped(project: Project) -> bool:
     """Whether `switch` has stopped any of its containers."""
-    return any(container.is_marked for container in service_containers(project.containers))
+    return any(container.is_marked for container in project_containers(project))
 
 
 def start_order(containers: list[ComposeContainer]) -> list[list[ComposeContainer]]:
@@ -80,8 +108,11 @@ def is_compose_v1(container: ComposeContainer) -> bool:
 
 
 def _container(inspect: JsonObject) -> ComposeContainer:
-    name, policy = inspect.text("Name").removeprefix("/"), inspect.inner("HostConfig").inner("RestartPolicy")
+    name = inspect.text("RecordedName") or inspect.text("Name").removeprefix("/")
+    policy = inspect.inner("HostConfig").inner("RestartPolicy")
     if match := _MARKED_NAME.fullmatch(name):
-        return ComposeContainer(inspect, match[1], match[2] == "running", match[3], int(match[4]), is_marked=True)
+        # Compose 1 puts the id before the name of a container that it then fails to replace.
+        name = match[1].removeprefix(f"{inspect.text('Id')[:12]}_")
+        return ComposeContainer(inspect, name, match[2] == "running", match[3], int(match[4]), is_marked=True)
     ran, attempts = inspect.inner("State").flag("Running"), policy.integer("MaximumRetryCount")
     return ComposeContainer(inspect, name, ran, policy.text("Name") or "no", attempts, is_marked=False)

@@ -4,7 +4,7 @@ The update that stops a service also stores what it replaces in a label of that 
 """
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from fnmatch import fnmatchcase
 from typing import Final
 
@@ -12,7 +12,9 @@ import msgspec
 from msgspec.structs import replace
 
 from pyswarm.common.specs.volume_options import is_named_volume
+from pyswarm.proto.model.objects import FIRST_START_LABEL, Task
 from pyswarm.proto.model.spec import Autoscale, ReplicatedMode, ServiceMode, ServiceSpec, mounts_of
+from pyswarm.proto.model.states import TaskState
 
 PAUSED_LABEL: Final = "pyswarm.migrate.paused"
 _NO_NODE: Final = "node.id==paused-by-migrate-finish"
@@ -26,12 +28,15 @@ def mounted_volumes(spec: ServiceSpec, names: Collection[str]) -> set[str]:
     return {name for name in names if any(fnmatchcase(name, pattern) for pattern in patterns)}
 
 
-def paused(spec: ServiceSpec) -> ServiceSpec:
-    """A job stays as it is, because an update would run it again."""
-    if spec.mode.is_job:
+def paused(spec: ServiceSpec, tasks: Sequence[Task] = ()) -> ServiceSpec:
+    """A job and a service that has ended stay as they are, because they would run again. A restart delay continues."""
+    live = [task for task in tasks if task.is_live]
+    if spec.mode.is_job or (tasks and not live):
         return spec
     spec = resumed(spec)
     labels = {**spec.labels, PAUSED_LABEL: msgspec.json.encode((spec.mode, spec.autoscale)).decode()}
+    if FIRST_START_LABEL in labels and live and all(task.desired_state is TaskState.READY for task in live):
+        labels[FIRST_START_LABEL] = f"{min(task.start_after for task in live):.0f}"
     if spec.mode.is_per_node:
         return replace(_with_constraints(spec, (*spec.task_template.placement.constraints, _NO_NODE)), labels=labels)
     return replace(spec, labels=labels, mode=ServiceMode(replicated=ReplicatedMode(replicas=0)), autoscale=None)

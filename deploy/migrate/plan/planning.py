@@ -1,24 +1,24 @@
 """Plan a migration: which services move together, and what prevents it (pure).
 
-translation.py handles each service and Compose project, and stack_file.py each stack.
+translation.py handles each service, project and container, grouping.py connects them, and stack_file.py writes stacks.
 """
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from pyswarm.deploy.migrate.plan.records import MARKER_PREFIX, Group, Host, Inventory, Plan, Stack
+from pyswarm.deploy.migrate.plan.grouping import connected_parts
+from pyswarm.deploy.migrate.plan.records import MARKER_PREFIX, Group, Host, Inventory, Plan, Stack, Standalone, Volume
 from pyswarm.deploy.migrate.plan.stack_file import stack_of
 from pyswarm.deploy.migrate.plan.translation import Translation
-from pyswarm.proto.model.networks import BUILT_IN
-from pyswarm.proto.model.spec import mounts_of
-from pyswarm.proto.model.states import MountType
 
 _DEFAULTS: Final = (
     "a container has at most 4,096 processes and a soft limit of 1,024 open files, unless its service sets others",
     "a memory limit allows no swap, logs keep 3 files of 10 MiB by default, and Docker's logs are not copied",
+    "an image that no registry has is copied as REPOSITORY:TAG-ID, a name for which Shepherd finds no update",
+    "scripts and cron jobs that run `docker` reach what is switched with DOCKER_HOST=unix:///run/pyswarm/docker.sock",
     "networks get new addresses, and carry no multicast or broadcast",
     "Docker's registry logins cannot be read: run `pyswarm login --cluster REGISTRY` before deploying a private image",
 )
@@ -32,8 +32,11 @@ def make_plan(inventory: Inventory) -> Plan:
         hostname = nodes[host.node_id].description.hostname if host.node_id in nodes else host.info.text("Name")
         hostnames |= dict.fromkeys(filter(None, (host.name, host.docker_node_id)), hostname)
     parts = [Translation(inventory, hostnames).service(service) for service in inventory.swarm.services]
-    parts += (Translation(inventory, hostnames).project(p, host) for host in inventory.hosts for p in host.projects)
-    groups = [_merged(connected, inventory) for connected in _connected(parts, inventory)]
+    for host in inventory.hosts:
+        for project in host.projects:
+            translate = Translation.container if project.is_standalone else Translation.project
+            parts.append(translate(Translation(inventory, hostnames), project, host))
+    groups = [_merged(connected) for connected in connected_parts(parts, inventory)]
     groups = [replace(group, blockers=(*group.blockers, *_conflicts(group, inventory))) for group in groups]
     docker_labels = {node.text("ID"): node.inner("Spec").text_map("Labels") for node in inventory.swarm.nodes}
     node_labels = {
@@ -42,7 +45,9 @@ def make_plan(inventory: Inventory) -> Plan:
         if host.node_id in nodes
         if (labels := _without(docker_labels.get(host.docker_node_id, {}), nodes[host.node_id].spec.labels))
     }
-    only_jobs = [group for group in groups if not (group.stacks or group.blockers or group.projects)]
+    only_jobs = [
+        group for group in groups if not (group.stacks or group.containers or group.blockers or group.is_stopped)
+    ]
     secrets = {s.inner("Spec").text("Name") for s in inventory.swarm.secrets if not s.inner("Spec").inner("Driver")}
     configs = {config.inner("Spec").text("Name") for config in inventory.swarm.configs}
     return Plan(
@@ -55,49 +60,17 @@ def make_plan(inventory: Inventory) -> Plan:
     )
 
 
-def _connected(parts: Sequence[Group], inventory: Inventory) -> list[list[Group]]:
-    """Return the connected components of the parts that share a stack, a network or a volume."""
-    links = [set(_links(part, inventory)) for part in parts]
-    users = defaultdict(list)
-    for index, names in enumerate(links):
-        for name in names:
-            users[name].append(index)
-    components, visited = [], set()
-    for start in range(len(parts)):
-        component, pending = [], [start]
-        while pending:
-            if (index := pending.pop()) not in visited:
-                visited.add(index)
-                component.append(index)
-                pending += (user for name in links[index] for user in users.pop(name, ()))
-        components += [[parts[index] for index in sorted(component)]] if component else []
-    return components
-
-
-def _links(part: Group, inventory: Inventory) -> Iterator[str]:
-    """Docker's specs count too, because a service that cannot move has no other."""
-    names = {network.text("Id"): network.text("Name") for network in inventory.swarm.networks}
-    networks = [network.name for network in part.networks]
-    volumes = [volume.docker.text("Name") for volume in part.volumes]
-    volumes += (m.source for s in part.services for m in mounts_of(s.task_template) if m.type is MountType.VOLUME)
-    for service in part.docker_services:
-        mounts = service.spec.inner("TaskTemplate").inner("ContainerSpec").each("Mounts")
-        networks += (names.get(target, target) for target in service.network_ids)
-        volumes += (mount.text("Source") for mount in mounts if mount.text("Type") == "volume")
-    yield from part.members
-    yield from (f"network {name}" for name in networks if name not in BUILT_IN)
-    yield from (f"volume {name}" for name in volumes if name and "{{" not in name)
-
-
-def _merged(parts: Sequence[Group], inventory: Inventory) -> Group:
+def _merged(parts: Sequence[Group]) -> Group:
     fields: dict[str, Any] = {
         name: tuple(item for part in parts for item in getattr(part, name))
         for name in Group.__struct_fields__
         if name != "is_stopped"
     }
     fields |= {name: tuple(sorted(set(fields[name]))) for name in ("members", "secrets", "configs")}
-    fields["networks"] = tuple({network.name: network for network in fields["networks"]}.values())
-    fields["volumes"] = tuple({(volume.machine, volume.name): volume for volume in fields["volumes"]}.values())
+    attached = {endpoint.network for item in fields["containers"] for endpoint in item.spec.endpoints}
+    networks = {network.name: network for network in fields["networks"]}
+    fields["networks"] = tuple(replace(n, attachable=n.attachable or n.name in attached) for n in networks.values())
+    fields["volumes"], fields["containers"] = _with_shared_volumes(fields["volumes"], fields["containers"])
     fields["images"] = tuple(dict.fromkeys(fields["images"]))
     group, stacks = Group(**fields, is_stopped=any(part.is_stopped for part in parts)), []
     differences = list(group.differences)
@@ -113,20 +86,29 @@ def _merged(parts: Sequence[Group], inventory: Inventory) -> Group:
         for network in group.networks
         if network.is_encrypted
     )
-    differences += (
-        f"container {container.text('Name')[1:]} on {host.name} stays in Docker, and loses the services on {name}"
-        for host in inventory.hosts
-        for container in host.standalone_containers
-        for name in container.inner("NetworkSettings").by_key("Networks").keys() & {n.name for n in group.networks}
-    )
     return replace(group, stacks=tuple(stacks), differences=tuple(dict.fromkeys(differences)))
+
+
+def _with_shared_volumes(
+    volumes: Sequence[Volume], containers: Sequence[Standalone]
+) -> tuple[tuple[Volume, ...], tuple[Standalone, ...]]:
+    """A service's anonymous volume gets a new name. A container that shares it must use that too, not a second copy."""
+    new_names = {(v.machine, v.docker.text("Name")): v.name for v in volumes if v.name != v.docker.text("Name")}
+    renamed = []
+    for item in sorted(containers, key=lambda item: item.created):
+        container = item.spec.container_spec
+        mounts = tuple(replace(m, source=new_names.get((item.machine, m.source), m.source)) for m in container.mounts)
+        renamed.append(replace(item, spec=replace(item.spec, container_spec=replace(container, mounts=mounts))))
+    kept = {(volume.machine, volume.name): volume for volume in volumes}
+    return tuple(volume for key, volume in kept.items() if key not in new_names), tuple(renamed)
 
 
 def _conflicts(group: Group, inventory: Inventory) -> Iterator[str]:
     """Yield the blockers that come from outside the group's own specs."""
     target = inventory.target
-    names = Counter([*(p.name for p in group.projects), *{s.stack or s.name for s in group.docker_services}])
-    for project in group.projects:
+    projects = [project for project in group.projects if not project.is_standalone]
+    names = Counter([*(p.name for p in projects), *{s.stack or s.name for s in group.docker_services}])
+    for project in projects:
         if names[project.name] > 1:
             yield (
                 f"{project.name} on {project.machine} has the name of another project or stack. Rename one of them, "
@@ -140,14 +122,16 @@ def _conflicts(group: Group, inventory: Inventory) -> Iterator[str]:
         if len(set(users) & {project.machine for project in group.projects}) > 1:
             yield f"{' and '.join(users)} each have a network {name}, which would become one. Rename one of them."
     for service in group.docker_services:
-        if service.id in inventory.swarm.updating and not service.is_stopped:
+        # Swarm pauses an update whose task ends, which is what the task of a periodic service does.
+        is_idle = service.is_stopped or service.has_ended or service.is_cronjob or service.due_at
+        if service.id in inventory.swarm.updating and not is_idle:
             yield f"{service.name} has an unfinished update in Docker. Complete it, or roll it back."
     if not group.is_stopped and not any(config.spec.name.startswith(MARKER_PREFIX) for config in target.configs):
         images = {s.spec.name.casefold(): s.spec.task_template.container_spec.image for s in target.services}
         for spec in group.services:
             # With the planned image it is a switched service, and `docker stack deploy` has started Docker's again.
             planned = spec.task_template.container_spec.image
-            if images.get(spec.name.casefold(), planned).partition("@")[0] != planned.partition("@")[0]:
+            if not group.is_planned_image(planned, images.get(spec.name.casefold(), planned)):
                 yield (
                     f"pyswarm already has another service {spec.name}. If it was switched and Docker runs it again, "
                     "both may write the same data: stop one of them now. Otherwise, rename or remove the unused one."
@@ -155,6 +139,8 @@ def _conflicts(group: Group, inventory: Inventory) -> Iterator[str]:
     for network, stored in ((n, s.spec) for n in group.networks for s in target.networks if s.spec.name == n.name):
         if (network.internal, network.is_encrypted) != (stored.internal, stored.is_encrypted):
             yield f"pyswarm's network {network.name} is not as internal or encrypted as Docker's. Remove pyswarm's."
+        elif network.attachable and not stored.attachable and group.containers:
+            yield f"pyswarm's network {network.name} is not attachable, as standalone containers need. Remove it."
     for secret in (secret.inner("Spec") for secret in inventory.swarm.secrets):
         if secret.text("Name") in group.secrets and secret.inner("Driver").text("Name"):
             yield f"secret {secret.text('Name')} comes from a plugin. Replace it with an ordinary secret in Docker."
@@ -166,13 +152,6 @@ def _conflicts(group: Group, inventory: Inventory) -> Iterator[str]:
         for name, value in _missing_engine_labels(host, inventory).items():
             if f"engine.labels.{name}" in used_labels:
                 yield f"{host.name} lacks the engine label {name}={value}. Add it to `labels` in pyswarm's config.toml."
-        borrowed = {volume.docker.text("Name") for volume in group.volumes if volume.machine == host.name}
-        for container in host.standalone_containers:
-            for name in sorted(
-                borrowed & {mount.text("Name") for mount in container.each("Mounts") if mount.flag("RW")}
-            ):
-                writer = f"container {container.text('Name')[1:]} on {host.name}"
-                yield f"{writer} writes to the volume {name}. Stop it, and turn off its restart policy."
 
 
 def _differences(inventory: Inventory) -> Iterator[str]:
@@ -180,7 +159,7 @@ def _differences(inventory: Inventory) -> Iterator[str]:
     for docker_node in inventory.swarm.nodes:
         spec, hostname = docker_node.inner("Spec"), docker_node.inner("Description").text("Hostname")
         if (host := hosts.get(docker_node.text("ID"))) is None:
-            yield f"node {hostname} is not among the machines, so its volumes and labels stay behind: add it with -m"
+            yield f"node {hostname} is not among the machines, so `finish` will refuse: add it with -m"
         elif (node := nodes.get(host.node_id)) is not None:
             for field, ours in (("Availability", node.spec.availability), ("Role", node.spec.role)):
                 if (value := spec.text(field)) != ours.name.lower():
@@ -196,8 +175,6 @@ def _differences(inventory: Inventory) -> Iterator[str]:
         driver = defaults.inner("LogDriver").text("Name") or host.info.text("LoggingDriver")
         if driver not in ("", "json-file") and host.docker_node_id:
             yield f"Docker's default log driver on {host.name} is {driver}; services that name none will use json-file"
-        if names := [container.text("Name")[1:] for container in host.standalone_containers]:
-            yield f"the standalone containers on {host.name} stay in Docker: {', '.join(sorted(names))}"
     for secret in (secret.inner("Spec") for secret in inventory.swarm.secrets):
         name = secret.text("Name")
         if secret.inner("Driver").text("Name"):

@@ -13,21 +13,30 @@ from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Config, Network, Node, Secret, Service
 from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.standalone import StandaloneSpec
 
 HOLDER_LABEL: Final = "pyswarm.migrate.holder"
 """Marks the containers and services that the migration itself creates in Docker. The inventory leaves them out."""
+GUARD_LABEL: Final = "pyswarm.migrate.guards"
+"""On the containers of guards.py. Its value is the name of the Compose project or of the standalone container."""
 MARKER_PREFIX: Final = "pyswarm-migrate."
 """A pyswarm config with such a name marks a `switch` or `back` that has begun and not ended."""
+TASK_ID_LABEL: Final = "com.docker.swarm.task.id"
+CRONJOB_ENABLE_LABEL: Final = "swarm.cronjob.enable"
 ANONYMOUS_VOLUME: Final = re.compile(r"[0-9a-f]{64}")
 
 
 class Host(Struct, frozen=True, kw_only=True):
-    """A machine. `node_id` is its pyswarm node, or "". `containers` are inspected, and include the stopped ones."""
+    """A machine. `node_id` is its pyswarm node, or "". `containers` are inspected, and include the stopped ones.
+
+    `images` are those of the containers, by id. With containerd's image store, a container's image may be missing.
+    """
 
     name: str
     node_id: str = ""
     info: JsonObject = JsonObject({})
     containers: tuple[JsonObject, ...] = ()
+    images: Mapping[str, JsonObject] = {}
     volumes: tuple[JsonObject, ...] = ()
     networks: tuple[JsonObject, ...] = ()
     used_ports: frozenset[int] = frozenset()
@@ -41,19 +50,6 @@ class Host(Struct, frozen=True, kw_only=True):
     def engine_labels(self) -> dict[str, str]:
         return {name: value for name, _, value in (text.partition("=") for text in self.info.texts("Labels"))}
 
-    @property
-    def standalone_containers(self) -> list[JsonObject]:
-        """The containers of no service and no Compose project that run, or that start when Docker restarts."""
-        in_projects = {container.text("Id") for project in self.projects for container in project.containers}
-        return [
-            container
-            for container in self.containers
-            if container.inner("State").flag("Running")
-            or container.inner("HostConfig").inner("RestartPolicy").text("Name") == "always"
-            if container.text("Id") not in in_projects
-            if "com.docker.swarm.task.id" not in container.inner("Config").text_map("Labels")
-        ]
-
 
 class DockerTask(Struct, frozen=True, kw_only=True):
     """A task that Docker ran. `anonymous_volumes` has Docker's name of the volume for each mount target."""
@@ -62,6 +58,11 @@ class DockerTask(Struct, frozen=True, kw_only=True):
     slot: int = 0
     image_id: str = ""
     anonymous_volumes: Mapping[str, str] = {}
+    repo_digests: tuple[str, ...] = ()
+    due_at: int = 0
+    """The Unix time at which it starts, if it waits out a long restart delay."""
+    has_ended: bool = False
+    """Such tasks are listed only for a service without others, because they show its image and where its data is."""
 
 
 class DockerService(Struct, frozen=True, kw_only=True):
@@ -75,6 +76,10 @@ class DockerService(Struct, frozen=True, kw_only=True):
     is_stopped: bool = False
     has_pending_task: bool = False
     """Whether a task waits for a node. Such a task is not among `tasks`."""
+    is_in_a_run: bool = False
+    """Whether it runs periodically, by a long restart delay or by swarm-cronjob, and a run is in progress."""
+    had_ended: bool = False
+    """Whether `switch` found that it had ended, and so has changed only its labels."""
 
     @property
     def name(self) -> str:
@@ -90,13 +95,33 @@ class DockerService(Struct, frozen=True, kw_only=True):
         return [network.text("Target") for network in networks]
 
     @property
-    def is_job(self) -> bool:
-        """Whether it is a job, or a service whose tasks have ended for good. Starting it would run it again."""
+    def image(self) -> str:
+        return self.spec.inner("TaskTemplate").inner("ContainerSpec").text("Image")
+
+    @property
+    def is_cronjob(self) -> bool:
+        """Whether swarm-cronjob runs it."""
+        return self.spec.text_map("Labels").get(CRONJOB_ENABLE_LABEL, "").lower() in ("1", "t", "true")
+
+    @property
+    def due_at(self) -> int:
+        """When its next run starts, or 0 unless all its tasks wait for that."""
+        return min((task.due_at for task in self.tasks), default=0)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether its tasks have ended for good. Creating it, or changing its task template, would run it again."""
         mode, restart = self.spec.inner("Mode"), self.spec.inner("TaskTemplate").inner("RestartPolicy")
         wants_tasks = "Global" in mode or mode.inner("Replicated").integer("Replicas") > 0
-        may_run = bool(self.tasks) or self.has_pending_task or self.is_stopped
-        has_ended = wants_tasks and not may_run and restart.text("Condition") not in ("", "any")
-        return has_ended or "ReplicatedJob" in mode or "GlobalJob" in mode
+        may_run = any(not task.has_ended for task in self.tasks) or self.has_pending_task or self.is_stopped
+        return self.had_ended or (wants_tasks and not may_run and restart.text("Condition") not in ("", "any"))
+
+    @property
+    def is_job(self) -> bool:
+        """Whether it cannot move without running again: Docker would have to give up its ports, or it has no scale."""
+        mode, has_ports = self.spec.inner("Mode"), bool(self.spec.inner("EndpointSpec").each("Ports"))
+        is_stuck = self.has_ended and (has_ports or ("Global" in mode and not self.is_cronjob))
+        return is_stuck or "ReplicatedJob" in mode or "GlobalJob" in mode
 
 
 class Swarm(Struct, frozen=True, kw_only=True):
@@ -136,15 +161,22 @@ class Volume(Struct, frozen=True, kw_only=True):
 
 
 class Image(Struct, frozen=True, kw_only=True):
-    """An image that Docker has on `machine` as `docker_id`, and that pyswarm's specs call `reference`."""
+    """An image that Docker has on `machine` as `docker_id`, and whose copy in the cluster is called `reference`.
+
+    If a registry has it, the specs call it `registry_reference`, and it is copied only if the nodes cannot pull it.
+    """
 
     machine: str
     docker_id: str
     reference: str
+    registry_reference: str = ""
 
 
 class Project(Struct, frozen=True, kw_only=True):
-    """A Compose project on one machine, with its inspected containers."""
+    """A Compose project on one machine, with its inspected containers.
+
+    Docker's standalone containers are stopped and started in the same way, so each is a project of its own.
+    """
 
     machine: str
     name: str
@@ -155,6 +187,17 @@ class Project(Struct, frozen=True, kw_only=True):
     """By container id."""
     missing_paths: frozenset[str] = frozenset()
     has_inline_configs: bool = False
+    is_standalone: bool = False
+
+
+class Standalone(Struct, frozen=True, kw_only=True):
+    """A standalone container to create in pyswarm. `image_id` and `created` are those of Docker's."""
+
+    machine: str
+    spec: StandaloneSpec
+    image_id: str
+    created: str
+    local_networks: tuple[NetworkSpec, ...] = ()
 
 
 class Stack(Struct, frozen=True, kw_only=True):
@@ -171,7 +214,7 @@ class Stack(Struct, frozen=True, kw_only=True):
 
 
 class Group(Struct, frozen=True, kw_only=True):
-    """Stacks, services and Compose projects that share networks or volumes, and so move together.
+    """Stacks, services, Compose projects and standalone containers that use each other, and so move together.
 
     `members` are their sorted names, as the user types them. `secrets` and `configs` are names. `differences` are what
     will behave differently; a group with `blockers` cannot be switched, and each of them states its remedy.
@@ -181,6 +224,7 @@ class Group(Struct, frozen=True, kw_only=True):
     docker_services: tuple[DockerService, ...] = ()
     projects: tuple[Project, ...] = ()
     stacks: tuple[Stack, ...] = ()
+    containers: tuple[Standalone, ...] = ()
     networks: tuple[NetworkSpec, ...] = ()
     secrets: tuple[str, ...] = ()
     configs: tuple[str, ...] = ()
@@ -199,6 +243,21 @@ class Group(Struct, frozen=True, kw_only=True):
     def services(self) -> tuple[ServiceSpec, ...]:
         return tuple(spec for stack in self.stacks for spec in stack.services)
 
+    @property
+    def main_member(self) -> str:
+        """The name that labels what pyswarm gets. A prune deletes stopped containers, so a stack is preferred."""
+        return min((service.stack or service.name for service in self.docker_services), default=self.members[0])
+
+    @property
+    def may_stay(self) -> bool:
+        """Whether it has only standalone containers, which Docker still runs."""
+        return not (self.docker_services or self.is_stopped) and all(p.is_standalone for p in self.projects)
+
+    def is_planned_image(self, planned: str, actual: str) -> bool:
+        """Whether a service that was planned with one image was switched with the other."""
+        copies = [image.reference for image in self.images if image.registry_reference == planned]
+        return actual == planned or actual.partition("@")[0] in (planned, *copies)
+
 
 class Plan(Struct, frozen=True, kw_only=True):
     """`node_labels` are the labels to add, by pyswarm node id. `blockers` prevent every switch.
@@ -212,3 +271,9 @@ class Plan(Struct, frozen=True, kw_only=True):
     node_labels: Mapping[str, Mapping[str, str]] = {}
     differences: tuple[str, ...] = ()
     blockers: tuple[str, ...] = ()
+
+    def payloads_of(self, group: Group) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """Return the secrets and the configs that a switch of the group copies."""
+        if all(other.is_stopped or other.may_stay or other.members == group.members for other in self.groups):
+            return group.secrets + self.unused_secrets, group.configs + self.unused_configs
+        return group.secrets, group.configs

@@ -12,42 +12,63 @@ from typing import Any, Final
 import msgspec
 
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.deploy.migrate.plan.records import DockerService, DockerTask
+from pyswarm.deploy.migrate.plan.records import CRONJOB_ENABLE_LABEL, DockerService, DockerTask
+from pyswarm.proto.model.objects import STACK_LABEL
 
 LABEL: Final = "pyswarm.migrate.stopped"
 NO_NODE: Final = "node.id==switched-to-pyswarm"
 """Stops a global service, which cannot be scaled. It also keeps a replicated one down after `docker service scale`."""
+STACK_SUFFIX: Final = ".switched-to-pyswarm"
+"""Takes a service out of its stack. `docker stack deploy` then fails to create it, because the name is in use."""
 
 
 def docker_service(service: JsonObject, tasks: Sequence[DockerTask]) -> DockerService:
     """Return the record for an item of `GET /services`. `tasks` are its current ones."""
     spec: dict[str, Any] = deepcopy(dict(service.inner("Spec").sent))
     ports = service.inner("Endpoint").each("Ports")
-    is_stopped = False
+    is_stopped = had_ended = False
     if label := (spec.get("Labels") or {}).pop(LABEL, ""):
         saved = json.loads(label)
-        is_stopped = NO_NODE in _constraints(spec)
-        _constraints(spec)[:] = [text for text in _constraints(spec) if text != NO_NODE]
-        if "Replicated" in spec["Mode"]:
-            spec["Mode"]["Replicated"]["Replicas"] = saved["replicas"]
-        spec.setdefault("EndpointSpec", {})["Ports"] = saved["ports"]
+        spec["Labels"] |= saved.get("labels", {})
+        is_stopped = had_ended = saved.get("has_ended", False)
+        if not had_ended:
+            is_stopped = NO_NODE in _constraints(spec)
+            _constraints(spec)[:] = [text for text in _constraints(spec) if text != NO_NODE]
+            if "Replicated" in spec["Mode"]:
+                spec["Mode"]["Replicated"]["Replicas"] = saved["replicas"]
+            spec.setdefault("EndpointSpec", {})["Ports"] = saved["ports"]
         ports = tuple(map(JsonObject, saved["published_ports"]))
         tasks = msgspec.convert(saved["tasks"], list[DockerTask])
     return DockerService(
-        id=service.text("ID"), spec=JsonObject(spec), tasks=tuple(tasks), published_ports=ports, is_stopped=is_stopped
+        id=service.text("ID"),
+        spec=JsonObject(spec),
+        tasks=tuple(tasks),
+        published_ports=ports,
+        is_stopped=is_stopped,
+        had_ended=had_ended,
     )
 
 
 def stopped_spec(service: DockerService) -> dict[str, Any]:
-    """Return a spec without tasks and without ports: Docker's ingress network would keep listening on them."""
+    """Return a spec without tasks and without ports: Docker's ingress network would keep listening on them.
+
+    A service that has ended gets only other labels, because Docker would run it again when the rest is restored.
+    """
     spec: dict[str, Any] = deepcopy(dict(service.spec.sent))
+    labels = service.spec.text_map("Labels")
+    replaced = {STACK_LABEL: service.stack + STACK_SUFFIX, CRONJOB_ENABLE_LABEL: "false"}
+    replaced = {name: value for name, value in replaced.items() if name in labels}
     saved = {
         "replicas": service.spec.inner("Mode").inner("Replicated").integer("Replicas"),
-        "ports": spec.setdefault("EndpointSpec", {}).pop("Ports", []),
+        "ports": (spec.get("EndpointSpec") or {}).pop("Ports", []),
         "published_ports": [port.sent for port in service.published_ports],
         "tasks": msgspec.to_builtins(service.tasks),
+        "labels": {name: labels[name] for name in replaced},
+        "has_ended": service.has_ended,
     }
-    spec["Labels"] = {**(spec.get("Labels") or {}), LABEL: json.dumps(saved)}
+    spec["Labels"] = {**labels, **replaced, LABEL: json.dumps(saved)}
+    if service.has_ended:
+        return spec
     _constraints(spec).append(NO_NODE)
     if "Replicated" in spec["Mode"]:
         spec["Mode"]["Replicated"]["Replicas"] = 0
@@ -60,6 +81,8 @@ def restored_spec(service: DockerService, volumes: Collection[str], node_ids: Co
     `volumes` are Docker's names of the borrowed volumes, and `node_ids` are all nodes of the swarm.
     """
     spec: dict[str, Any] = deepcopy(dict(service.spec.sent))
+    if service.has_ended:
+        return spec
     if not all(port.integer("PublishedPort") for port in service.spec.inner("EndpointSpec").each("Ports")):
         spec["EndpointSpec"]["Ports"] = [port.sent for port in service.published_ports]
     container = spec["TaskTemplate"]["ContainerSpec"]

@@ -1,4 +1,4 @@
-"""Translate one Docker service or Compose project into a group of its own (pure). planning.py merges the groups."""
+"""Translate a Docker service, Compose project or container into a group of its own (pure). planning.py merges them."""
 
 import posixpath
 import re
@@ -21,8 +21,11 @@ from pyswarm.common.specs.constraint import parse_constraint, preference_warning
 from pyswarm.common.template.placeholders import expand_placeholders, fields_used
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.specs import validate_service_spec
-from pyswarm.deploy.migrate.plan.compose_containers import is_stopped
+from pyswarm.common.values.image_reference import parse_reference
+from pyswarm.deploy.migrate.plan.compose_containers import compose_label, is_stopped, project_containers
 from pyswarm.deploy.migrate.plan.compose_specs import translate_project
+from pyswarm.deploy.migrate.plan.container_specs import bridge_as_overlay, written_files_note
+from pyswarm.deploy.migrate.plan.periodic import without_early_run
 from pyswarm.deploy.migrate.plan.records import (
     ANONYMOUS_VOLUME,
     DockerService,
@@ -34,12 +37,13 @@ from pyswarm.deploy.migrate.plan.records import (
     Stack,
     Volume,
 )
+from pyswarm.deploy.migrate.plan.standalone_specs import translate_container
 from pyswarm.engine.docker_json.network_requests import new_network
 from pyswarm.engine.docker_json.read_service import read_service, spread_descriptors
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, OVERLAY, NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL
-from pyswarm.proto.model.spec import Mount, PortConfig, ServiceSpec, VolumeSpec
+from pyswarm.proto.model.spec import ContainerSpec, Mount, PortConfig, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import MountType
 
 _DOCKER_SOCKETS: Final = ("/var/run/docker.sock", "/run/docker.sock")
@@ -64,12 +68,16 @@ class Translation:
             members=(service.stack or service.name,), docker_services=(service,), is_stopped=service.is_stopped
         )
         if service.is_job:
-            self._notes.append("stays in Docker: it is a job or has ended, and creating it would run it again")
+            self._notes.append("stays in Docker, because creating it would run it again; `finish` saves and deletes it")
             blockers = (f"{service.name} is a job that is running. Wait until it has completed.",)
-            return self._result(replace(group, blockers=blockers if service.tasks else ()), service.name)
+            return self._result(
+                replace(group, blockers=blockers if service.tasks and not service.has_ended else ()), service.name
+            )
         try:
             self._check_machines(service)
             spec = self._with_data(self._with_image(self._spec(service), service), service)
+            spec, note = without_early_run(spec, service, self._inventory.swarm.services)
+            self._notes += filter(None, [note])
             validate_service_spec(spec)
         except SwarmError as error:
             return replace(group, blockers=(_blocker(service.name, error),))
@@ -88,7 +96,11 @@ class Translation:
             except SwarmError as error:
                 blockers.append(_blocker(spec.name, error))
             spec = self._with_socket(spec)
-            specs.append(self._with_copied_image(spec, host, translated.image_ids[spec.name]))
+            image_id = translated.image_ids[spec.name]
+            image = host.images.get(image_id, JsonObject({}))
+            # containerd's image store also reports digests for an image that Compose has built.
+            digests = () if compose_label(image, "project") else image.texts("RepoDigests")
+            specs.append(self._with_provided_image(spec, [host], image_id, digests))
         group = Group(
             members=(project.name,),
             projects=(project,),
@@ -98,6 +110,30 @@ class Translation:
             is_stopped=is_stopped(project),
         )
         return self._result(group, project.name)
+
+    def container(self, project: Project, host: Host) -> Group:
+        (container,) = project_containers(project)
+        group = Group(members=(project.name,), projects=(project,), is_stopped=container.is_marked)
+        subject = f"container {project.name} on {host.name}"
+        try:
+            standalone, volumes = translate_container(project, host)
+            local = {*BUILT_IN, *(network.name for network in standalone.local_networks)}
+            for name in sorted(container.endpoints.keys() - local):
+                if bridges := [n for n in host.networks if (n.text("Name"), n.text("Scope")) == (name, "local")]:
+                    self._networks.append(bridge_as_overlay(bridges[0], host))
+                elif self._network(name) not in (network.name for network in self._networks):
+                    raise FailedPrecondition(f"its network {name} no longer exists", remedy="Disconnect it from that.")
+        except SwarmError as error:
+            if container.ran:
+                return replace(group, blockers=(_blocker(subject, error),))
+            return replace(group, differences=(f"{subject} is not running, and stays in Docker: {error.message}",))
+        self._volumes += volumes
+        self._notes += written_files_note(project, container)
+        spec = self._container_with_socket(standalone.spec.container_spec)
+        if spec != standalone.spec.container_spec and spec.hostname == container.id[:12]:
+            spec = replace(spec, hostname="")  # clients of the socket look up their own container by the hostname
+        standalone = replace(standalone, spec=replace(standalone.spec, container_spec=spec))
+        return self._result(replace(group, containers=(standalone,)), subject)
 
     def _result(self, group: Group, subject: str) -> Group:
         containers = [spec.task_template.container_spec for spec in group.services]
@@ -203,16 +239,20 @@ class Translation:
         return is_inside and network.prefixlen == (cluster.integer("SubnetSize") or 24)
 
     def _with_socket(self, spec: ServiceSpec) -> ServiceSpec:
+        return with_container(spec, mounts=self._container_with_socket(spec.task_template.container_spec).mounts)
+
+    def _container_with_socket(self, container: ContainerSpec) -> ContainerSpec:
+        roots = {"/var/lib/docker", *(host.info.text("DockerRootDir") for host in self._inventory.hosts)} - {""}
         mounts = []
-        for mount in spec.task_template.container_spec.mounts:
+        for mount in container.mounts:
             source = posixpath.normpath(mount.source) if mount.type is MountType.BIND else ""
             if source in _DOCKER_SOCKETS:
                 self._notes.append(f"gets {_PYSWARM_SOCKET} for {source}: it sees pyswarm's services, not Docker's")
                 mount = replace(mount, source=_PYSWARM_SOCKET, create_source=False)
-            elif source in ("/run", "/var/run") or f"{source}/".startswith("/var/lib/docker/"):
-                self._notes.append(f"mounts {source}, where it still finds Docker's files and none of pyswarm's")
+            elif source in ("/run", "/var/run") or any(f"{source}/".startswith(f"{root}/") for root in roots):
+                self._notes.append(f"mounts {source}, which has Docker's files: after `finish`, they no longer change")
             mounts.append(mount)
-        return _with_container(spec, mounts=tuple(mounts))
+        return replace(container, mounts=tuple(mounts))
 
     def _with_image(self, spec: ServiceSpec, service: DockerService) -> ServiceSpec:
         sources = [(self._hosts[task.docker_node_id], task.image_id) for task in service.tasks if task.image_id]
@@ -222,15 +262,27 @@ class Translation:
             return spec
         if len({image_id for _, image_id in sources}) > 1:
             self._notes.append(f"runs different images in Docker; all tasks get the one on {sources[0][0].name}")
-        return self._with_copied_image(spec, *sources[0])
+        image_id = sources[0][1]
+        digests = next(task.repo_digests for task in service.tasks if task.image_id == image_id)
+        return self._with_provided_image(spec, [host for host, id in sources if id == image_id], image_id, digests)
 
-    def _with_copied_image(self, spec: ServiceSpec, host: Host, image_id: str) -> ServiceSpec:
-        """The copy gets a tag of its own. Under the original tag, it would hide the registry's newer images."""
-        name = spec.task_template.container_spec.image.partition("@")[0]
+    def _with_provided_image(
+        self, spec: ServiceSpec, hosts: Sequence[Host], image_id: str, repo_digests: Sequence[str]
+    ) -> ServiceSpec:
+        """An image from a registry keeps its name, so that updaters such as Shepherd still find newer ones.
+
+        A copy gets a tag of its own. Under the original tag, it would hide the registry's newer images.
+        """
+        name, _, digest = spec.task_template.container_spec.image.partition("@")
         repository, _, tag = name.rpartition(":") if ":" in name.rpartition("/")[2] else (name, "", "latest")
-        reference = f"{repository}:{tag[:100]}-{image_id.removeprefix('sha256:')[:12]}"
-        self._images.append(Image(machine=host.name, docker_id=image_id, reference=reference))
-        return _with_container(spec, image=reference)
+        copy = f"{repository}:{tag[:100]}-{image_id.removeprefix('sha256:')[:12]}"
+        known = (text for text in repo_digests if parse_reference(text).name == parse_reference(name).name)
+        digest = digest or next(known, "").partition("@")[2]
+        pulled = f"{name}@{digest}" if digest else ""
+        self._images += (
+            Image(machine=host.name, docker_id=image_id, reference=copy, registry_reference=pulled) for host in hosts
+        )
+        return with_container(spec, image=pulled or copy)
 
     def _with_data(self, spec: ServiceSpec, service: DockerService) -> ServiceSpec:
         """Borrow the service's volumes, and keep its tasks on the nodes that have their data."""
@@ -241,11 +293,11 @@ class Translation:
             self._volume_mount(mount, spec.name, hosts, keeps_slots=keeps_slots)
             for mount in self._named_mounts(spec, service)
         ]
-        spec = _with_container(spec, mounts=tuple(mounts))
+        spec = with_container(spec, mounts=tuple(mounts))
         task, names = spec.task_template, {host.name for host in hosts} or {volume.machine for volume in self._volumes}
         if self._volumes and len(names) > 1:
             self._notes.append(f"has volumes with separate data on {', '.join(sorted(names))}")
-        writable = _with_container(spec, mounts=tuple(replace(mount, read_only=False) for mount in mounts))
+        writable = with_container(spec, mounts=tuple(replace(mount, read_only=False) for mount in mounts))
         if spec.mode.is_per_node or not names or not (self._volumes or host_data_paths(writable.task_template)):
             return spec
         allowed = {self._hostnames[name] for name in names}
@@ -344,7 +396,7 @@ def _kind(driver: str, options: Mapping[str, str]) -> tuple[str, tuple[tuple[str
     return "" if driver == "local" else driver, tuple(sorted(options.items()))
 
 
-def _with_container(spec: ServiceSpec, **fields: Any) -> ServiceSpec:
+def with_container(spec: ServiceSpec, **fields: Any) -> ServiceSpec:
     task = spec.task_template
     return replace(spec, task_template=replace(task, container_spec=replace(task.container_spec, **fields)))
 

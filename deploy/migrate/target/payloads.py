@@ -67,6 +67,14 @@ async def copy_payloads(
         await fleet.cluster.create_config(_copy_of(config, ConfigSpec, b64decode(config.inner("Spec").text("Data"))))
 
 
+async def check_names(
+    fleet: Fleet, inventory: Inventory, *, secrets: Collection[str], configs: Collection[str]
+) -> None:
+    """Raise AlreadyExists if `copy_payloads` would."""
+    _missing("config", inventory.swarm.configs, configs, await fleet.cluster.configs())
+    _missing("secret", inventory.swarm.secrets, secrets, await fleet.cluster.secrets())
+
+
 def _missing(
     kind: str, payloads: Sequence[JsonObject], names: Collection[str], existing: Sequence[Secret | Config]
 ) -> list[JsonObject]:

@@ -6,20 +6,21 @@ container holds the volume (holders.py), so that neither a prune nor the removal
 """
 
 import asyncio
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.retry import poll
+from pyswarm.common.values.human import size
 from pyswarm.deploy.migrate.docker.holders import hold, remove_holders
 from pyswarm.deploy.migrate.machines import Fleet, Machine
-from pyswarm.deploy.migrate.plan.records import Group
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
+from pyswarm.deploy.migrate.plan.records import Group, Volume
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, ResourceExhausted
 from pyswarm.proto.model.spec import VolumeSpec, mounts_of
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -30,28 +31,54 @@ COPIED_MARK: Final = "copied-to-pyswarm"
 STAGING: Final = "_migrate"
 """Where copies are built, among the volumes. No volume has such a name, and a restarting runtime leaves it alone."""
 COPY_SECONDS: Final = 7 * 24 * 3600.0
+SPARE_BYTES: Final = 256 * 1024 * 1024
 _REMOVAL_SECONDS: Final = 15.0
+_SPACE_SCRIPT: Final = 'df -B1 --output=avail "$1" | tail -n 1; shift; du -scB1 -D "$@" | tail -n 1 | cut -f 1'
 
 
 async def borrow(fleet: Fleet, group: Group) -> None:
     """Make the group's volumes available to pyswarm's tasks. It does not touch their data."""
     for volume in group.volumes:
         machine = fleet.machine(volume.machine)
-        is_marked = await has_copied_mark(machine, volume.docker)
-        existing = (await volumes_on(machine)).get(volume.name)
-        if existing is not None and BORROWER_LABEL not in existing.labels and not is_marked:
-            raise _own_volume_error(volume.name, machine)
-        if is_marked if existing is None else not is_borrowed(existing):
-            raise _outdated_error(volume.name, machine)
+        existing = await _existing_bind(machine, volume)
         await hold(machine, volume.docker.text("Name"))
         options = {"type": "none", "o": "rbind", "device": volume.docker.text("Mountpoint")}
-        async with connect_runtime(machine.settings) as runtime:
-            if existing is not None and dict(existing.options) != options:
-                # Docker has replaced an anonymous volume since. The current data is in the one that our tasks use.
-                if existing.containers:
-                    continue
-                await runtime.remove_volume(volume.name)
-            await runtime.create_volume(volume.name, VolumeSpec("local", options, {BORROWER_LABEL: group.members[0]}))
+        runtime = await machine.clients.runtime()
+        if existing is not None and dict(existing.options) != options:
+            # Docker has replaced an anonymous volume since. The current data is in the one that our tasks use.
+            if existing.containers:
+                continue
+            await runtime.remove_volume(volume.name)
+        await runtime.create_volume(volume.name, VolumeSpec("local", options, {BORROWER_LABEL: group.main_member}))
+
+
+async def check_can_borrow(fleet: Fleet, group: Group) -> None:
+    for volume in group.volumes:
+        await _existing_bind(fleet.machine(volume.machine), volume)
+
+
+async def _existing_bind(machine: Machine, volume: Volume) -> pb.Volume | None:
+    """Raises SwarmError if pyswarm has other data under the volume's name, or Docker's data is out of date."""
+    is_marked = await has_copied_mark(machine, volume.docker)
+    existing = (await volumes_on(machine)).get(volume.name)
+    if existing is not None and BORROWER_LABEL not in existing.labels and not is_marked:
+        raise _own_volume_error(volume.name, machine)
+    if is_marked if existing is None else not is_borrowed(existing):
+        raise _outdated_error(volume.name, machine)
+    return existing
+
+
+async def check_space(machine: Machine, directories: Collection[str], *, seconds: float = COPY_SECONDS) -> None:
+    folder = str(machine.paths.volumes)
+    command = ("timeout", f"{seconds:g}", "sh", "-c", _SPACE_SCRIPT, "sh", folder, *directories)
+    output = await machine.run(*command, action=f"measure the volumes in {seconds:g} s", seconds=COPY_SECONDS)
+    free_bytes, used_bytes = map(int, output.split())
+    if free_bytes < used_bytes + SPARE_BYTES:
+        raise ResourceExhausted(
+            f"the copies of the volumes on {machine.name} need {size(used_bytes + SPARE_BYTES)}, but "
+            f"{folder} has {size(free_bytes)} free",
+            remedy="Add or free disk space there. Do not prune Docker's containers or volumes: they have the data.",
+        )
 
 
 async def borrow_again(fleet: Fleet, group: Group) -> None:
@@ -110,8 +137,9 @@ async def release(fleet: Fleet, group: Group) -> None:
     mounted = {mount.source for spec in group.services for mount in mounts_of(spec.task_template)}
     for machine in (machine for machine in fleet.machines if machine.node_id):
         held = {volume.docker.text("Name") for volume in group.volumes if volume.machine == machine.name}
+        planned = {volume.name for volume in group.volumes if volume.machine == machine.name}
         for name, volume in (await volumes_on(machine)).items():
-            if is_borrowed(volume) and volume.labels[BORROWER_LABEL] in group.members:
+            if is_borrowed(volume) and (volume.labels[BORROWER_LABEL] in group.members or name in planned):
                 await _remove_bind(machine, volume)
                 source = PurePosixPath(volume.options["device"])
                 if source.parent.name in (name, *held):
@@ -124,8 +152,8 @@ async def release(fleet: Fleet, group: Group) -> None:
 
 
 async def volumes_on(machine: Machine) -> dict[str, pb.Volume]:
-    async with connect_runtime(machine.settings) as runtime:
-        return {volume.name: volume for volume in await runtime.volume_details()}
+    runtime = await machine.clients.runtime()
+    return {volume.name: volume for volume in await runtime.volume_details()}
 
 
 def is_borrowed(volume: pb.Volume) -> bool:
@@ -166,8 +194,8 @@ async def _remove_bind(machine: Machine, volume: pb.Volume) -> None:
     mark = PurePosixPath(volume.options["device"]).with_name(COPIED_MARK)
     await machine.run("rm", "-f", str(mark), action=f"release volume {volume.name}")
     try:
-        async with connect_runtime(machine.settings) as runtime:
-            await runtime.remove_volume(volume.name)
+        runtime = await machine.clients.runtime()
+        await runtime.remove_volume(volume.name)
     except FailedPrecondition as error:
         echo_warnings([f"pyswarm can still write Docker's data on {machine.name}: {error.message}. {error.remedy}"])
 

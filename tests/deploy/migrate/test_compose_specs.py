@@ -155,6 +155,7 @@ ID = container("db")["Id"]
         ({"host": {"NetworkMode": "container:abc"}}, {}, "shares a namespace"),
         ({"host": publishing(("192.0.2.7", "80"))}, {}, "192.0.2.7"),
         ({"host": publishing(("", "80")), "bound": {"80/tcp": [{"HostIp": "127.0.0.1"}]}}, {}, "limits its ports"),
+        ({}, {"image_configs": {}}, "no longer has the image"),
         ({}, {"driver": "macvlan"}, "has the driver macvlan"),
         ({"mounts": [BIND]}, {"missing_paths": frozenset({"/srv/key"})}, "/srv/key, which no longer exists"),
         ({}, {"written_files": {ID: ("/run/secrets", "/run/secrets/key")}}, "stored in the container itself"),

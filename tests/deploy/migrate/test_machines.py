@@ -20,6 +20,7 @@ def fleet(tmp_path: Path) -> Fleet:
     machine = Machine(
         name=LOCAL, engine=cast("Any", None), docker_info=JsonObject({}), docker_socket="", settings=Settings(paths),
         paths=paths, node_id="n1", cluster_id="c1", is_manager=False, shell=None, docker_api_version="1.41",
+        clients=cast("Any", None),
     )  # fmt: skip
     return Fleet((machine,), None)
 

@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from pyswarm.deploy.migrate.plan.pausing import mounted_volumes, next_update_after_resume, paused, resumed
+from pyswarm.proto.model.objects import FIRST_START_LABEL, Task, TaskStatus
 from pyswarm.proto.model.spec import (
     Autoscale,
     ContainerSpec,
@@ -16,7 +17,7 @@ from pyswarm.proto.model.spec import (
     ServiceSpec,
     TaskSpec,
 )
-from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.states import MountType, TaskState
 
 REPLICATED = ServiceSpec(
     name="db",
@@ -42,6 +43,15 @@ def test_a_job_is_not_updated_because_that_would_run_it() -> None:
     job = replace(REPLICATED, mode=ServiceMode(replicated_job=ReplicatedJob()))
 
     assert paused(job) == job
+
+
+def test_the_copy_runs_no_periodic_service_early() -> None:
+    ended = Task("t", desired_state=TaskState.SHUTDOWN, status=TaskStatus(TaskState.COMPLETE))
+    waiting = Task("u", desired_state=TaskState.READY, status=TaskStatus(TaskState.READY), start_after=2000.0)
+
+    assert paused(REPLICATED, [ended]) == REPLICATED
+    periodic = replace(REPLICATED, labels={FIRST_START_LABEL: "1000"})
+    assert resumed(paused(periodic, [ended, waiting])).labels == {FIRST_START_LABEL: "2000"}
 
 
 def test_a_placeholder_matches_the_volume_of_every_slot() -> None:

@@ -14,10 +14,11 @@ from pyswarm.deploy.migrate.plan.planning import make_plan
 from pyswarm.deploy.migrate.plan.records import DockerService, DockerTask, Group, Host, Inventory, Swarm, Target
 from pyswarm.deploy.migrate.report import plan_json, show_plan
 from pyswarm.proto.errors import AlreadyExists
-from pyswarm.proto.model.objects import STACK_LABEL
-from pyswarm.proto.model.spec import VolumeSpec
+from pyswarm.proto.model.objects import FIRST_START_LABEL, STACK_LABEL
+from pyswarm.proto.model.spec import CronSchedule, VolumeSpec
 
 IMAGE_ID, ANONYMOUS = "sha256:" + "12" * 32, "a" * 64
+DIGEST = "sha256:" + "34" * 32
 NFS = {"type": "nfs", "o": "addr=nas", "device": ":/data"}
 HOSTILE = "a\x1b[2J\u202e\nFORGED"
 
@@ -48,7 +49,7 @@ def network(name: str, subnet: str = "10.0.1.0/24", **fields: Any) -> JsonObject
     return JsonObject({"Id": f"id-{name}", "Name": name, "Driver": "overlay", "Scope": "swarm", "IPAM": ipam, **fields})
 
 
-def inventory(*services: DockerService, networks=(), volumes=None, named="abc", containers=(), **info) -> Inventory:
+def inventory(*services: DockerService, networks=(), volumes=None, named="abc", **info) -> Inventory:
     """Docker's swarm has the manager a, and the workers b and c, which is drained. `volumes` are by node."""
     nodes = [
         {
@@ -68,7 +69,6 @@ def inventory(*services: DockerService, networks=(), volumes=None, named="abc", 
             ),
             volumes=tuple(JsonObject({"Driver": "local", **volume}) for volume in (volumes or {}).get(n, ())),
             networks=tuple(networks),
-            containers=tuple(map(JsonObject, containers)),
             used_ports=frozenset({3378}),
         )
         for n in named
@@ -214,9 +214,6 @@ def test_dockers_socket_becomes_pyswarms_and_chosen_ports_and_subnets_stay():
     assert [(len(n.subnets), n.is_encrypted) for n in group.networks] == [(0, False), (1, True)]
 
 
-WRITER = {"Name": "/cron", "State": {"Running": True}, "Mounts": [{"Name": "data", "RW": True}]}
-
-
 @pytest.mark.parametrize(
     ("docker", "options", "reason"),
     [
@@ -228,7 +225,6 @@ WRITER = {"Name": "/cron", "State": {"Running": True}, "Mounts": [{"Name": "data
         (service(Mounts=mount("v")), {"volumes": {"a": [{"Name": "v", "Driver": "sshfs:latest"}]}}, "plugin sshfs"),
         (service(Mounts=mount("v", "cluster")), {}, "CSI"),
         (service(fields={"Mode": {"GlobalJob": {}}}), {}, "job that is running"),
-        (service(Mounts=mount("data")), {"volumes": {"a": [{"Name": "data"}]}, "containers": [WRITER]}, "cron on"),
     ],
 )
 def test_what_cannot_move_blocks_its_group(docker, options, reason):
@@ -245,8 +241,52 @@ def test_a_completed_job_stays_in_docker():
 def test_a_service_that_waits_for_a_node_has_not_ended():
     template, mode = {"RestartPolicy": {"Condition": "on-failure"}}, {"Mode": {"Replicated": {"Replicas": 1}}}
     ended = service(on="", template=template, fields=mode)
-    assert make_plan(inventory(ended)).groups == ()
-    assert [spec.name for spec in group_of(replace(ended, has_pending_task=True)).services] == ["shop_db"]
+    assert group_of(ended).services[0].replicas_max == 0
+    assert group_of(replace(ended, has_pending_task=True)).services[0].replicas_max == 1
+
+
+def test_a_service_between_two_runs_keeps_its_time_and_one_in_a_run_must_end_first():
+    docker = service(template={"RestartPolicy": {"Delay": 86400 * 10**9}})
+    group = group_of(replace(docker, tasks=(replace(docker.tasks[0], due_at=1_800_000_000),)))
+    assert group.services[0].labels[FIRST_START_LABEL] == "1800000000"
+    assert "runs next at 2027-01-15 08:00 UTC" in group.differences[0]
+    assert "in one of its periodic runs" in group_of(replace(docker, is_in_a_run=True)).blockers[0]
+
+
+def test_swarm_cronjobs_services_move_with_it_and_do_not_run():
+    labels = {"swarm.cronjob.enable": "true", "swarm.cronjob.schedule": "0 30 2 * * *", STACK_LABEL: "jobs"}
+    once = {"RestartPolicy": {"Condition": "none"}}
+    services = [service(f"jobs_{key}", template=once, fields={"Labels": labels}) for key in ("report", "sweep")]
+    services = [replace(docker, tasks=(replace(docker.tasks[0], has_ended=True),)) for docker in services]
+    services[1] = replace(services[1], spec=JsonObject({**services[1].spec.sent, "Mode": {"Global": {}}}))
+    before = inventory(*services, service("cron", Image="registry.test/swarm-cronjob:1", Env=["TZ=Europe/Paris"]))
+    (group,) = make_plan(replace(before, swarm=replace(before.swarm, updating=frozenset({"jobs_report"})))).groups
+    _, report, sweep = group.services
+    assert (group.members, group.blockers) == (("cron", "jobs"), ())
+    assert (report.replicas_max, report.labels["swarm.cronjob.enable"]) == (0, "true")
+    assert (sweep.mode.name, sweep.labels["swarm.cronjob.enable"]) == ("global-job", "false")
+    assert sweep.schedule == CronSchedule("30 2 * * *", "Europe/Paris")
+    assert not [text for text in group.differences if "stack file" in text]
+
+
+@pytest.mark.parametrize(
+    ("image", "digests", "expected"),
+    [
+        (f"registry.test/app:1@{DIGEST}", (), f"registry.test/app:1@{DIGEST}"),
+        (
+            "registry.test/app:1",
+            (f"other.test/app@{IMAGE_ID}", f"registry.test/app@{DIGEST}"),
+            f"registry.test/app:1@{DIGEST}",
+        ),
+        ("registry.test/app:1", (f"other.test/app@{DIGEST}",), "registry.test/app:1-121212121212"),
+    ],
+)
+def test_an_image_from_a_registry_keeps_its_name_and_its_content(image, digests, expected):
+    docker = service(Image=image)
+    group = group_of(replace(docker, tasks=(replace(docker.tasks[0], repo_digests=digests),)))
+    assert group.services[0].task_template.container_spec.image == expected
+    assert group.is_planned_image(expected, f"registry.test/app:1-121212121212@{IMAGE_ID}")
+    assert not group.is_planned_image(expected, f"registry.test/app:1@{IMAGE_ID}")
 
 
 def test_unused_secrets_are_copied_unless_a_plugin_provides_them():

@@ -7,6 +7,7 @@ import pytest
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.deploy.migrate.plan.records import DockerService, DockerTask
 from pyswarm.deploy.migrate.plan.swarm_specs import NO_NODE, docker_service, restored_spec, stopped_spec
+from pyswarm.proto.model.objects import STACK_LABEL
 
 ANONYMOUS = "a" * 64
 DATA = {"Type": "volume", "Source": "data", "Target": "/data"}
@@ -45,6 +46,22 @@ def test_a_stopped_service_has_no_node_and_no_port_and_is_read_as_it_was(mode):
     assert service.is_stopped
     assert [task.docker_node_id for task in service.tasks] == ["n1"]
     assert service.spec.sent == restored_spec(service, [], ["n1", "n2"]) == spec
+
+
+def test_a_stopped_service_leaves_its_stack_and_swarm_cronjob_until_it_is_restored():
+    spec = spec_of() | {"Labels": {STACK_LABEL: "shop", "swarm.cronjob.enable": "true"}}
+    labels = stopped_spec(read(spec))["Labels"]
+    assert (labels[STACK_LABEL], labels["swarm.cronjob.enable"]) == ("shop.switched-to-pyswarm", "false")
+    assert restored_spec(after_stop(spec, "n1"), [], ["n1"]) == spec
+
+
+def test_a_service_that_has_ended_gets_only_labels_because_docker_would_run_it_again():
+    spec = spec_of(mounts=[DATA]) | {"EndpointSpec": {"Mode": "vip"}}
+    spec["TaskTemplate"]["RestartPolicy"] = {"Condition": "none"}
+    stopped = stopped_spec(read(spec, DockerTask(docker_node_id="n1", has_ended=True)))
+    assert stopped | {"Labels": spec["Labels"]} == spec
+    assert (read(stopped).is_stopped, read(stopped).has_ended) == (True, True)
+    assert restored_spec(read(stopped), ["data"], ["n1", "n2"]) == spec
 
 
 def test_a_service_whose_constraint_was_removed_by_hand_is_not_stopped():

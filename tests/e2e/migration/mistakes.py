@@ -1,14 +1,15 @@
 """What a user may do by mistake while a Compose project is switched. One host, without a swarm."""
 
 import pytest
-from lib.migration_lab import migration_lab
+from lib.migration_lab import BUSYBOX_IMAGE, NOTES_PORT, migration_lab
+from lib.own_node import busybox_image
 
 pytestmark = pytest.mark.timeout(600)
 
 
 def test_after_a_prune_back_refuses_and_the_volumes_are_held_again() -> None:
     with migration_lab(workers=0, has_swarm=False) as site:
-        site.deploy_project()
+        folder = site.deploy_project()
         site.run("m1", "pyswarm", "init", "--advertise-addr", site.manager.address)
         site.run("m1", "pyswarm", "migrate", "switch")
 
@@ -17,6 +18,8 @@ def test_after_a_prune_back_refuses_and_the_volumes_are_held_again() -> None:
         with pytest.raises(RuntimeError, match="notes runs in pyswarm, and cannot go back"):
             site.run("m1", "pyswarm", "migrate", "back")
         assert site.docker("ps", "--all", "--quiet", "--filter=volume=notes_notes")
+        with pytest.raises(RuntimeError, match="already in use"):
+            site.docker("compose", "--file", str(folder / "compose.yaml"), "up", "--detach")
 
         site.docker("stop", "pyswarm-holds-notes_notes")
         site.docker("container", "prune", "--force")
@@ -39,13 +42,21 @@ def test_back_releases_the_volumes_of_a_refused_switch_and_finish_names_the_rema
         pyswarm("node", "update", "--availability=drain", "self")
         with pytest.raises(RuntimeError, match="no pyswarm node can run"):
             pyswarm("migrate", "switch")
+        assert "no pyswarm node can run" in pyswarm("migrate", "plan")
+        assert holders() == []
+        pyswarm("node", "update", "--availability=active", "self")
+        with pytest.raises(RuntimeError, match="does not work even before the switch"):
+            pyswarm("migrate", "switch", f"--check=http://127.0.0.1:{NOTES_PORT}/missing")
         assert holders() == ["pyswarm-holds-notes_notes"]
         pyswarm("migrate", "back")
         assert (holders(), pyswarm("volume", "ls", "--quiet")) == ([], "")
 
-        pyswarm("node", "update", "--availability=active", "self")
         pyswarm("migrate", "switch")
+        # Docker has no record of the containers' image, as after a build with containerd's image store.
+        site.docker("rmi", "--force", site.docker("image", "ls", "--quiet", BUSYBOX_IMAGE).strip())
         pyswarm("migrate", "back")
+        assert "no longer has the image" in pyswarm("migrate", "plan")
+        site.load_image(busybox_image(), BUSYBOX_IMAGE)
         pyswarm("migrate", "switch")
         # Like the holder of an anonymous volume that Docker has replaced since a switch borrowed it.
         options = ("--name=pyswarm-holds-old", "--label=pyswarm.migrate.holder=true", "--volume=old:/data")

@@ -79,7 +79,8 @@ def test_the_data_survives_a_system_prune_and_the_stack_can_still_go_back_or_fin
         pyswarm("migrate", "switch")
         prune()
         pyswarm("migrate", "finish", "--yes", f"--archive={site.folder}/swarm.backup")
-        assert site.docker("ps", "--all", "--quiet") == ""
+        guards = site.docker("ps", "--all", "--quiet", "--filter=label=pyswarm.migrate.guards")
+        assert site.docker("ps", "--all", "--quiet") == guards
         assert pyswarm("exec", "shop_web.1", "cat", "/cache/file") == "saved\n"
 
         tasks = running_tasks()
