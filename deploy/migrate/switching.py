@@ -237,7 +237,7 @@ async def _switch_back_after(error: SwarmError, fleet: Fleet, group: Group, time
     try:
         _, _, group = await current_group(fleet, group.members[0])
         await check_can_return(fleet, group, force=False)
-        await move_to_docker(fleet, group, timeout_seconds)
+        await move_to_docker(fleet, group, max(timeout_seconds, HEALTH_SECONDS))  # a short --timeout is for pyswarm
     except SwarmError as second:
         return FailedPrecondition(
             f"{group.name} may be down: the switch failed, and so did the switch back: {second.message}",
