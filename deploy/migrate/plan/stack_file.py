@@ -203,7 +203,7 @@ def _deploy(spec: ServiceSpec) -> _Keys:
         },
         "update_config": _keys(spec.update_config, update),
         "rollback_config": _keys(spec.rollback_config, update),
-        "schedule": spec.schedule and _keys(spec.schedule, "time_zone", cron="expression"),
+        "schedule": None if spec.schedule is None else _keys(spec.schedule, "time_zone", cron="expression"),
     }
 
 
