@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-e2e-all, test-lifecycle, test-migration-trixie, test-platforms, test-soak, test-thorough]
+        target: [test-clients, test-e2e-all, test-lifecycle, test-migration-trixie, test-platforms, test-soak, test-thorough]
     uses: ./.github/workflows/debian.yml
     with:
       command: make ${{ matrix.target }}
