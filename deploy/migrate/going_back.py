@@ -115,7 +115,7 @@ async def check_can_return(fleet: Fleet, group: Group, *, force: bool) -> None:
 
 async def _check_containers(fleet: Fleet, group: Group) -> list[str]:
     """Raise if pyswarm has a container of the group that Docker lacks. Return those that were replaced in pyswarm."""
-    names, changed = {(p.machine, p.name) for p in group.projects if p.is_standalone}, []
+    names, changed = group.standalone_projects, []
     for machine in (machine for machine in fleet.machines if machine.node_id):
         used = {volume.name for volume in group.volumes if volume.machine == machine.name}
         for container in await standalone.containers_on(machine):
@@ -137,7 +137,7 @@ async def _check_containers(fleet: Fleet, group: Group) -> list[str]:
 
 async def _record_container_states(fleet: Fleet, group: Group) -> None:
     """A container that has ended or was stopped in pyswarm is not run again, and one that was started there is."""
-    projects = {(project.machine, project.name): project for project in group.projects if project.is_standalone}
+    projects = group.standalone_projects
     for machine, container in await standalone.containers_of(fleet, group):
         project = projects[machine.name, container.name]
         if container.state != "created":

@@ -23,6 +23,7 @@ from pyswarm.deploy.migrate.plan.compose_containers import (
 )
 from pyswarm.deploy.migrate.plan.records import GUARD_LABEL, HOLDER_LABEL, TASK_ID_LABEL, Project
 from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.objects import PROJECT_LABEL
 from pyswarm.worker.docker.engine.errors import EngineFailure
 
 _WAIT_SECONDS: Final = 120.0
@@ -156,7 +157,7 @@ async def current_containers(machine: Machine, project: Project) -> list[Compose
     def is_member(summary: JsonObject) -> bool:
         if project.is_standalone:
             return summary.text("Id") == project.containers[0].text("Id")
-        return summary.text_map("Labels").get("com.docker.compose.project") == project.name
+        return summary.text_map("Labels").get(PROJECT_LABEL) == project.name
 
     return project_containers(replace(project, containers=tuple(await read_containers(machine, is_member))))
 

@@ -68,9 +68,8 @@ async def guard(fleet: Fleet, group: Group) -> None:
 async def stopped_containers(fleet: Fleet, group: Group) -> set[tuple[str, str]]:
     """Return the machine and the name of each standalone container that ran until `stop`."""
     return {
-        (project.machine, project.name)
-        for project in group.projects
-        if project.is_standalone
+        key
+        for key, project in group.standalone_projects.items()
         for container in await compose.current_containers(fleet.machine(project.machine), project)
         if container.ran
     }

@@ -37,6 +37,7 @@ from pyswarm.deploy.migrate.plan.container_specs import (
 from pyswarm.deploy.migrate.plan.records import Host, Project, Volume
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model import spec as model
+from pyswarm.proto.model.confinement import OF_CONTAINER
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, NetworkReference, NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.resources import ResourceRequirements
@@ -154,7 +155,7 @@ def _check_replica(project: Project, container: ComposeContainer, first: Compose
     if container.ran and "service_completed_successfully" in conditions:
         raise InvalidArgument("it is a one-time step that is still running", remedy="Wait until it has ended.")
     settings, written = container.inspect.inner("HostConfig"), written_files(project, container)
-    if any(settings.text(mode).startswith("container:") for mode in ("NetworkMode", "PidMode", "IpcMode")) or (
+    if any(settings.text(mode).startswith(OF_CONTAINER) for mode in ("NetworkMode", "PidMode", "IpcMode")) or (
         BRIDGE in container.endpoints and settings.texts("Links")
     ):
         raise InvalidArgument(

@@ -21,6 +21,7 @@ from pyswarm.deploy.migrate.plan.compose_containers import (
 from pyswarm.deploy.migrate.plan.records import ANONYMOUS_VOLUME, Host, Project, Volume
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model import spec as model
+from pyswarm.proto.model.confinement import OF_CONTAINER
 from pyswarm.proto.model.networks import BRIDGE, OVERLAY, NetworkSpec, Subnet
 from pyswarm.proto.model.networks import virtual_address_key as address_key
 from pyswarm.proto.model.objects import STACK_LABEL
@@ -80,7 +81,7 @@ def create_request(project: Project, container: ComposeContainer, host: Host, *,
     # One replica keeps even a generated hostname: programs such as RabbitMQ name their data after it.
     if (is_scaled and inspected.text("Hostname") == container.id[:12]) or settings.text("UTSMode"):
         config["Hostname"] = ""
-    if settings.text("NetworkMode").startswith("container:"):
+    if settings.text("NetworkMode").startswith(OF_CONTAINER):
         config |= {"Hostname": "", "ExposedPorts": None}  # Docker has copied the other container's
     defaults: dict[str, tuple[object, ...]] = {"ShmSize": (64 << 20,), "IpcMode": ("private", "shareable")}
     defaults["CgroupnsMode"] = ("private", "host" if host.info.text("CgroupVersion") != "2" else "")

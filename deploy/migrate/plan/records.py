@@ -244,6 +244,11 @@ class Group(Struct, frozen=True, kw_only=True):
         return tuple(spec for stack in self.stacks for spec in stack.services)
 
     @property
+    def standalone_projects(self) -> dict[tuple[str, str], Project]:
+        """Docker's standalone containers, by machine and name."""
+        return {(project.machine, project.name): project for project in self.projects if project.is_standalone}
+
+    @property
     def main_member(self) -> str:
         """The name that labels what pyswarm gets. A prune deletes stopped containers, so a stack is preferred."""
         return min((service.stack or service.name for service in self.docker_services), default=self.members[0])

@@ -16,6 +16,7 @@ from pyswarm.cli.compose.reader import Section
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.rules.host_data import host_data_paths
+from pyswarm.common.rules.host_folders import DOCKER_ROOT
 from pyswarm.common.specs.cluster_volumes import is_cluster_mount
 from pyswarm.common.specs.constraint import parse_constraint, preference_warnings
 from pyswarm.common.template.placeholders import expand_placeholders, fields_used
@@ -242,7 +243,7 @@ class Translation:
         return with_container(spec, mounts=self._container_with_socket(spec.task_template.container_spec).mounts)
 
     def _container_with_socket(self, container: ContainerSpec) -> ContainerSpec:
-        roots = {"/var/lib/docker", *(host.info.text("DockerRootDir") for host in self._inventory.hosts)} - {""}
+        roots = {DOCKER_ROOT, *(host.info.text("DockerRootDir") for host in self._inventory.hosts)} - {""}
         mounts = []
         for mount in container.mounts:
             source = posixpath.normpath(mount.source) if mount.type is MountType.BIND else ""

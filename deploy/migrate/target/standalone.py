@@ -38,7 +38,7 @@ async def containers_on(machine: Machine) -> list[StoredContainer]:
 
 async def containers_of(fleet: Fleet, group: Group) -> list[tuple[Machine, StoredContainer]]:
     """Return pyswarm's containers with the names of the group's, oldest first."""
-    names = {(project.machine, project.name) for project in group.projects if project.is_standalone}
+    names = group.standalone_projects
     machines = map(fleet.machine, sorted({machine for machine, _ in names}))
     pairs = [(m, c) for m in machines if m.node_id for c in await containers_on(m) if (m.name, c.name) in names]
     return sorted(pairs, key=lambda pair: pair[1].created_at)
