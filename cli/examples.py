@@ -201,6 +201,7 @@ EXAMPLES: Mapping[str, str] = {
     "migrate finish": "pyswarm migrate finish -m root@10.0.0.1 -m root@10.0.0.2 --key-file swarm.key",
     "migrate decrypt": "pyswarm migrate decrypt --key-file swarm.key docker-swarm.backup > swarm.tar.gz",
     "migrate copy-volume": "pyswarm migrate copy-volume shop_data",
+    "migrate probe": "pyswarm migrate probe < sites.json",
     "doctor": "pyswarm doctor 10.0.0.1",
     "info": "pyswarm info",
     "version": "pyswarm version",
