@@ -91,8 +91,13 @@ def test_a_cluster_is_created_listed_from_a_worker_locked_and_left(two: TwoNodeC
     two.docker("m1", *deploy, input=STACK)
     two.until("w1", "1/1", "service", "ls", "--filter", "label=route=here")
     before = two.docker("m1", "service", "inspect", "s_web")
+    tasks = two.docker("m1", "service", "ps", "--quiet", "s_web")
     two.docker("m1", *deploy, input=STACK)
-    assert two.docker("m1", "service", "inspect", "s_web") == before
+    (old,), (new,) = json.loads(before), json.loads(two.docker("m1", "service", "inspect", "s_web"))
+    assert new.pop("Version")["Index"] > old.pop("Version")["Index"]
+    assert new.pop("UpdatedAt") != old.pop("UpdatedAt")
+    assert new == old | {"PreviousSpec": old["Spec"]}
+    assert two.docker("m1", "service", "ps", "--quiet", "s_web") == tasks
     output = two.docker("w1", "inspect", "--type", "task", two.docker("w1", "service", "ps", "--quiet", "s_web"))
     assert json.loads(output)[0]["NetworksAttachments"][0]["Addresses"]
     output += two.docker("w1", "service", "inspect", "s_web")
