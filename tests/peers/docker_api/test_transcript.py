@@ -24,6 +24,12 @@ def test_only_ids_and_times_are_ignored():
         assert unexplained("ps", dockers, other, ())
 
 
+def test_a_clients_cancellation_of_its_own_wait_is_ignored_but_not_a_wait_that_fails():
+    logged = 'time="2026-01-02T03:04:05Z" level=error msg="error waiting for container: {}"'
+    assert answer_of("", logged.format("context canceled"), 125) == ("= 125",)
+    assert answer_of("", logged.format("unexpected EOF"), 125) != ("= 125",)
+
+
 def test_an_error_may_extend_dockers_message_but_not_replace_it():
     assert not unexplained("rm", ("! Error: No such x",), ("! Error: No such x. List them.",), ())
     assert unexplained("rm", ("! Error: No such x",), ("! Error: No such xy",), ())

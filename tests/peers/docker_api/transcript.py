@@ -28,6 +28,8 @@ _PASSING = [
         (r"\b(172\.\d+|10\.(?!77\.)\d+)\.\d+\.\d+(/\d+)?\b", "ADDRESS"),
         (r"(?i)(Less than a|About an?|\d+) (second|minute|hour|day|week|month|year)s?\b", "A WHILE"),
         (r"^! time=.*(Can't add file|Can't close tar).*", ""),  # the client's, if the refusal is sooner than its tar
+        # After a failed start, client 20.10 cancels its own wait, and logs that unless the wait has just ended.
+        (r"^! time=.*error waiting for container: context canceled.*", ""),
         (r"\x1b\[[\d;]*[A-Za-z]", ""),
         (r"\r", "<CR>"),
         (r"[ \t]+", " "),
