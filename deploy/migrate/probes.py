@@ -19,6 +19,7 @@ _REQUEST_SECONDS: Final = 5.0
 _GREETING_SECONDS: Final = 0.5
 _REQUESTS_AT_ONCE: Final = 32
 _STATUS_LINE: Final = re.compile(rb"HTTP/1\.[01] ([1-5][0-9][0-9])")
+_PARTIAL_STATUS_LINE: Final = re.compile(rb"(HTTP.{0,7})?")
 
 
 async def request_sites(fleet: Fleet, sites: Sequence[Site], urls: Sequence[Site]) -> list[Answer]:
@@ -73,7 +74,10 @@ async def _status(site: Site, context: ssl.SSLContext | None) -> int:
         host = (f"[{host}]" if ":" in host else host) + f":{site.port}" * (site.port not in (80, 443))
         headers = f"Host: {host}\r\nUser-Agent: pyswarm-migrate\r\nAccept: */*\r\nConnection: close\r\n"
         writer.write(f"GET {site.path} HTTP/1.1\r\n{headers}\r\n".encode())
-        start = await reader.read(len("HTTP/1.1 200"))
+        start = b""
+        # busybox's httpd, for one, writes the version and the status separately.
+        while _PARTIAL_STATUS_LINE.fullmatch(start) and (data := await reader.read(len("HTTP/1.1 200"))):
+            start += data
     if match := _STATUS_LINE.match(start):
         return int(match[1])
     return CONNECTED if start and not site.host else NO_ANSWER
