@@ -107,17 +107,20 @@ async def check_switched(fleet: Fleet, group: Group) -> None:
 
 async def _switch_group(fleet: Fleet, selected: Group, options: SwitchOptions) -> None:
     click.echo(f"Preparing {selected.name}")
-    if is_resumed := bool(await cluster.markers(fleet.cluster, selected)):
+    url_answers = []
+    if await cluster.markers(fleet.cluster, selected):
         # After an interrupted `back`, Docker's tasks may not have the containers that show their images yet.
         starting = [service for service in swarm.services_of(selected) if not service.is_stopped]
         await pending_after_wait(partial(swarm.not_running, fleet, starting), options.timeout_seconds)
+    else:
+        url_answers = await _check_urls(fleet, options.urls)
     inventory, group, deploys = await _prepare(fleet, selected.members[0], options.sources)
     echo_warnings(group.differences)
     if deploys:
         # After an interrupted `back` or a `stack rm`, the earlier tasks may still have the data open.
         task_ids = await cluster.unfinished_tasks(fleet.cluster)
         await wait_for_exit("pyswarm", group, partial(running_tasks, fleet, task_ids))
-    answers = await _answers_before(fleet, inventory, group, options, is_resumed=is_resumed)
+    answers = await _answers_before(fleet, inventory, group, options, url_answers)
     has_started = any(container.state != "created" for _, container in await standalone.containers_of(fleet, group))
     if not has_started and not await cluster.services_of(fleet.cluster, group):
         await cluster.mark(fleet.cluster, group, answers)
@@ -175,18 +178,25 @@ def _fingerprint(group: Group) -> object:
     return group.services, group.containers, {(v.machine, v.name, v.docker.text("Name")) for v in group.volumes}
 
 
+async def _check_urls(fleet: Fleet, urls: Sequence[Site]) -> list[Answer]:
+    """Return the answers of the URLs of `--check`. Raises FailedPrecondition unless all work."""
+    answers = await probes.request_sites(fleet, (), urls)
+    for answer in answers:
+        if not answer.is_working:
+            raise FailedPrecondition(
+                f"{answer.site} does not work even before the switch: {status_text(answer.status)}",
+                remedy="Correct --check, or repair the site first.",
+            )
+    return answers
+
+
 async def _answers_before(
-    fleet: Fleet, inventory: Inventory, group: Group, options: SwitchOptions, *, is_resumed: bool
+    fleet: Fleet, inventory: Inventory, group: Group, options: SwitchOptions, url_answers: Sequence[Answer]
 ) -> list[Answer]:
     """Return what must answer after the switch. A resumed switch may find the group down, and uses its marker."""
     answers = await probes.request_sites(fleet, find_sites(inventory) if options.checks_sites else (), options.urls)
-    for answer in (answer for answer in answers if not (answer.machine or answer.is_working or is_resumed)):
-        raise FailedPrecondition(
-            f"{answer.site} does not work even before the switch: {status_text(answer.status)}",
-            remedy="Correct --check, or repair the site first.",
-        )
     stored = await cluster.marked_answers(fleet.cluster, group) if options.checks_sites else []
-    return list({(a.site, a.machine): a for a in (*answers, *stored) if a.is_working}.values())
+    return list({(a.site, a.machine): a for a in (*url_answers, *answers, *stored) if a.is_working}.values())
 
 
 async def _move_to_pyswarm(

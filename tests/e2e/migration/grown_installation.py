@@ -242,7 +242,10 @@ def test_a_switch_that_breaks_a_site_of_another_group_is_undone(host: Installati
 
 def test_a_failed_check_switches_back_without_running_a_periodic_service(host: Installation) -> None:
     site, url = host.site, f"http://{host.site.manager.address}:8092/"
+    before = host.docker_containers()
     assert "does not work even before the switch" in host.migration.run("switch", f"--check={url}", status=1)
+    assert host.docker_containers() == before
+    assert host.pyswarm("ps", "--all", "--quiet") == ""
     host.run("old", "--network=proxy", "--publish=8092:80", folder="/tmp")
     # The page is in the container's own files, which do not move.
     site.docker("exec", "old", "sh", "-c", "echo page > /tmp/page")
