@@ -1,7 +1,7 @@
 """Apply `--publish`, `--publish-add` and `--publish-rm` to a service's ports and routes (pure)."""
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -19,10 +19,10 @@ def with_published(endpoint: EndpointSpec, *, added: Sequence[str], removed: Seq
     """Apply the changes. A new port replaces one with the same published port, and a new route replaces one with the
     same host and path. It keeps the options that it does not name, unless the old route is also removed.
     """
-    tests = list(map(removal_test, removed))
-    ports = [port for port in endpoint.ports if not any(test(port) for test in tests)]
-    routes = [route for route in endpoint.routes if not any(test(route) for test in tests)]
-    new_ports = [port for text in added if not is_route(text) for port in parse_publish(text)]
+    gone = {entry for text in removed for entry in removed_entries(text, endpoint, added)}
+    ports = [port for port in endpoint.ports if port not in gone]
+    routes = [route for route in endpoint.routes if route not in gone]
+    new_ports = _ports_in(added)
     options = {route_key(route): route.options for route in routes}
     new_routes = []
     for text in filter(is_route, added):
@@ -49,29 +49,25 @@ def _removal_text(route: Route) -> str:
     return format_address(route)
 
 
-def removal_test(text: str) -> Callable[[PortConfig | Route], bool]:
-    """Return a test for the entries that have all that a value of `--publish-rm` names. Raises InvalidArgument.
+def removed_entries(text: str, endpoint: EndpointSpec, added: Sequence[str] = ()) -> Sequence[PortConfig | Route]:
+    """Return the ports or the route that a value of `--publish-rm` means. Raises InvalidArgument.
 
-    `443` matches every port with that target, and `8443:443` only that pair.
+    `443` means every port with that target, and `8443:443` only that pair. Without such a pair it means a port whose
+    number the cluster has chosen, or one that `added` publishes again, so that a command can be repeated.
     """
     host, slash, path = text.partition("/")
-    if not ("=" in text or ":" in host or _PORT_RANGE.fullmatch(host) or _ROUTE_TARGET.search(path)):
-        key = route_key(Route(parse_host(host), parse_path(slash + path)))
-        return lambda entry: isinstance(entry, Route) and route_key(entry) == key
-    named = {part.partition("=")[0].strip().lower() for part in text.split(",")}
-    if is_route(text):
-        route, has_protocol = parse_route(text), "=" not in text or "protocol" in named
-        return lambda entry: (
-            isinstance(entry, Route)
-            and (route_key(entry), entry.target_port) == (route_key(route), route.target_port)
-            and (entry.protocol == route.protocol or not has_protocol)
-        )
-    ports = parse_publish(text)
-    pairs = {(port.published_port, port.target_port) for port in ports}
-    return lambda entry: (
-        isinstance(entry, PortConfig)
-        and not pairs.isdisjoint({(entry.published_port, entry.target_port), (0, entry.target_port)})
-        and entry.protocol == ports[0].protocol
-        and (entry.publish_mode is ports[0].publish_mode or "mode" not in named)
-        and ports[0].name in ("", entry.name)
-    )
+    is_address = not ("=" in text or ":" in host or _PORT_RANGE.fullmatch(host) or _ROUTE_TARGET.search(path))
+    if is_address or is_route(text):
+        key = route_key(Route(parse_host(host), parse_path(slash + path)) if is_address else parse_route(text))
+        return [route for route in endpoint.routes if route_key(route) == key]
+    named = parse_publish(text)
+    pairs, targets = {(p.published_port, p.target_port) for p in named}, {(p.target_port, p.protocol) for p in named}
+    ports = [port for port in endpoint.ports if (port.target_port, port.protocol) in targets]
+    paired = [p for p in ports if not pairs.isdisjoint({(p.published_port, p.target_port), (0, p.target_port)})]
+    in_mode = [port for port in paired if "mode=" in text.lower() and port.publish_mode is named[0].publish_mode]
+    added_ports = set(_ports_in(added))
+    return in_mode or paired or [port for port in ports if not port.published_port or port in added_ports]
+
+
+def _ports_in(texts: Sequence[str]) -> list[PortConfig]:
+    return [port for text in texts if not is_route(text) for port in parse_publish(text)]

@@ -1,8 +1,7 @@
 """Resolve the values of the `-rm` flags of `service update` to the entries in the spec (pure).
 
 A constraint may be typed with different whitespace, a mount with a trailing slash, a secret by its id. A value that
-matches nothing is an error, because otherwise a typo would silently leave the entry in place. No part of a value is
-ignored: `NAME=VALUE` matches only an entry that has that value.
+matches nothing is an error, because otherwise a typo would silently leave the entry in place.
 """
 
 import posixpath
@@ -13,14 +12,12 @@ from typing import Any
 from pyswarm.cli.flags.merge import version_of
 from pyswarm.cli.flags.networks import resolve_network_name
 from pyswarm.cli.flags.privileges import device_names
-from pyswarm.cli.flags.publish import removal_test, removal_texts
+from pyswarm.cli.flags.publish import removal_texts, removed_entries
 from pyswarm.common.specs import constraint
 from pyswarm.common.specs.affinity import parse_affinity
-from pyswarm.common.specs.generic_resources import parse_reservation
-from pyswarm.common.validation.host_settings import parse_host, parse_ulimit
+from pyswarm.common.validation.host_settings import parse_host
 from pyswarm.proto.errors import InvalidArgument, NotFound
-from pyswarm.proto.model.routes import Route
-from pyswarm.proto.model.spec import PortConfig, ServiceSpec
+from pyswarm.proto.model.spec import ServiceSpec
 
 Normalize = Callable[[str], Hashable]
 
@@ -34,8 +31,8 @@ def resolve_removals(flags: Mapping[str, Any], spec: ServiceSpec) -> dict[str, A
         keys_by_form = {normalize(key): key for key in reversed(keys)}
         texts = flags.get(flag, ())
         if flag == "publish_rm":  # one value may match several entries
-            entries: list[PortConfig | Route] = [*spec.endpoint_spec.ports, *spec.endpoint_spec.routes]
-            keys_by_form = {text: text for text in texts if any(map(removal_test(text), entries))}
+            added = flags.get("publish_add", ())
+            keys_by_form = {text: text for text in texts if removed_entries(text, spec.endpoint_spec, added)}
         unmatched = [text for text in texts if normalize(text) not in keys_by_form]
         missing += [f"--{flag.replace('_', '-')} {text}: not found in the service" for text in unmatched]
         if unmatched:
@@ -50,12 +47,11 @@ def resolve_removals(flags: Mapping[str, Any], spec: ServiceSpec) -> dict[str, A
 def _removables(spec: ServiceSpec) -> Mapping[str, tuple[Sequence[str], Normalize]]:
     """Return, by flag, the removable entries and a function that normalizes their spelling."""
     template, container = spec.task_template, spec.task_template.container_spec
-    placement, reserved = template.placement, template.resources.reservations
-    secret_variables = {use.variable: None for use in container.secrets if use.variable}
+    placement = template.placement
     return {
-        "label_rm": _named(spec.labels),
-        "container_label_rm": _named(container.labels),
-        "env_rm": _named({**dict(entry.partition("=")[::2] for entry in container.env), **secret_variables}),
+        "label_rm": (tuple(spec.labels), _name),
+        "container_label_rm": (tuple(container.labels), _name),
+        "env_rm": ((*map(_name, container.env), *(use.variable for use in container.secrets if use.variable)), _name),
         "mount_rm": (tuple(mount.target for mount in container.mounts), posixpath.normpath),
         "secret_rm": _secrets_or_configs([(use.secret_id, use.secret_name) for use in container.secrets]),
         "config_rm": _secrets_or_configs([(use.config_id, use.config_name) for use in container.configs]),
@@ -65,7 +61,7 @@ def _removables(spec: ServiceSpec) -> Mapping[str, tuple[Sequence[str], Normaliz
             tuple(f"spread={key}" for key in placement.preferences),
             _normalized_by(constraint.parse_preference),
         ),
-        "generic_resource_rm": _named({need.kind: need for need in reserved.generic}, parse_reservation),
+        "generic_resource_rm": (tuple(need.kind for need in template.resources.reservations.generic), _name),
         "publish_rm": (removal_texts(spec.endpoint_spec), str),
         "network_rm": (
             tuple(use.network_name for use in template.networks),
@@ -76,24 +72,15 @@ def _removables(spec: ServiceSpec) -> Mapping[str, tuple[Sequence[str], Normaliz
         "dns_option_rm": (container.dns_options, str),
         "group_rm": (container.groups, str),
         "host_rm": ((*container.extra_hosts, *(host.partition(":")[0] for host in container.extra_hosts)), parse_host),
-        "sysctl_rm": _named(container.sysctls),
+        "sysctl_rm": (tuple(container.sysctls), _name),
         "device_rm": (device_names(container.confinement), str),
         "device_cgroup_rule_rm": (container.confinement.device_rules if container.confinement else (), str),
-        "ulimit_rm": _named({limit.name: limit for limit in container.ulimits}, parse_ulimit),
+        "ulimit_rm": (tuple(limit.name for limit in container.ulimits), _name),
     }
 
 
-def _named(
-    entries: Mapping[str, object], parse: Callable[[str], object] | None = None
-) -> tuple[Sequence[str], Normalize]:
-    """`parse` returns the entry for `NAME=VALUE`, if that is not simply the value."""
-
-    def normalize(text: str) -> str:
-        name, equals, value = text.partition("=")
-        is_equal = bool(equals) and name in entries and entries[name] == (parse(text) if parse else value)
-        return name if is_equal else text
-
-    return tuple(entries), normalize
+def _name(text: str) -> str:
+    return text.partition("=")[0]
 
 
 def _normalized_by(parse: Callable[[str], Hashable]) -> Normalize:

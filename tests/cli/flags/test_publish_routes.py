@@ -64,7 +64,8 @@ def test_only_the_ports_that_have_all_of_the_value_are_removed(text: str, left: 
 @pytest.mark.parametrize(
     ("flag", "present", "other"),
     [
-        ("publish", "8580:80", "8581:80"),
+        ("publish", "80", "30000:80"),
+        ("publish", "8580:80", "published=8580,target=80,mode=host"),
         ("publish", "a.test:80/https", "a.test:81/https"),
         ("publish", "a.test:80/https", "a.test:80/http"),
         ("env", "A=1=1", "A=2"),
@@ -75,11 +76,19 @@ def test_only_the_ports_that_have_all_of_the_value_are_removed(text: str, left: 
         ("generic_resource", "gpu=2", "gpu=1"),
     ],
 )
-def test_an_entry_with_another_value_is_not_removed(flag: str, present: str, other: str) -> None:
+def test_an_entry_is_removed_whatever_its_value(flag: str, present: str, other: str) -> None:
     spec = new_spec(name="web", image="app", args=(), flags={flag: (present,)}, environment={})
-    with pytest.raises(NotFound, match="not found in the service"):
-        changed_spec(spec, {f"{flag}_rm": (other,)}, {})
-    assert changed_spec(spec, {f"{flag}_rm": (present,)}, {}) != spec
+    without = changed_spec(spec, {f"{flag}_rm": (present,)}, {})
+    assert changed_spec(spec, {f"{flag}_rm": (other,)}, {}) == without != spec
+
+
+def test_a_port_can_be_moved_twice_but_a_second_removal_spares_the_other_port() -> None:
+    move = {"publish_rm": ("8080:80",), "publish_add": ("8081:80",)}
+    moved = changed_spec(WEB, move, {})
+    assert changed_spec(moved, move, {}) == moved != WEB
+    for flags in ({"publish_rm": ("8080:80",)}, move | {"publish_add": ("8082:80",)}):
+        with pytest.raises(NotFound, match="8080:80: not found in the service"):
+            changed_spec(moved, flags, {})
 
 
 def test_removing_a_missing_route_lists_the_existing_ones() -> None:

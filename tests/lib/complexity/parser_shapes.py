@@ -240,7 +240,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "cli/flags/values.py:parse_publish": values.parse_publish,
     "cli/flags/values.py:is_route": values.is_route,
     "cli/flags/values.py:parse_route": lambda text: values.parse_route(f"target=80,host={text}"),
-    "cli/flags/publish.py:removal_test": publish.removal_test,
+    "cli/flags/publish.py:removed_entries": lambda text: publish.removed_entries(text, EndpointSpec()),
     "cli/flags/values.py:parse_mount": values.parse_mount,
     "cli/flags/values.py:parse_file_use": lambda text: values.parse_file_use(text, "secret"),
     "cli/flags/values.py:parse_secret": values.parse_secret,
