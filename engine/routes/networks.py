@@ -97,7 +97,7 @@ async def remove(request: Request) -> Response:
 async def connect(request: Request) -> Response:
     node, body = request.node, await request.json(typed=True)
     container = await find_container(node, body.text("Container"))
-    endpoint = endpoint_of(request.name, body.inner("EndpointConfig"), request.version)
+    endpoint = endpoint_of(request.name, body.inner("EndpointConfig"))
     try:
         if is_standalone(container):
             endpoint_message = to_message(endpoint, local_pb2.StandaloneEndpoint)

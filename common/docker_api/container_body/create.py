@@ -84,11 +84,14 @@ def parse_create_request(body: JsonObject, *, name: str, version: Version) -> tu
         console_size=_console_size(host) if version >= (1, 42) else (),
         as_sent=json.dumps(body.sent, separators=(",", ":")),
     )
-    return spec, [*warnings, *_newer_warnings(host, version)]
+    return spec, [*warnings, *_newer_warnings(body, host, version)]
 
 
-def _newer_warnings(host: JsonObject, version: Version) -> Iterator[str]:
-    """Yield the warnings that dockerd gives only from a later API version on."""
+def _newer_warnings(body: JsonObject, host: JsonObject, version: Version) -> Iterator[str]:
+    """Yield the warnings that clients get only from a later API version on."""
+    endpoints = body.inner("NetworkingConfig").by_key("EndpointsConfig").values()
+    if version >= (1, 48) and any(endpoint.integer("GwPriority") for endpoint in endpoints):
+        yield "GwPriority is ignored. The default route uses `bridge`, or else the first network that is not internal."
     volumes = (mount.inner("VolumeOptions") for mount in host.each("Mounts") if mount.text("Type") == "volume")
     if version >= (1, 48) and host.text("VolumeDriver") and not all(v.inner("DriverConfig") for v in volumes):
         yield "VolumeDriver is ignored for volumes in Mounts. Use --mount type=volume,volume-driver=DRIVER."

@@ -47,7 +47,7 @@ def endpoints_of(body: JsonObject, version: tuple[int, int]) -> tuple[Standalone
                 remedy="Remove one of the two.",
             )
         return (StandaloneEndpoint(mode),)
-    first, *rest = [endpoint_of(name, configs[name], version) for name in sorted(configs, key=mode.__ne__)] or [
+    first, *rest = [endpoint_of(name, configs[name]) for name in sorted(configs, key=mode.__ne__)] or [
         StandaloneEndpoint(mode)
     ]
     hardware_address = body.text("MacAddress")
@@ -60,13 +60,8 @@ def endpoints_of(body: JsonObject, version: tuple[int, int]) -> tuple[Standalone
     return (replace(first, links=links, hardware_address=first.hardware_address or hardware_address), *rest)
 
 
-def endpoint_of(network: str, settings: JsonObject, version: tuple[int, int]) -> StandaloneEndpoint:
+def endpoint_of(network: str, settings: JsonObject) -> StandaloneEndpoint:
     """Parse Docker's `EndpointSettings`, ignoring the fields that are only output of inspect."""
-    if version >= (1, 48) and settings.integer("GwPriority"):
-        raise InvalidArgument(
-            f"GwPriority (--gw-priority, gw_priority) on network {network} is not supported",
-            remedy="Remove it. The default route uses `bridge`, or else the first network that is not internal.",
-        )
     addresses = settings.inner("IPAMConfig")
     return StandaloneEndpoint(
         network=network,

@@ -69,7 +69,7 @@ def _endpoints(container: ComposeContainer, request: StandaloneSpec, host: Host)
     bridges = {n.text("Name") for n in host.networks if (n.text("Driver"), n.text("Scope")) == (BRIDGE, "local")}
     first = request.endpoints[0]
     for name in sorted(container.endpoints, key=lambda name: (name != first.network, name)):
-        endpoint = endpoint_of(name, container.endpoints[name], (1, 44))
+        endpoint = endpoint_of(name, container.endpoints[name])
         links = (link.partition(":") for link in (*endpoint.links, *(first.links if name == first.network else ())))
         yield StandaloneEndpoint(
             network=name,

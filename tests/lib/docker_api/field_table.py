@@ -98,8 +98,8 @@ _ENDPOINT = (
         },
         note="output of inspect, which tools send back",
     ),
-    *refused({"GwPriority": 1}, note="except 0; the default route uses `bridge`, or else the first network"),
 )  # fmt: skip
+_PRIORITY = warned({"GwPriority": 1}, note="the default route uses `bridge`, or else the first network")
 _LIMITS = (
     *applied(
         {
@@ -184,7 +184,7 @@ _CREATE = (
     *nested("HostConfig.", _HOST_CONFIG),
     *(
         field._replace(given={"NetworkingConfig.EndpointsConfig.{net}.Aliases": ["web"]})
-        for field in nested("NetworkingConfig.EndpointsConfig.{net}.", _ENDPOINT)
+        for field in nested("NetworkingConfig.EndpointsConfig.{net}.", _ENDPOINT + _PRIORITY)
     ),
 )
 _UPDATE = (
@@ -395,7 +395,8 @@ _NODE = (
     Operation(
         "POST /networks/{id}/connect",
         {"Container": "web"},
-        applied({"Container": "old"}) + nested("EndpointConfig.", _ENDPOINT),
+        applied({"Container": "old"})
+        + nested("EndpointConfig.", _ENDPOINT + inert({"GwPriority": 1}, note=_PRIORITY[0].note)),
     ),
     Operation("POST /networks/{id}/disconnect", {"Container": "web"}, applied({"Container": "old", "Force": True})),
     Operation("POST /networks/prune", {}, applied(_NO_SUCH_LABEL)),

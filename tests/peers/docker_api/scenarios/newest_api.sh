@@ -16,7 +16,7 @@ docker rmi -f --platform linux/s390x $I 2>&1 | sed "s/$ARCH/ARCH/"; docker image
 docker save $I | docker load --platform linux/$ARCH
 eventually healthy docker ps --format '{{.Names}} {{.HealthStatus}}'; show '.NetworkSettings.Networks.net | {Aliases, DNSNames}' inspect one
 show .Status network inspect net
-docker network connect --gw-priority 5 bridge one
+docker run --rm --network name=net,gw-priority=5 $I true; docker network connect --gw-priority 5 bridge one
 docker system df --format '{{.Type}} {{.TotalCount}} {{.Active}}' | head -3; docker system df -v | grep -c '^data '
 docker stats --no-stream --format '{{.Name}}' one
 quietly docker swarm init --advertise-addr 10.77.1.1; quietly docker service create -q --name web --oom-score-adj 300 --limit-memory 64m --memory-swap 32m --memory-swappiness 10 --stop-grace-period 0s --update-monitor 1s $I sleep 1000
