@@ -8,14 +8,16 @@ from pyswarm.proto.paths import LAYERS_PORT, PORTS
 
 
 def listening(host: LabHost) -> set[str]:
-    return {line.split()[4] for line in host.run("ss", "-H", "-ltun").stdout.splitlines()}
+    """The relay for published ports listens at any free port of ::1."""
+    addresses = (line.split()[4] for line in host.run("ss", "-H", "-ltun").stdout.splitlines())
+    return {"[::1]" if address.startswith("[::1]:") else address for address in addresses}
 
 
 def test_managers_listen_on_ipv4_and_workers_only_while_tasks_need_ports(web: Cluster):
     manager, worker = web.lab.host("m1"), web.lab.host("w1")
     own, for_tasks = (
         {f"0.0.0.0:{port}" for port in PORTS},
-        {f"0.0.0.0:{port}" for port in (DEFAULT_DATA_PATH_PORT, LAYERS_PORT)} | {"[::1]:8080"},
+        {f"0.0.0.0:{port}" for port in (DEFAULT_DATA_PATH_PORT, LAYERS_PORT)} | {"[::1]"},
     )
     web.until(lambda: (listening(manager), listening(worker)) == (own | for_tasks, for_tasks), "these ports alone")
     web.remove_web()

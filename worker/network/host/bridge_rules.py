@@ -18,10 +18,10 @@ from pyswarm.worker.network.host import isolation, listeners, nat64, plan, ports
 from pyswarm.worker.network.host.forwarding import OtherFirewalls
 from pyswarm.worker.network.host.isolation import IsolatedContainer
 from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, HOST_PORTS, IPV4, IPV6, Family
-from pyswarm.worker.network.host.ports import OpenPorts, Port, PortTargets
+from pyswarm.worker.network.host.ports import OpenPorts, Port, PortTargets, Redirects
 from pyswarm.worker.network.repair.owned_tables import OwnedTables, TableScripts
 
-TABLES = (*map(ports.table_of, FAMILIES), *isolation.TABLES)
+TABLES = (*map(ports.table_of, FAMILIES), *isolation.TABLES, ports.REDIRECTS_TABLE)
 _NAMED_PORTS_MAX = 8
 
 
@@ -34,7 +34,7 @@ class SetMember(NamedTuple):
 
 
 class BridgeRules:
-    """The IPv6 and isolation tables are created when a container first needs them, and stay until the next start."""
+    """All tables but the first are created when a container first needs them, and stay until the next start."""
 
     def __init__(
         self,
@@ -58,6 +58,7 @@ class BridgeRules:
         """The host's loopback address to which the current rules redirect containers' DNS queries."""
         self._isolated: dict[str, IsolatedContainer] = {}
         self._has_isolation = self._has_reply_only = False
+        self._redirects: Redirects | None = None
         self.tables = OwnedTables(packet_filter, TABLES, self._desired_tables)
 
     def start(
@@ -111,6 +112,15 @@ class BridgeRules:
         if previous != isolated:
             self.tables.change(partial(self._filter.commit, isolation.change(removed=previous, added=isolated)))
 
+    def set_redirects(self, redirects: Redirects) -> set[tuple[str, int]]:
+        """Return the ports whose redirect has changed."""
+        changed = {port for port, _ in redirects.items() ^ (self._redirects or {}).items()}
+        if changed:
+            self.tables.needs_rewrite |= self._redirects is None
+            self._redirects = redirects
+            self.tables.change(partial(self._filter.run, ports.redirects_change(ports.REDIRECTS_TABLE, redirects)))
+        return changed
+
     def resync(self, *, have_rules_changed: bool) -> bool:
         """Restore removed rules, and follow the host's resolver and listeners. Return whether anything changed."""
         self.tables.needs_rewrite |= self._host_resolver() != self._resolver
@@ -145,6 +155,8 @@ class BridgeRules:
                 isolation.table_script, containers=self._isolated.values(), has_reply_only=self._has_reply_only
             )
             tables |= dict.fromkeys(isolation.TABLES, table_script)
+        if self._redirects is not None:
+            tables[ports.REDIRECTS_TABLE] = partial(ports.redirects_script, redirects=self._redirects)
         return tables
 
     def _ports_table_script(self, table: Table, family: Family) -> str:

@@ -2,6 +2,7 @@
 
 import errno
 import socket
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -33,6 +34,11 @@ def ipv6_listening_ports(protocol: str) -> frozenset[int]:
     """Return the ports of the TCP or UDP listeners that other machines can reach over IPv6."""
     listeners = ((unmapped_address(packed), port) for packed, port in _listeners(protocol))
     return frozenset(port for ip, port in listeners if ip.version == 6 and not (ip.is_loopback or ip.is_link_local))
+
+
+def loopback6_listening_ports(protocols: Iterable[str]) -> set[tuple[str, int]]:
+    """Return (protocol, port) of the listeners that get the clients of ::1."""
+    return {(kind, port) for kind in protocols for ip, port in _listeners(kind) if ip in (_LOOPBACK6, bytes(16))}
 
 
 def _listeners(protocol: str) -> list[tuple[bytes, int]]:

@@ -6,7 +6,7 @@ round-robin chain. The cost of a change is proportional to its ports' local task
 A port on a loopback address always has a chain, and is in maps of its own, which packets from the network never reach.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from ipaddress import IPv4Network, ip_address
 from typing import NamedTuple
 
@@ -14,10 +14,10 @@ from pyswarm.common.values.ports import is_loopback_ipv4
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.worker.kernel.conntrack_entry import ConntrackEntry
-from pyswarm.worker.kernel.scripts import Table, elements
+from pyswarm.worker.kernel.scripts import Table, elements, table_definition
 from pyswarm.worker.network.host.ipam import SUBNET6, address6_of
 from pyswarm.worker.network.host.path_addresses import ends_of
-from pyswarm.worker.network.host.plan import FAMILIES, IPV4, TABLE, Family
+from pyswarm.worker.network.host.plan import FAMILIES, IPV4, IPV6, TABLE, Family
 from pyswarm.worker.network.model.container_links import Ports
 
 PROTOCOLS = ("tcp", "udp", "sctp")
@@ -70,6 +70,24 @@ class Target(NamedTuple):
 
 
 PortTargets = frozenset[tuple[Port, Target]]
+
+Redirects = Mapping[tuple[str, int], int]
+"""The port of the worker's relay at ::1, by the protocol and number of the published port (node/loopback6.py)."""
+REDIRECTS_TABLE = Table(IPV6.nft_name, f"{TABLE}_loopback")
+
+
+def redirects_script(table: Table, redirects: Redirects) -> str:
+    rule = "ip6 daddr ::1 meta l4proto { tcp, udp } dnat ip6 to meta l4proto . th dport map @relays"
+    blocks = {
+        "map relays": ["type inet_proto . inet_service : ipv6_addr . inet_service;"],
+        "chain output": ["type nat hook output priority -100; policy accept;", rule],
+    }
+    return table_definition(table, blocks) + redirects_change(table, redirects)
+
+
+def redirects_change(table: Table, redirects: Redirects) -> str:
+    items = (f"{protocol} . {number} : ::1 . {relay}" for (protocol, number), relay in redirects.items())
+    return f"flush map {table} relays\n{elements('add', table, 'relays', items)}"
 
 
 def is_valid_protocol(bound_protocol: str) -> bool:

@@ -25,7 +25,8 @@ from pyswarm.worker.network.firewall.firewall import DEFAULT_FIREWALL, FirewallS
 from pyswarm.worker.network.host import nat64
 from pyswarm.worker.network.host.ipam import claim, gateway_of
 from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
-from pyswarm.worker.network.host.ports import check_ports
+from pyswarm.worker.network.host.listeners import loopback6_listening_ports
+from pyswarm.worker.network.host.ports import Redirects, check_ports
 from pyswarm.worker.network.mesh.engine_ports import engine_port_of, has_engine_shares
 from pyswarm.worker.network.mesh.engine_prober import EngineProber
 from pyswarm.worker.network.model.container_links import Ports
@@ -227,6 +228,17 @@ class NodeNetwork:
         yield from ((protocol, number) for ports in self._published.values() for protocol, number, _ in ports)
         if self._views is not None and self._views.place.is_entry:
             yield from ((share.protocol, share.port) for share in self._views.mesh.shares.values())
+
+    async def listening_at_loopback6(self, protocols: Collection[str]) -> set[tuple[str, int]]:
+        return await asyncio.wrap_future(self._thread.submit(loopback6_listening_ports, protocols))
+
+    async def redirect_loopback6(self, redirects: Redirects) -> None:
+        """Send the clients of ports at ::1 to other ports there. Unlike other work, this does not set `has_changed`."""
+        try:
+            if self._is_started:
+                await asyncio.wrap_future(self._thread.submit(self._side.redirect_loopback6, redirects))
+        except (SwarmError, OSError) as error:  # the next resync retries
+            log.warning("failed to update the rules for published ports at ::1", reason=str(error))
 
     async def set_access(self, container_id: str, access: ContainerAccess) -> None:
         """Set a standalone container's published ports."""

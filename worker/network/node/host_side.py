@@ -33,7 +33,7 @@ from pyswarm.worker.network.host.plan import (
     TRANSLATED,
     host_link,
 )
-from pyswarm.worker.network.host.ports import Port, PortTargets, opened
+from pyswarm.worker.network.host.ports import Port, PortTargets, Redirects, opened
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
 from pyswarm.worker.network.mesh.mesh import Mesh
 from pyswarm.worker.network.mesh.rules import TABLES as MESH_TABLES
@@ -230,6 +230,11 @@ class HostSide:
         self._rules.change_ports(task_id, removed=removed, added=added, set_members=set_members)
         self.mesh.set_local_tasks({port: len(targets(port)) for port, _ in added})
         self._flush_stale_flows({port for port, _ in removed | added})
+
+    def redirect_loopback6(self, redirects: Redirects) -> None:
+        changed = self._rules.set_redirects(redirects)
+        udp_ports = [Port(IPV6, protocol, number) for protocol, number in changed if protocol == "udp"]
+        self._flows.delete_flows(udp_ports, lambda _, flow: flow.address == "::1")
 
     def detach(self, task_id: str) -> None:
         self.close_ports(task_id)

@@ -1,6 +1,8 @@
 """Serve the published ports of services at ::1, for clients that take `localhost` to mean that address.
 
 The kernel cannot route from ::1, so the worker relays to 127.0.0.1, where the rules of the tasks and the mesh apply.
+The relay listens on free ports, to which a rule sends the clients. If it bound the published port, a host process could
+not bind that at `::`, although the mesh leaves a port to the host's processes.
 """
 
 import asyncio
@@ -22,19 +24,21 @@ _OWNER: Final = "services"
 async def relay_service_ports(host: NodeNetwork, proxy: PortProxy) -> None:
     """Follow the ports that the node serves, until cancelled."""
     applied: list[ProxiedPort] = []
+    redirects: dict[tuple[str, int], int] = {}
     while True:
         await host.has_changed.wait()
         host.has_changed.clear()
-        # Not retried otherwise: a host process that has the port would lose it whenever it restarts.
-        if (ports := relayed_ports(host.served_ports())) != applied:
+        served = set(host.served_ports())
+        in_use = await host.listening_at_loopback6({protocol for protocol, _ in served}.intersection(PROTOCOLS))
+        own = {(protocol, number) for (protocol, _), number in redirects.items()}
+        if (ports := relayed_ports(served - (in_use - own))) != applied:
             await proxy.put(_OWNER, applied := ports)
+            redirects = {(port.protocol, port.target.port): number for port, number in proxy.bound_ports(_OWNER)}
+        await host.redirect_loopback6(redirects)
         await asyncio.sleep(_PAUSE_SECONDS)  # one pass for a burst of changes
 
 
 def relayed_ports(served: Iterable[tuple[str, int]]) -> list[ProxiedPort]:
     """`served` are bound protocols and numbers. A port on a loopback address stays on that address."""
     ports = sorted({port for port in served if port[0] in PROTOCOLS})[:PORTS_MAX]
-    return [
-        ProxiedPort(protocol, LOOPBACK6, number, Target(LOOPBACK, number), is_requested=False)
-        for protocol, number in ports
-    ]
+    return [ProxiedPort(kind, LOOPBACK6, 0, Target(LOOPBACK, number), is_requested=False) for kind, number in ports]

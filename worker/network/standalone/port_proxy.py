@@ -84,6 +84,10 @@ class PortProxy:
             if not listeners:
                 del self._listeners[container_id]
 
+    def bound_ports(self, container_id: str) -> list[tuple[ProxiedPort, int]]:
+        """Return the number that each listener has, which the kernel chooses for a `host_port` of 0."""
+        return [(port, sock.getsockname()[1]) for port, sock in self._listeners.get(container_id, {}).items()]
+
     async def close(self) -> None:
         for container_id in list(self._listeners):
             await self.put(container_id, ())

@@ -1,6 +1,7 @@
 """A service's published port answers at ::1 on every node. On a real kernel."""
 
 import socket
+import subprocess
 from contextlib import closing
 from pathlib import Path
 
@@ -16,7 +17,7 @@ NETWORK = NetworkViewUpdate("front", NetworkSettings("front", "10.0.0.0/20", "10
 
 
 def is_relayed(node: ClusterNode) -> bool:
-    return bool(node.host.run(lambda: listeners.bind_error("tcp", "::1", 8080)))
+    return "tcp . 8080 : ::1" in node.host.run(lambda: subprocess.getoutput("nft list ruleset ip6"))
 
 
 def accepts_at_127(node: ClusterNode) -> bool:
@@ -54,6 +55,36 @@ def test_every_node_relays_the_port_and_a_connection_outlives_it(tmp_path: Path)
                 assert client.recv(16) == b"late"
 
 
+@pytest.mark.kernel
+@pytest.mark.long
+def test_a_host_process_can_still_bind_the_port_and_gets_its_clients(tmp_path: Path) -> None:
+    with closing(NetworkCluster(tmp_path, 1)) as cluster, cluster.running():
+        (node,) = cluster.nodes
+        cluster.announce(NETWORK, MeshViewUpdate(True, peers=cluster.peers))
+        task = node.join(NetworkRequest("web", publishes=True))
+        server, udp_server = task.listen("", 80), task.listen("", 80, socket.SOCK_DGRAM)
+        node.call(node.networks.publish("web", (("tcp", 8080, 80), ("udp", 8080, 80))))
+        assert wait_until(lambda: is_relayed(node))
+        assert node.host.run(lambda: [listeners.bind_error(kind, "::", 8080) for kind in ("tcp", "udp")]) == ["", ""]
+
+        with node.host.listen("::", 8080) as own, node.host.listen("::", 8080, socket.SOCK_DGRAM) as own_udp:
+            node.call(node.networks.host.resync())
+            assert wait_until(lambda: not is_relayed(node))
+            node.host.call("::1", 8080)
+            own.accept()[0].close()
+            client = node.host.call("::1", 8080, socket.SOCK_DGRAM)
+            client.send(b"first")
+            assert own_udp.recv(16) == b"first"
+
+        node.call(node.networks.host.resync())
+        assert wait_until(lambda: is_relayed(node))
+        node.call(node.networks.host.resync())  # follows the change of the rules on the network's thread
+        node.host.call("::1", 8080)
+        server.accept()[0].close()
+        client.send(b"second")  # a flow that began before the rule
+        assert udp_server.recv(16) == b"second"
+
+
 def test_a_large_range_does_not_displace_tcp_ports_and_loopback_ports_stay_on_ipv4() -> None:
     ports = relayed_ports([*(("udp", n) for n in range(1, 9999)), ("tcp@127.0.0.1", 1), ("sctp", 2), ("tcp", 9999)])
-    assert (len(ports), ports[0][:3], ports[1][:3]) == (PORTS_MAX, ("tcp", "::1", 9999), ("udp", "::1", 1))
+    assert (len(ports), ports[0].target.port, ports[1].target.port) == (PORTS_MAX, 9999, 1)
