@@ -9,7 +9,8 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL, EXPOSE_LABEL
-from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Service
+from pyswarm.proto.model.spec import containers_of
 
 SERVICE_LABEL: Final = "com.pyswarm.compose.service"
 NAME_LABEL: Final = "com.pyswarm.compose.container-name"
@@ -44,6 +45,14 @@ def task_labels(labels: Mapping[str, str], *, slot: int, published: Iterable[str
         COMPOSE_NAME_LABEL: name if _NAME.fullmatch(name) else "",
         EXPOSE_LABEL: ",".join(filter(None, (*published, labels.get(EXPOSE_LABEL)))),
     }
+
+
+def names_by_stem(service: Service) -> dict[str, str]:
+    """Return the names of a service's containers in slot 1, each by the part that all slots have in common."""
+    template = service.spec.task_template
+    containers = containers_of(template) if template.one_off is None else ()
+    labels = (task_labels({STACK_LABEL: service.stack, **c.labels}, slot=1, published=()) for c in containers)
+    return {name.rstrip("0123456789"): name for each in labels if (name := each.get(COMPOSE_NAME_LABEL))}
 
 
 def is_stacks_own_name(name: str, stack: str) -> bool:

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.specs.affinity import parse_affinity
-from pyswarm.common.specs.compose_labels import NAME_LABEL, is_stacks_own_name
+from pyswarm.common.specs.compose_labels import NAME_LABEL, is_stacks_own_name, names_by_stem
 from pyswarm.common.specs.refusals import Refusal
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.ports import is_chosen_by_node
@@ -80,6 +80,7 @@ class ServiceRules:
         yield from self.volumes.new_mount_refusals(old, new.spec)
         if self._rights.scope is not None:
             yield from _container_name_refusals(old, new)
+            yield from self._taken_name_refusals(old, new)
 
     def change_refusals(self, service: Service) -> Iterator[Refusal]:
         """Yield a refusal if the service is restricted."""
@@ -170,6 +171,19 @@ class ServiceRules:
                     message=f"its update may roll back automatically to a spec in which {cause.message}",
                     remedy="Wait until the update has completed, or ask an admin.",
                 )
+
+    def _taken_name_refusals(self, old: Service | None, new: Service) -> Iterator[Refusal]:
+        """A stack's prefix is not enough: stacks `shop` and `shop-admin` can both form the name `shop-admin-db-1`."""
+        kept = names_by_stem(old) if old else {}
+        for stem, name in names_by_stem(new).items():
+            if stem not in kept and stem in self._foreign_name_stems:
+                message = f"the container name {name} is in use outside your stacks"
+                yield Refusal("service", new.spec.name, "labels", message, "Set another `container_name`.")
+
+    @cached_property
+    def _foreign_name_stems(self) -> set[str]:
+        foreign = (service for service in self._snapshot.services() if not self._rights.can_see(service))
+        return {stem for service in foreign for stem in names_by_stem(service)}
 
     def _reference_findings(self, scope: Scope, spec: ServiceSpec) -> Iterator[Finding]:
         """A reference to another stack's object is refused in the same way as a reference to a missing object."""

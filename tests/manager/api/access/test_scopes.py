@@ -8,7 +8,7 @@ from lib.builders import a_service
 from lib.elevated import container, port, template, volume
 from msgspec.structs import replace
 
-from pyswarm.common.specs.compose_labels import NAME_LABEL
+from pyswarm.common.specs.compose_labels import NAME_LABEL, SERVICE_LABEL
 from pyswarm.manager.api.access.scope import Scope, check_scope
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
@@ -74,6 +74,19 @@ async def test_a_container_name_outside_the_stack_can_be_kept_but_not_taken() ->
     with pytest.raises(PermissionDenied, match="container name postgres is outside your stacks"):
         await api.create(postgres(in_stack("shop_db")))
     await api.update(container(labels={NAME_LABEL: "shop-front"})(WEB))
+
+
+@pytest.mark.parametrize(
+    "labels",
+    [{SERVICE_LABEL: "admin-db"}, *({NAME_LABEL: f"shop-admin-db-{slot}"} for slot in ("1", "2", "{{.Task.Slot}}"))],
+)
+async def test_a_container_name_of_a_stack_with_a_longer_name_cannot_be_taken(labels: dict[str, str]) -> None:
+    api = await AccessApi.start()
+    await api.deploy("shop-admin", container(labels={SERVICE_LABEL: "db"})(in_stack("shop-admin_db")))
+    api.act_as(SHOP_OPERATOR)
+    with pytest.raises(PermissionDenied, match=r"container name shop-admin-db-. is in use outside your stacks"):
+        await api.deploy("shop", container(labels={SERVICE_LABEL: "web"} | labels)(WEB))
+    await api.deploy("shop", container(labels={SERVICE_LABEL: "admin-web"})(WEB))
 
 
 async def test_a_secret_can_be_removed_and_created_again() -> None:
