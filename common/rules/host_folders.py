@@ -56,6 +56,11 @@ def is_within(path: str, directory: str) -> bool:
     return f"{path}/".startswith(f"{directory}/")
 
 
+def is_docker_volume_path(path: str) -> bool:
+    """Whether a node that lacks this normalized path mounts its own volumes instead."""
+    return path == DOCKER_ROOT or is_within(path, f"{DOCKER_ROOT}/volumes")
+
+
 def awaited_folder(task: Task) -> str:
     """Return the host folder that a task's node lacks or has empty, or ""."""
     if task.state is not TaskState.READY or not task.is_live:

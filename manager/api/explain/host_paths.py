@@ -10,7 +10,14 @@ from itertools import islice
 
 from msgspec import Struct
 
-from pyswarm.common.rules.host_folders import DOCKER_ROOT, DOCKER_ROOT_NOTE, DOCKER_SOCKETS, FOLDER_LABEL, host_path
+from pyswarm.common.rules.host_folders import (
+    DOCKER_ROOT,
+    DOCKER_ROOT_NOTE,
+    DOCKER_SOCKETS,
+    FOLDER_LABEL,
+    host_path,
+    is_docker_volume_path,
+)
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.log_settings import JOURNALD, SYSLOG, complete_log_driver_problems, log_settings
 from pyswarm.common.specs.privileges import task_privileges
@@ -128,6 +135,8 @@ def _mount_path(mount: Mount) -> RequiredPath | None:
     remedy = "Create it there, or correct the path."
     if mount.source in DOCKER_SOCKETS:
         remedy = "Set `enabled = true` below [docker-api] in /etc/pyswarm/config.toml there, and restart pyswarmd."
+    elif is_docker_volume_path(host_path(mount)) and mount.type is MountType.BIND:
+        remedy = "Do not create it: nodes newer than 0.4.0 mount their volumes there. Upgrade, or correct the path."
     if mount.type is MountType.BIND and not mount.create_source:
         return RequiredPath((mount.source,), f"which is to be mounted on {mount.target}", remedy)
     if mount.type is not MountType.VOLUME or mount.volume is None or is_cluster_mount(mount):

@@ -87,6 +87,12 @@ def test_a_path_that_every_node_lacks_is_reported_with_a_remedy() -> None:
     ]
 
 
+@pytest.mark.parametrize("path", ["/var/lib/docker/", "/var/lib/docker/volumes", "/var/lib/docker/volumes/a/_data"])
+def test_nobody_is_told_to_create_dockers_folders_which_would_hide_the_volumes(path: str) -> None:
+    (text,) = warned(binding(path), n1={path}, n2={path})
+    assert "Do not create it" in text
+
+
 def test_a_single_node_must_have_all_required_paths() -> None:
     assert warned(binding("/a", "/b"), n1={"/a"}, n2=()) == []
     (text,) = warned(binding("/a", "/b"), n1={"/a"}, n2={"/b"})

@@ -7,7 +7,13 @@ import os
 import posixpath
 from collections.abc import Iterable
 
-from pyswarm.common.rules.host_folders import DOCKER_ROOT, DOCKER_ROOT_NOTE, DOCKER_SOCKETS, host_path, is_within
+from pyswarm.common.rules.host_folders import (
+    DOCKER_ROOT,
+    DOCKER_ROOT_NOTE,
+    DOCKER_SOCKETS,
+    host_path,
+    is_docker_volume_path,
+)
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import MountType
@@ -47,6 +53,6 @@ def substitute_for(path: str, paths: NodePaths) -> str:
     """Return the path that is mounted in place of `path`, which is usually that path itself."""
     if path in DOCKER_SOCKETS and not os.path.exists(path):
         return str(paths.docker_socket)
-    if (path == DOCKER_ROOT or is_within(path, _VOLUMES)) and not os.path.exists(path):
+    if is_docker_volume_path(path) and not os.path.exists(path):
         return f"{paths.volumes}{path[len(_VOLUMES) :]}"
     return path
