@@ -14,6 +14,7 @@ from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 from typing import Final
 
+from pyswarm.common.docker_api.versions import NEWEST, version_text
 from pyswarm.common.procfs import read_mountinfo
 
 UNIX: Final = "unix"
@@ -41,7 +42,7 @@ class EngineSettings:
 
     enabled: bool = True
     group: str = ""
-    max_version: str = "1.52"
+    max_version: str = version_text(NEWEST)
     listen: str = ""
     certificate: str = "docker-api/cert.pem"
     key: str = "docker-api/key.pem"

@@ -4,6 +4,7 @@ import ipaddress
 from collections.abc import Callable
 from pathlib import PurePosixPath
 
+from pyswarm.common.docker_api.versions import NEWEST, OLDEST
 from pyswarm.common.specs.generic_resources import parse_inventory
 from pyswarm.common.values.capability_names import CAPABILITIES
 from pyswarm.common.values.units import parse_bytes
@@ -157,7 +158,7 @@ def text(value: object) -> str:
 
 
 def api_version(value: object) -> str:
-    if value not in [f"1.{minor}" for minor in range(24, 53)]:
+    if value not in [f"1.{minor}" for minor in range(OLDEST[1], NEWEST[1] + 1)]:
         raise ValueError("unsupported Docker API version")
     return str(value)
 

@@ -7,6 +7,7 @@ documented in docs/reference/config.md.
 from dataclasses import MISSING, dataclass, fields
 from typing import Annotated, get_type_hints
 
+from pyswarm.common.docker_api.versions import NEWEST, OLDEST, version_text
 from pyswarm.common.node_config import checks, docker_checks
 from pyswarm.proto.model.resources import GenericResource
 from pyswarm.proto.model.spec import Ulimit
@@ -338,8 +339,8 @@ class NodeSettings:
         str,
         SettingInfo(
             checks.api_version,
-            "1.52",
-            'one of "1.24" to "1.52"',
+            version_text(NEWEST),
+            f'one of "{version_text(OLDEST)}" to "{version_text(NEWEST)}"',
             "the advertised API version; requests for a newer one are rejected",
             section="docker-api",
         ),

@@ -17,4 +17,5 @@ def container_candidate(container: runtime_pb2.Container, *, hostname: str = "")
     is_running = container.state in (runtime_pb2.CONTAINER_RUNNING, runtime_pb2.CONTAINER_PAUSED)
     compose_name = "" if is_standalone_config(container.config) else labels.get(COMPOSE_NAME_LABEL, "")
     rank = (is_running, container.created_at)
+    # Not STACK_LABEL: importing it would make `pyswarm ps` load the object model.
     return candidate._replace(rank=rank, compose_name=compose_name, stack=labels.get("com.docker.stack.namespace", ""))

@@ -107,9 +107,9 @@ class _Exchange:
         route, name = match
         self._precondition_status = route.precondition
         request = Request(
-            node=self._node, method=method, path=target.path, name=name, version=target.version, query=target.query,
-            headers=headers, incoming=self._incoming, received_at=received_at,
-            versions=ClientVersions(target.oldest_version, target.version),
+            node=self._node, method=method, path=target.path, name=name, query=target.query, headers=headers,
+            versions=ClientVersions(target.oldest_version, target.version), incoming=self._incoming,
+            received_at=received_at,
         )  # fmt: skip
         return await self._dispatch(route, request)
 

@@ -31,16 +31,19 @@ class Request:
     """The path without the API version prefix."""
     name: str
     """The value of `{name}` in the route's path; it may contain slashes."""
-    version: tuple[int, int]
-    """The API version that the client requested: `request.version >= (1, 42)`."""
     versions: ClientVersions
-    """For responses: both are `version`, unless the path has no version."""
+    """Both are `version`, unless the path has no version."""
     query: Mapping[str, list[str]]
     headers: Mapping[str, str]
     """Keyed by lower-case name. Repeated values are joined by ", "."""
     incoming: RequestReader
     received_at: float
     """When the request's headers were read, which is before its route module is imported."""
+
+    @property
+    def version(self) -> tuple[int, int]:
+        """The API version that the client requested: `request.version >= (1, 42)`."""
+        return self.versions.newest
 
     def text(self, key: str, default: str = "") -> str:
         return self.query.get(key, [""])[0] or default
