@@ -168,13 +168,19 @@ async def move_to_docker(fleet: Fleet, group: Group, timeout_seconds: float) -> 
     click.echo(f"Starting in Docker: {group.name}")
     waiting = [service.name for service in group.docker_services if service.is_stopped and service.due_at]
     echo_warnings(f"{name} runs now: Docker cannot resume a restart delay" for name in waiting)
-    await swarm.start(fleet, group)
-    waiting = await pending_after_wait(partial(swarm.not_started, fleet, group), timeout_seconds, interval_seconds=0.5)
+    failed = await swarm.start(fleet, group)
+    not_running = partial(swarm.not_running, fleet, swarm.services_of(group))
+    waiting = await pending_after_wait(not_running, timeout_seconds, interval_seconds=0.5)
     await volumes.release(fleet, group)
     await cluster.unmark(client, group)
     if waiting:
         raise FailedPrecondition(
             f"{group.name} is back in Docker, but {', '.join(waiting)} is not running after {timeout_seconds:g} s",
-            remedy=f"See `docker service ps --no-trunc {waiting[0]}`, or for a container `docker logs {waiting[0]}`.",
+            remedy=f"See `docker service ps --no-trunc {waiting[0]}`.",
+        )
+    if failed:
+        raise FailedPrecondition(
+            f"{group.name} is back in Docker, but {', '.join(failed)} has failed there and has no restart policy",
+            remedy=f"See `docker logs {failed[0]}`. If it may run again: `docker start {' '.join(failed)}`.",
         )
     click.echo(f"Switched back {group.name} to Docker")

@@ -210,15 +210,20 @@ async def _move_to_pyswarm(
     await _stop_in_docker(fleet, replace(group, docker_services=active))
     click.echo(f"Starting in pyswarm: {group.name}")
     await cluster.start(fleet.cluster, deploys)
-    await standalone.start(fleet, group, await swarm.stopped_containers(fleet, group))
+    until_healthy = partial(_wait_until_healthy, fleet, group, HEALTH_SECONDS, is_quiet=True)
+    await standalone.start(fleet, group, await swarm.stopped_containers(fleet, group), until_healthy)
     click.echo(f"Waiting for {group.name} to become healthy")
-    await run_together(
-        partial(cluster.wait_until_healthy, fleet.cluster, group, timeout_seconds=timeout_seconds, is_quiet=False),
-        partial(standalone.wait_until_healthy, fleet, group, timeout_seconds=timeout_seconds),
-    )
+    await _wait_until_healthy(fleet, group, timeout_seconds, is_quiet=False)
     await _check_sites(fleet, answers, timeout_seconds)
     if active != group.docker_services:
         await _stop_in_docker(fleet, group)
+
+
+async def _wait_until_healthy(fleet: Fleet, group: Group, timeout_seconds: float, *, is_quiet: bool) -> None:
+    await run_together(
+        partial(cluster.wait_until_healthy, fleet.cluster, group, timeout_seconds=timeout_seconds, is_quiet=is_quiet),
+        partial(standalone.wait_until_healthy, fleet, group, timeout_seconds=timeout_seconds),
+    )
 
 
 async def _stop_in_docker(fleet: Fleet, group: Group) -> None:

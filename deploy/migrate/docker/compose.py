@@ -121,18 +121,12 @@ async def record_state(machine: Machine, project: Project, *, ran: bool) -> None
             await _rename(machine, container, container._replace(ran=ran).marked_name)
 
 
-async def start_failed(machine: Machine, project: Project) -> list[str]:
-    """Start and name the containers that ran and have failed since, as one does whose database was not up."""
-    ran = {container.id for container in project_containers(project) if container.ran}
-    failed = [c for c in await current_containers(machine, project) if c.id in ran and not c.ran]
-    failed = [container for container in failed if container.inspect.inner("State").integer("ExitCode")]
-    for container in failed:
-        await _post(machine, container, "start")
-    return [container.name for container in failed]
+async def exit_code(machine: Machine, container: ComposeContainer) -> int:
+    return (await _inspect(machine, container.id)).inner("State").integer("ExitCode")
 
 
-async def start_project(machine: Machine, project: Project) -> None:
-    """Restore the restart policies, and start the containers that ran."""
+async def start_project(machine: Machine, project: Project) -> list[ComposeContainer]:
+    """Restore the restart policies, and start the containers that ran. Return those that get only this one attempt."""
 
     async def start(container: ComposeContainer) -> None:
         # dockerd may still be stopping it for a `switch` that was killed, and would ignore the start.
@@ -151,6 +145,7 @@ async def start_project(machine: Machine, project: Project) -> None:
     containers = await current_containers(machine, project)
     for batch in start_order(containers):
         await run_together(*(partial(start, container) for container in batch if container.is_marked))
+    return [container for container in containers if container.gets_one_attempt]
 
 
 async def current_containers(machine: Machine, project: Project) -> list[ComposeContainer]:

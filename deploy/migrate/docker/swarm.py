@@ -2,22 +2,26 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import click
 
 from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.retry import poll
 from pyswarm.deploy.migrate.docker import compose, guards
 from pyswarm.deploy.migrate.docker.holders import running_containers
 from pyswarm.deploy.migrate.machines import Fleet, Machine
 from pyswarm.deploy.migrate.plan import swarm_specs
-from pyswarm.deploy.migrate.plan.compose_containers import is_stopped
-from pyswarm.deploy.migrate.plan.records import DockerService, Group
+from pyswarm.deploy.migrate.plan.compose_containers import ComposeContainer, is_stopped, project_containers
+from pyswarm.deploy.migrate.plan.records import HEAD_START_SECONDS, DockerService, Group, Project
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.worker.docker.engine.errors import EngineFailure
 
 _ACTIVE_STATES: Final = ("assigned", "accepted", "preparing", "ready", "starting", "running")
 _UPDATE_ATTEMPTS: Final = 3
+_STARTUP_SECONDS: Final = 5.0
+"""How long a program is given to listen, or to fail, after Docker reports it as running."""
 
 
 def services_of(group: Group) -> list[DockerService]:
@@ -89,8 +93,8 @@ async def revert_deploy(fleet: Fleet, group: Group) -> None:
         await _update(fleet, service, previous)
 
 
-async def start(fleet: Fleet, group: Group) -> None:
-    """Undo `stop`, for the services and projects that it reached."""
+async def start(fleet: Fleet, group: Group) -> list[str]:
+    """Undo `stop`, for the services and projects that it reached. Name the containers that have failed for good."""
     nodes = await _manager(fleet).engine.get_list("/nodes", action="list the nodes") if services_of(group) else []
     volumes = {volume.docker.text("Name") for volume in group.volumes}
 
@@ -107,20 +111,29 @@ async def start(fleet: Fleet, group: Group) -> None:
         await _update(fleet, service, restored)
     for project in group.projects:
         await guards.remove_guards(fleet.machine(project.machine), project)
-    projects = [project for project in group.projects if not project.is_standalone]
-    await asyncio.gather(*(compose.start_project(fleet.machine(each.machine), each) for each in projects))
+    return await _start_containers(fleet, group)
+
+
+async def _start_containers(fleet: Fleet, group: Group) -> list[str]:
+    async def services_run() -> bool:
+        return not await not_running(fleet, services_of(group))
+
+    async def start_project(project: Project) -> None:
+        machine = fleet.machine(project.machine)
+        attempts.extend([(machine, container) for container in await compose.start_project(machine, project)])
+
+    attempts: list[tuple[Machine, ComposeContainer]] = []
     # A container is younger than those that it has links to, or whose namespaces it shares.
-    for project in sorted(group.projects, key=lambda project: project.containers[0].text("Created")):
-        if project.is_standalone:
-            await compose.start_project(fleet.machine(project.machine), project)
-
-
-async def not_started(fleet: Fleet, group: Group) -> list[str]:
-    """Name what does not run yet after `start`."""
-    names = await not_running(fleet, services_of(group))
-    for project in group.projects:
-        names += await compose.start_failed(fleet.machine(project.machine), project)
-    return names
+    standalone = sorted(group.standalone_projects.values(), key=lambda project: project.containers[0].text("Created"))
+    batches = ([project for project in group.projects if not project.is_standalone], *([item] for item in standalone))
+    for index, batch in enumerate(filter(None, batches)):
+        if (index or group.docker_services) and any(c.gets_one_attempt for p in batch for c in project_containers(p)):
+            with suppress(TimeoutError):
+                await asyncio.wait_for(poll(services_run, interval_seconds=0.5), HEAD_START_SECONDS)
+            await asyncio.sleep(_STARTUP_SECONDS)
+        await asyncio.gather(*map(start_project, batch))
+    await asyncio.sleep(_STARTUP_SECONDS if attempts else 0)
+    return [container.name for machine, container in attempts if await compose.exit_code(machine, container)]
 
 
 async def _update(fleet: Fleet, service: DockerService, edit: Callable[[JsonObject], dict[str, Any] | None]) -> None:

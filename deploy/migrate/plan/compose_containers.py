@@ -41,6 +41,11 @@ class ComposeContainer(NamedTuple):
         return f"{self.name}.pyswarm-{'running' if self.ran else 'stopped'}-{self.policy}-{self.max_attempts}"
 
     @property
+    def gets_one_attempt(self) -> bool:
+        """Whether `back` starts it, and nothing does so again if it fails."""
+        return self.is_marked and self.ran and self.policy == "no"
+
+    @property
     def is_guarded(self) -> bool:
         return GUARD_NETWORK in self.inspect.inner("NetworkSettings").by_key("Networks")
 

@@ -24,6 +24,8 @@ MARKER_PREFIX: Final = "pyswarm-migrate."
 TASK_ID_LABEL: Final = "com.docker.swarm.task.id"
 CRONJOB_ENABLE_LABEL: Final = "swarm.cronjob.enable"
 ANONYMOUS_VOLUME: Final = re.compile(r"[0-9a-f]{64}")
+HEAD_START_SECONDS: Final = 20.0
+"""How long a container without a restart policy waits for the rest of its group, which may need it in turn."""
 
 
 class Host(Struct, frozen=True, kw_only=True):

@@ -130,6 +130,8 @@ class Translation:
             return replace(group, differences=(f"{subject} is not running, and stays in Docker: {error.message}",))
         self._volumes += volumes
         self._notes += written_files_note(project, container)
+        if container.ran and container.policy == "no":
+            self._notes.append("has no restart policy: it is stopped and started once. If it is a script, let it end")
         spec = self._container_with_socket(standalone.spec.container_spec)
         if spec != standalone.spec.container_spec and spec.hostname == container.id[:12]:
             spec = replace(spec, hostname="")  # clients of the socket look up their own container by the hostname

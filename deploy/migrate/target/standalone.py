@@ -1,8 +1,7 @@
 """Create, start, stop and remove a group's standalone containers in pyswarm."""
 
 import asyncio
-import time
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Final
 
@@ -13,7 +12,7 @@ from pyswarm.cli.client.local_networks import LocalNetworksClient
 from pyswarm.cli.view.containers.container_rows import StoredContainer
 from pyswarm.deploy.migrate.machines import Fleet, Machine
 from pyswarm.deploy.migrate.plan.checks import PAUSED_CONTAINER_PREFIX
-from pyswarm.deploy.migrate.plan.records import Group
+from pyswarm.deploy.migrate.plan.records import HEAD_START_SECONDS, Group
 from pyswarm.deploy.migrate.target.images import load_image
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 from pyswarm.proto.model.spec import ConfigSpec
@@ -67,26 +66,38 @@ async def create(fleet: Fleet, group: Group) -> None:
         await client.create(replace(item.spec, container_spec=replace(container, image=image, labels=labels)))
 
 
-async def start(fleet: Fleet, group: Group, names: Collection[tuple[str, str]]) -> None:
+async def start(
+    fleet: Fleet, group: Group, names: Collection[tuple[str, str]], until_healthy: Callable[[], Awaitable[None]]
+) -> None:
     """Start those with these machines and names, unless they have run in pyswarm before."""
+    policies = {(item.machine, item.spec.name): item.spec.restart.name for item in group.containers}
     for machine, container in await containers_of(fleet, group):
-        if (machine.name, container.name) in names and container.state == "created":
+        if (key := (machine.name, container.name)) in names and container.state == "created":
+            if policies.get(key) == "no":
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(until_healthy(), HEAD_START_SECONDS)
             await _start(machine, container.id)
 
 
 async def wait_until_healthy(fleet: Fleet, group: Group, *, timeout_seconds: float) -> None:
-    """One that fails is started again, whatever its restart policy: its database may not have been up yet."""
-    deadline, first_seen = time.monotonic() + timeout_seconds, dict[tuple[str, float], float]()
+    """Only its own restart policy starts a container again: it may be a script that must not run twice."""
+    clock = asyncio.get_running_loop().time
+    deadline, first_seen = clock() + timeout_seconds, dict[tuple[str, float, str], float]()
     while True:
-        now, problems = time.monotonic(), []
+        now, problems = clock(), []
         for machine, container in await containers_of(fleet, group):
-            is_new = now - first_seen.setdefault((container.id, container.started_at), now) < _STABLE_SECONDS
+            subject, key = f"container {container.name} on {machine.name}", (container.id, container.started_at)
+            is_new = now - first_seen.setdefault((*key, container.state), now) < _STABLE_SECONDS
+            if container.state == "exited" and container.exit_code and not is_new:
+                raise FailedPrecondition(
+                    f"{subject} has exited with {container.exit_code} in pyswarm, and is not restarted",
+                    remedy="If it is a script, switch after it has ended. If it may be retried until its database "
+                    f"is up, run `docker update --restart on-failure {container.name}` and switch again.",
+                )
             if container.state in ("exited", "restarting") and container.exit_code:
-                problems.append(f"container {container.name} on {machine.name} exits with {container.exit_code}")
-                if container.state == "exited":
-                    await _start(machine, container.id)
+                problems.append(f"{subject} exits with {container.exit_code}")
             elif container.state == "running" and (is_new or container.health not in ("", "healthy")):
-                problems.append(f"container {container.name} on {machine.name} is {container.health or 'starting'}")
+                problems.append(f"{subject} is {container.health or 'starting'}")
         if not problems:
             return
         if now >= deadline + _STABLE_SECONDS:
