@@ -13,7 +13,7 @@ from msgspec import Struct
 from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, PortCheck
 from pyswarm.common.rules.task_waits import waits_for_volume_operation
 from pyswarm.proto.model.health import HealthReason, HealthState
-from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.objects import FIRST_START_LABEL, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import RestartCondition, TaskState, UpdateState
 
@@ -171,7 +171,8 @@ def _waiting_state(
     if task.state is TaskState.RUNNING and task.status.is_shut:
         state = HealthState.STARTING if waited_seconds < STARTING_SECONDS else HealthState.DOWN
         return state, HealthReason.NOT_READY, max(since, task.updated_at)
-    if previous.state is TaskState.COMPLETE and is_periodic(service) and now < task.start_after:
+    has_run = previous.state is TaskState.COMPLETE or (FIRST_START_LABEL in service.spec.labels and not restarts.exits)
+    if has_run and is_periodic(service) and now < task.start_after:
         return HealthState.COMPLETED, HealthReason.SCHEDULED, previous.status.timestamp
     since = restarts.exits[0].status.timestamp if restarts.exits else since
     if task.state <= TaskState.PENDING and waited_seconds >= PENDING_SECONDS and not waits_for_volume_operation(task):

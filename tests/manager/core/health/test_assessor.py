@@ -14,7 +14,7 @@ from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.health import ServiceHealth
-from pyswarm.proto.model.objects import Listeners, Task
+from pyswarm.proto.model.objects import FIRST_START_LABEL, Listeners, Task
 from pyswarm.proto.model.spec import CronSchedule, Dependency, PortConfig, ReplicatedJob, RestartPolicy, UpdateConfig
 from pyswarm.proto.model.states import Availability, FailureAction, RestartCondition, StartCondition, UpdateOrder
 from pyswarm.proto.v1 import types_pb2
@@ -293,3 +293,11 @@ def test_a_paused_node_that_lost_its_global_task_does_not_make_a_new_task_overdu
     world.run_for(600)
     world.join(a_node("n4"))
     assert verdict(world) == ("starting", "starting", 2, 1)
+
+
+def test_a_migrated_periodic_service_misses_nothing_before_its_first_run() -> None:
+    world, spec = World(nodes=1), a_service_spec("web")
+    template = replace(spec.task_template, restart_policy=RestartPolicy(delay_seconds=86400))
+    world.create(replace(spec, labels={FIRST_START_LABEL: f"{world.clock.now() + 7200:.0f}"}, task_template=template))
+    world.run_for(1800)
+    assert verdict(world) == ("completed", "scheduled", 0, 0)
