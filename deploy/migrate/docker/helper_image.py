@@ -49,6 +49,8 @@ async def create_sleeper(
             return
     config = {
         "Cmd": ["/bin/sleep", str(_SLEEP_SECONDS)],
+        # Otherwise `docker exec NAME sh -c 'pg_dump | gzip'` in a guard would succeed, with the machine's programs.
+        "Env": ["PATH=/switched-to-pyswarm"],
         "User": "65534:65534",
         "StopSignal": "SIGKILL",  # as process 1, `sleep` would ignore SIGTERM and delay every shutdown
         "HostConfig": {
