@@ -28,6 +28,7 @@ from pyswarm.deploy.migrate.target import standalone, volumes
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError, Unavailable
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState
+from pyswarm.worker.conditions.second_writer import SWITCHED_FOLDER
 
 _STOP_SECONDS: Final = 600.0
 _UPDATE_SECONDS: Final = 30.0
@@ -73,6 +74,7 @@ async def finish(fleet: Fleet, *, yes: bool, archive: Path | None, key_file: Pat
         await leave_swarm(fleet, inventory, yes=yes, archive=archive, key_file=key_file)
         click.echo("The migration is finished.")
         for machine in fleet.machines:
+            await machine.run("rm", "-rf", str(machine.paths.worker / SWITCHED_FOLDER), action="stop watching")
             await _release_old_copies(machine)
         click.echo(_DEFAULT_PORTS_TEXT)
 

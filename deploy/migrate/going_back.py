@@ -173,14 +173,10 @@ async def move_to_docker(fleet: Fleet, group: Group, timeout_seconds: float) -> 
     waiting = await pending_after_wait(not_running, timeout_seconds, interval_seconds=0.5)
     await volumes.release(fleet, group)
     await cluster.unmark(client, group)
-    if waiting:
+    if down := waiting + failed:
         raise FailedPrecondition(
-            f"{group.name} is back in Docker, but {', '.join(waiting)} is not running after {timeout_seconds:g} s",
-            remedy=f"See `docker service ps --no-trunc {waiting[0]}`.",
-        )
-    if failed:
-        raise FailedPrecondition(
-            f"{group.name} is back in Docker, but {', '.join(failed)} has failed there and has no restart policy",
-            remedy=f"See `docker logs {failed[0]}`. If it may run again: `docker start {' '.join(failed)}`.",
+            f"{group.name} is back in Docker, but {', '.join(down)} is not running there",
+            remedy=f"See `docker service ps --no-trunc {down[0]}`. For a container, see `docker logs {down[0]}`, and "
+            "start it if it may run again.",
         )
     click.echo(f"Switched back {group.name} to Docker")

@@ -18,6 +18,7 @@ from pyswarm.deploy.migrate.docker.compose import read_containers, read_projects
 from pyswarm.deploy.migrate.machines import Fleet, Machine
 from pyswarm.deploy.migrate.plan.records import (
     HOLDER_LABEL,
+    IMAGE_TITLE_LABEL,
     TASK_ID_LABEL,
     DockerService,
     DockerTask,
@@ -148,6 +149,7 @@ def _task(task: JsonObject, container: JsonObject, host: Host) -> DockerTask:
         slot=task.integer("Slot"),
         image_id=container.text("Image") if image else "",
         repo_digests=image.texts("RepoDigests"),
+        image_title=container.inner("Config").inner("Labels").text(IMAGE_TITLE_LABEL),
         due_at=round(datetime.fromisoformat(task.text("CreatedAt")).timestamp() + period) if is_waiting else 0,
         has_ended=not _is_current(task),
         anonymous_volumes={

@@ -62,6 +62,7 @@ async def switch(fleet: Fleet, names: Sequence[str], options: SwitchOptions) -> 
     for group in announced_groups(plan, names):
         # This precedes the blockers: a deploy of a new image causes one, and both systems write until it is reverted.
         if not await cluster.markers(fleet.cluster, group) and await runs_in_both(fleet, group):
+            echo_warnings([f"{group.name} runs in both systems: check any data that both may have written"])
             await swarm.revert_deploy(fleet, group)
             inventory, plan = await read_plan(fleet)
     groups, switched = [], []
@@ -138,7 +139,7 @@ async def _switch_group(fleet: Fleet, selected: Group, options: SwitchOptions) -
     deployed = {service.spec.name for service in await cluster.services_of(fleet.cluster, group)}
     echo_warnings(
         f"{name} now runs in neither system, because its stack was switched without it. To add it, deploy the "
-        "stack file from `pyswarm migrate plan -o DIR`"
+        "stack file from `pyswarm migrate plan -o DIR`, without any service that it replaces"
         for name in sorted(service_names(group) - deployed)
     )
 

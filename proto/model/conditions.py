@@ -24,6 +24,7 @@ NETWORK_UNAVAILABLE: Final = "NetworkUnavailable"
 CLOCK_SKEW: Final = "ClockSkew"
 DUPLICATE_IDENTITY: Final = "DuplicateIdentity"
 RESTART_REQUIRED: Final = "RestartRequired"
+SECOND_WRITER: Final = "SecondWriter"
 
 
 class Severity(IntEnum):

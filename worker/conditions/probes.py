@@ -15,6 +15,7 @@ from pyswarm.proto.model.conditions import PID_PRESSURE, NodeCondition
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.conditions.daemons import runtime_condition, supervisor_conditions
 from pyswarm.worker.conditions.monitor import Findings, Probe
+from pyswarm.worker.conditions.second_writer import second_writer_conditions
 
 WRITE_TEST_SECONDS: Final = 10.0
 """The interval between test writes to disks that look healthy."""
@@ -45,6 +46,7 @@ class NodeProbes:
             Probe("disks", self._check_disks, lambda: (disk_unresponsive(str(self._paths.state)),)),
             Probe("pressure", self._check_pressure),
             Probe("network", self._check_network),
+            Probe("second-writer", lambda _active: second_writer_conditions(self._paths)),
         )
 
     async def _check_runtime(self, _active: set[str]) -> Findings:

@@ -26,6 +26,8 @@ from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import PROJECT_LABEL
 from pyswarm.worker.docker.engine.errors import EngineFailure
 
+_STARTUP_SECONDS: Final = 5.0
+"""How long a program is given to listen, or to fail, after Docker reports it as running."""
 _WAIT_SECONDS: Final = 120.0
 _RECORD_PREFIX: Final = "pyswarm-record-"
 _RECORD_LABEL: Final = "pyswarm.migrate.name"
@@ -121,12 +123,8 @@ async def record_state(machine: Machine, project: Project, *, ran: bool) -> None
             await _rename(machine, container, container._replace(ran=ran).marked_name)
 
 
-async def exit_code(machine: Machine, container: ComposeContainer) -> int:
-    return (await _inspect(machine, container.id)).inner("State").integer("ExitCode")
-
-
-async def start_project(machine: Machine, project: Project) -> list[ComposeContainer]:
-    """Restore the restart policies, and start the containers that ran. Return those that get only this one attempt."""
+async def start_project(machine: Machine, project: Project) -> list[str]:
+    """Restore the restart policies, and start the containers that ran. Name those that have failed for good."""
 
     async def start(container: ComposeContainer) -> None:
         # dockerd may still be stopping it for a `switch` that was killed, and would ignore the start.
@@ -145,7 +143,9 @@ async def start_project(machine: Machine, project: Project) -> list[ComposeConta
     containers = await current_containers(machine, project)
     for batch in start_order(containers):
         await run_together(*(partial(start, container) for container in batch if container.is_marked))
-    return [container for container in containers if container.gets_one_attempt]
+    attempts = [container for container in containers if container.gets_one_attempt]
+    await asyncio.sleep(_STARTUP_SECONDS if attempts else 0)
+    return [c.name for c in attempts if (await _inspect(machine, c.id)).inner("State").integer("ExitCode")]
 
 
 async def current_containers(machine: Machine, project: Project) -> list[ComposeContainer]:

@@ -3,18 +3,23 @@
 - The container is connected to a network that does not exist. Docker allows that while it is stopped.
 - An empty container takes its name, so that `docker run` and Compose cannot create another one.
 
-None of this touches data. swarm_specs.py guards the services.
+None of this touches data. swarm_specs.py guards the services. The worker reports a writer with a new name.
 """
 
 import json
+import posixpath
 from contextlib import suppress
+
+import msgspec
 
 from pyswarm.deploy.migrate.docker import compose
 from pyswarm.deploy.migrate.docker.helper_image import create_helper, create_sleeper
+from pyswarm.deploy.migrate.docker.holders import running_containers
 from pyswarm.deploy.migrate.machines import Machine
 from pyswarm.deploy.migrate.plan.compose_containers import GUARD_NETWORK, LABEL_PREFIX
-from pyswarm.deploy.migrate.plan.records import GUARD_LABEL, Project
+from pyswarm.deploy.migrate.plan.records import GUARD_LABEL, Group, Project
 from pyswarm.proto.errors import NotFound
+from pyswarm.worker.conditions.second_writer import SWITCHED_FOLDER, SwitchedData, writable_sources
 
 
 async def guard(machine: Machine, project: Project) -> None:
@@ -50,6 +55,30 @@ async def remove_guards(machine: Machine, project: Project) -> None:
     for container in await compose.current_containers(machine, project):
         if container.is_guarded:
             await _change_network(machine, container.id, "disconnect")
+
+
+async def watch(machine: Machine, group: Group) -> None:
+    """A path that a container outside the group writes is shared on purpose."""
+    shared = (writable_sources(container) for container in await running_containers(machine))
+    sources = frozenset(written_sources(group, machine.name).difference(*shared))
+    record = msgspec.json.encode(SwitchedData(docker_socket=machine.docker_socket, sources=sources))
+    file = machine.paths.worker / SWITCHED_FOLDER / f"{group.main_member}.json"
+    script = 'mkdir -p "${0%/*}" && cat > "$0.new" && mv "$0.new" "$0"'
+    await machine.run("sh", "-c", script, str(file), action="watch Docker", input=record)
+
+
+async def unwatch(machine: Machine, group: Group) -> None:
+    files = (str(machine.paths.worker / SWITCHED_FOLDER / f"{member}.json") for member in group.members)
+    await machine.run("rm", "-f", *files, action="stop watching Docker")
+
+
+def written_sources(group: Group, machine: str) -> set[str]:
+    """Return Docker's names of the volumes, and the host's paths, that the group may write on the machine."""
+    containers = (service.spec.inner("TaskTemplate").inner("ContainerSpec") for service in group.docker_services)
+    sources = {m.text("Source") for item in containers for m in item.each("Mounts") if not m.flag("ReadOnly")}
+    sources.update(*(writable_sources(c) for p in group.projects if p.machine == machine for c in p.containers))
+    sources.update(volume.docker.text("Name") for volume in group.volumes if volume.machine == machine)
+    return {posixpath.normpath(source) for source in sources if source and not source.endswith(".sock")}
 
 
 async def _change_network(machine: Machine, container_id: str, verb: str) -> None:

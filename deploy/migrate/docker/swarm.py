@@ -2,26 +2,22 @@
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 import click
 
 from pyswarm.common.docker_api.json_object import JsonObject
-from pyswarm.common.retry import poll
 from pyswarm.deploy.migrate.docker import compose, guards
 from pyswarm.deploy.migrate.docker.holders import running_containers
 from pyswarm.deploy.migrate.machines import Fleet, Machine
 from pyswarm.deploy.migrate.plan import swarm_specs
-from pyswarm.deploy.migrate.plan.compose_containers import ComposeContainer, is_stopped, project_containers
-from pyswarm.deploy.migrate.plan.records import HEAD_START_SECONDS, DockerService, Group, Project
+from pyswarm.deploy.migrate.plan.compose_containers import is_stopped, project_containers
+from pyswarm.deploy.migrate.plan.records import HEAD_START_SECONDS, DockerService, Group
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.worker.docker.engine.errors import EngineFailure
 
 _ACTIVE_STATES: Final = ("assigned", "accepted", "preparing", "ready", "starting", "running")
 _UPDATE_ATTEMPTS: Final = 3
-_STARTUP_SECONDS: Final = 5.0
-"""How long a program is given to listen, or to fail, after Docker reports it as running."""
 
 
 def services_of(group: Group) -> list[DockerService]:
@@ -67,6 +63,7 @@ async def guard(fleet: Fleet, group: Group) -> None:
         await _update(fleet, service, unchanged)
     for project in group.projects:
         await guards.guard(fleet.machine(project.machine), project)
+    await asyncio.gather(*(guards.watch(machine, group) for machine in fleet.machines))
 
 
 async def stopped_containers(fleet: Fleet, group: Group) -> set[tuple[str, str]]:
@@ -107,33 +104,21 @@ async def start(fleet: Fleet, group: Group) -> list[str]:
             click.echo(f"Service {service.name} gets the constraints and mounts that keep it with its data")
         return spec
 
+    await asyncio.gather(*(guards.unwatch(machine, group) for machine in fleet.machines))
     for service in services_of(group):
         await _update(fleet, service, restored)
     for project in group.projects:
         await guards.remove_guards(fleet.machine(project.machine), project)
-    return await _start_containers(fleet, group)
-
-
-async def _start_containers(fleet: Fleet, group: Group) -> list[str]:
-    async def services_run() -> bool:
-        return not await not_running(fleet, services_of(group))
-
-    async def start_project(project: Project) -> None:
-        machine = fleet.machine(project.machine)
-        attempts.extend([(machine, container) for container in await compose.start_project(machine, project)])
-
-    attempts: list[tuple[Machine, ComposeContainer]] = []
     # A container is younger than those that it has links to, or whose namespaces it shares.
     standalone = sorted(group.standalone_projects.values(), key=lambda project: project.containers[0].text("Created"))
     batches = ([project for project in group.projects if not project.is_standalone], *([item] for item in standalone))
+    failed, head_start_seconds = list[list[str]](), HEAD_START_SECONDS
     for index, batch in enumerate(filter(None, batches)):
         if (index or group.docker_services) and any(c.gets_one_attempt for p in batch for c in project_containers(p)):
-            with suppress(TimeoutError):
-                await asyncio.wait_for(poll(services_run, interval_seconds=0.5), HEAD_START_SECONDS)
-            await asyncio.sleep(_STARTUP_SECONDS)
-        await asyncio.gather(*map(start_project, batch))
-    await asyncio.sleep(_STARTUP_SECONDS if attempts else 0)
-    return [container.name for machine, container in attempts if await compose.exit_code(machine, container)]
+            await asyncio.sleep(head_start_seconds)
+            head_start_seconds = 0
+        failed += await asyncio.gather(*(compose.start_project(fleet.machine(each.machine), each) for each in batch))
+    return [name for names in failed for name in names]
 
 
 async def _update(fleet: Fleet, service: DockerService, edit: Callable[[JsonObject], dict[str, Any] | None]) -> None:

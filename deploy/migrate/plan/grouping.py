@@ -5,14 +5,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from pyswarm.deploy.migrate.plan.compose_containers import project_containers
-from pyswarm.deploy.migrate.plan.records import Group, Inventory
+from pyswarm.deploy.migrate.plan.records import Group, Inventory, program_names
 from pyswarm.deploy.migrate.plan.standalone_specs import linked_containers
 from pyswarm.proto.model.networks import BUILT_IN
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import MountType
 
 _CONTROLLERS: Final = {"traefik": "traefik.http.", "swarm-cronjob": "swarm.cronjob.", "caddy-docker-proxy": "caddy"}
-"""Programs that see only the system whose socket they have, by their image's name, and how their labels begin."""
+"""Programs that see only the system whose socket they have, by their `program_names`, and how their labels begin."""
 
 
 def connected_parts(parts: Sequence[Group], inventory: Inventory) -> list[list[Group]]:
@@ -63,12 +63,10 @@ def _links(part: Group, inventory: Inventory) -> Iterator[str]:
 
 def _controllers(part: Group, inventory: Inventory) -> Iterator[str]:
     """A controller sees the swarm's services and its own machine's containers. A service may run on any machine."""
-    for image, _, machine in _workloads(part):
-        places = ["", *(host.name for host in inventory.hosts if machine in ("", host.name))]
-        names = _CONTROLLERS.keys() & {image.partition("@")[0].rpartition("/")[2].partition(":")[0]}
-        yield from (
-            f"controller {name} for {place}" for name in names for place in places if place or inventory.swarm.nodes
-        )
+    for image, labels, machine in _workloads(part):
+        places = [""] * bool(inventory.swarm.nodes) + [h.name for h in inventory.hosts if machine in ("", h.name)]
+        names = _CONTROLLERS.keys() & program_names(image, labels)
+        yield from (f"controller {name} for {place}" for name in names for place in places)
 
 
 def _wanted_controllers(part: Group) -> Iterator[str]:
@@ -81,8 +79,7 @@ def _wanted_controllers(part: Group) -> Iterator[str]:
 def _workloads(part: Group) -> Iterator[tuple[str, Mapping[str, str], str]]:
     """Yield the image, the labels and the machine of each container, and of each service, whose machine is ""."""
     for service in part.docker_services:
-        labels = service.spec.inner("TaskTemplate").inner("ContainerSpec").text_map("Labels")
-        yield service.image, labels | service.spec.text_map("Labels"), ""
+        yield service.image, service.labels, ""
     for project in part.projects:
         for config in (inspect.inner("Config") for inspect in project.containers):
             yield config.text("Image"), config.text_map("Labels"), project.machine

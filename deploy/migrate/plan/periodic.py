@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 from msgspec.structs import replace
 
-from pyswarm.deploy.migrate.plan.records import CRONJOB_ENABLE_LABEL, DockerService
+from pyswarm.deploy.migrate.plan.records import CRONJOB_ENABLE_LABEL, DockerService, program_names
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import FIRST_START_LABEL
 from pyswarm.proto.model.spec import CronSchedule, GlobalJob, ReplicatedMode, ServiceMode, ServiceSpec
@@ -35,8 +35,9 @@ def without_early_run(
 
 def _schedule(text: str, services: Sequence[DockerService]) -> CronSchedule:
     """swarm-cronjob allows a time zone before the fields and seconds as the first field, and defaults to its own TZ."""
-    schedulers = (s.spec.inner("TaskTemplate").inner("ContainerSpec") for s in services if "swarm-cronjob" in s.image)
-    words = [*(text for container in schedulers for text in container.texts("Env") if text[:3] == "TZ="), *text.split()]
+    schedulers = (s.spec for s in services if "swarm-cronjob" in program_names(s.image, s.labels))
+    variables = (item for spec in schedulers for item in spec.inner("TaskTemplate").inner("ContainerSpec").texts("Env"))
+    words = [*(item for item in variables if item[:3] == "TZ="), *text.split()]
     zones = [word.partition("=")[2] for word in words if "TZ=" in word]
     fields = [word for word in words if "TZ=" not in word]
     return CronSchedule(" ".join(fields[-5:]).replace("?", "*"), zones[-1] if zones else "UTC")

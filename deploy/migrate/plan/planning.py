@@ -4,7 +4,7 @@ translation.py handles each service, project and container, grouping.py connects
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -38,12 +38,12 @@ def make_plan(inventory: Inventory) -> Plan:
             parts.append(translate(Translation(inventory, hostnames), project, host))
     groups = [_merged(connected) for connected in connected_parts(parts, inventory)]
     groups = [replace(group, blockers=(*group.blockers, *_conflicts(group, inventory))) for group in groups]
-    docker_labels = {node.text("ID"): node.inner("Spec").text_map("Labels") for node in inventory.swarm.nodes}
+    by_node = {node.text("ID"): node.inner("Spec").text_map("Labels") for node in inventory.swarm.nodes}
     node_labels = {
         host.node_id: labels
         for host in inventory.hosts
-        if host.node_id in nodes
-        if (labels := _without(docker_labels.get(host.docker_node_id, {}), nodes[host.node_id].spec.labels))
+        if (node := nodes.get(host.node_id))
+        if (labels := {k: v for k, v in by_node.get(host.docker_node_id, {}).items() if k not in node.spec.labels})
     }
     only_jobs = [
         group for group in groups if not (group.stacks or group.containers or group.blockers or group.is_stopped)
@@ -203,7 +203,3 @@ def _blockers(inventory: Inventory, hostnames: Mapping[str, str]) -> Iterator[st
 def _missing_engine_labels(host: Host, inventory: Inventory) -> dict[str, str]:
     node = next((node for node in inventory.target.nodes if node.id == host.node_id), None)
     return {} if node is None else dict(host.engine_labels.items() - node.description.engine_labels.items())
-
-
-def _without(labels: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
-    return {name: value for name, value in labels.items() if name not in names}

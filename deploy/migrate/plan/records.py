@@ -23,9 +23,15 @@ MARKER_PREFIX: Final = "pyswarm-migrate."
 """A pyswarm config with such a name marks a `switch` or `back` that has begun and not ended."""
 TASK_ID_LABEL: Final = "com.docker.swarm.task.id"
 CRONJOB_ENABLE_LABEL: Final = "swarm.cronjob.enable"
+IMAGE_TITLE_LABEL: Final = "org.opencontainers.image.title"
 ANONYMOUS_VOLUME: Final = re.compile(r"[0-9a-f]{64}")
 HEAD_START_SECONDS: Final = 20.0
 """How long a container without a restart policy waits for the rest of its group, which may need it in turn."""
+
+
+def program_names(image: str, labels: Mapping[str, str]) -> set[str]:
+    """Return what identifies a program such as Traefik. An image that was built from its image has only the title."""
+    return {labels.get(IMAGE_TITLE_LABEL, "").lower(), image.partition("@")[0].rpartition("/")[2].partition(":")[0]}
 
 
 class Host(Struct, frozen=True, kw_only=True):
@@ -61,6 +67,7 @@ class DockerTask(Struct, frozen=True, kw_only=True):
     image_id: str = ""
     anonymous_volumes: Mapping[str, str] = {}
     repo_digests: tuple[str, ...] = ()
+    image_title: str = ""
     due_at: int = 0
     """The Unix time at which it starts, if it waits out a long restart delay."""
     has_ended: bool = False
@@ -99,6 +106,13 @@ class DockerService(Struct, frozen=True, kw_only=True):
     @property
     def image(self) -> str:
         return self.spec.inner("TaskTemplate").inner("ContainerSpec").text("Image")
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """Those of its containers and its own, with its image's title, which a container would have among them."""
+        title = max((task.image_title for task in self.tasks), default="")
+        container = self.spec.inner("TaskTemplate").inner("ContainerSpec")
+        return {IMAGE_TITLE_LABEL: title} | container.text_map("Labels") | self.spec.text_map("Labels")
 
     @property
     def is_cronjob(self) -> bool:

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from msgspec import Struct
 
-from pyswarm.deploy.migrate.plan.records import Inventory
+from pyswarm.deploy.migrate.plan.records import Inventory, program_names
 from pyswarm.proto.errors import InvalidArgument
 
 NO_ANSWER: Final = 0
@@ -75,7 +75,7 @@ def find_sites(inventory: Inventory) -> list[Site]:
     proxies, names = {Site("", 80), Site("", 443)}, set[tuple[str, str]]()
     for image, labels, published in _workloads(inventory):
         ports.update(published)
-        proxies.update(published if "traefik" in image else ())
+        proxies.update(published if "traefik" in program_names(image, labels) else ())
         names.update(_routed_names(labels))
     routes = (route for service in inventory.target.services for route in service.spec.endpoint_spec.routes)
     names.update((route.host, route.path or "/") for route in routes if _HOST_NAME.fullmatch(route.host))
@@ -123,10 +123,9 @@ def _is_proxy_error(status: int) -> bool:
 def _workloads(inventory: Inventory) -> Iterator[tuple[str, Mapping[str, str], list[Site]]]:
     """Yield the image, the labels and the published ports of each service and standalone or Compose container."""
     for service in inventory.swarm.services:
-        container = service.spec.inner("TaskTemplate").inner("ContainerSpec")
         entries = (*service.published_ports, *service.spec.inner("EndpointSpec").each("Ports"))
         ports = ((p.text("Protocol"), p.integer("TargetPort"), p.integer("PublishedPort"), "") for p in entries)
-        yield service.image, container.text_map("Labels") | service.spec.text_map("Labels"), _port_sites(ports)
+        yield service.image, service.labels, _port_sites(ports)
     for spec in (item.spec for item in inventory.target.services):
         ours = spec.task_template.container_spec
         ports = ((p.protocol, p.target_port, p.published_port, p.host_ip) for p in spec.endpoint_spec.ports)

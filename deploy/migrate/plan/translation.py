@@ -16,7 +16,7 @@ from pyswarm.cli.compose.reader import Section
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.rules.host_data import host_data_paths
-from pyswarm.common.rules.host_folders import DOCKER_ROOT
+from pyswarm.common.rules.host_folders import DOCKER_ROOT, DOCKER_SOCKETS
 from pyswarm.common.specs.cluster_volumes import is_cluster_mount
 from pyswarm.common.specs.constraint import parse_constraint, preference_warnings
 from pyswarm.common.template.placeholders import expand_placeholders, fields_used
@@ -47,7 +47,6 @@ from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ContainerSpec, Mount, PortConfig, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import MountType
 
-_DOCKER_SOCKETS: Final = ("/var/run/docker.sock", "/run/docker.sock")
 _PYSWARM_SOCKET: Final = "/run/pyswarm/docker.sock"
 _VXLAN_OPTION: Final = "com.docker.network.driver.overlay.vxlanid_list"
 
@@ -249,7 +248,7 @@ class Translation:
         mounts = []
         for mount in container.mounts:
             source = posixpath.normpath(mount.source) if mount.type is MountType.BIND else ""
-            if source in _DOCKER_SOCKETS:
+            if source in DOCKER_SOCKETS:
                 self._notes.append(f"gets {_PYSWARM_SOCKET} for {source}: it sees pyswarm's services, not Docker's")
                 mount = replace(mount, source=_PYSWARM_SOCKET, create_source=False)
             elif source in ("/run", "/var/run") or any(f"{source}/".startswith(f"{root}/") for root in roots):

@@ -91,13 +91,8 @@ async def restore_images(fleet: Fleet, group: Group, ours: Mapping[str, str]) ->
                 continue
             click.echo(f"  restoring image {name} in Docker on {machine.name}")
             # Docker finds an image by its digest only if it has pulled it.
-            script = (
-                _PULL_SCRIPT
-                if "@" in name
-                else _PULL_AND_TAG_SCRIPT
-                if "@" in copies[service.name]
-                else _RESTORE_SCRIPT
-            )
+            from_copy = _PULL_AND_TAG_SCRIPT if "@" in copies[service.name] else _RESTORE_SCRIPT
+            script = _PULL_SCRIPT if "@" in name else from_copy
             arguments = (machine.docker_socket, name, str(machine.paths.root), copies[service.name])
             try:
                 await machine.run("sh", "-c", script, "sh", *arguments, action=f"restore {name}", seconds=_LOAD_SECONDS)

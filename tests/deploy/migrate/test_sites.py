@@ -52,7 +52,10 @@ def test_host_names_come_from_traefiks_rules(label, rule, expected):
 def test_our_routes_are_tried_on_the_usual_ports_and_on_traefiks():
     ours = a_service()
     routes = EndpointSpec(routes=(Route("shop.test", target_port=80), Route("*.test", target_port=80)))
-    services = (service("traefik:v3", ports=[(8000, "tcp")]), service(ports=[(9000, "tcp"), (53, "udp")]))
+    services = (
+        service("traefik:v3", ports=[(8000, "tcp")]),
+        service("traefik/whoami", ports=[(9000, "tcp"), (53, "udp")]),
+    )
     sites = sites_of(*services, ours=(replace(ours, spec=replace(ours.spec, endpoint_spec=routes)),))
     assert list(map(str, sites)) == [
         "port 8000",

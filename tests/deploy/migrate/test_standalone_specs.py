@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.deploy.migrate.docker.guards import written_sources
 from pyswarm.deploy.migrate.plan.compose_containers import GUARD_NETWORK, original_name
 from pyswarm.deploy.migrate.plan.planning import make_plan
 from pyswarm.deploy.migrate.plan.records import DockerService, DockerTask, Host, Inventory, Plan, Project, Swarm
@@ -126,3 +127,25 @@ def test_a_missing_image_blocks_only_its_own_group_and_not_its_way_back():
     app, other = plan_of(rebuilt, container("other")).groups
     assert ("no longer has the image" in app.blockers[0], other.blockers) == (True, ())
     assert plan_of(rebuilt | {"Name": "/app.pyswarm-running-no-0"}).groups[0].blockers == ()
+
+
+def test_the_data_that_docker_must_no_longer_write_is_what_the_group_writes():
+    def binds(*sources, **fields):
+        return [{"Type": "bind", "Source": source, "Target": source, **fields} for source in sources]
+
+    volume = {"Type": "volume", "Source": "data", "Target": "/d"}
+    shop = service("shop", Mounts=[volume, *binds("/srv/shop/", "/run/docker.sock"), *binds("/etc", ReadOnly=True)])
+    backup = container("backup", volumes=["data"])
+    backup["Mounts"] += [{"Type": "bind", "Source": "/srv/dumps", "Destination": "/dumps", "RW": True}]
+    (group,) = plan_of(backup, services=[shop]).groups
+    assert written_sources(group, "m1") == {"data", "/srv/shop", "/srv/dumps"}
+    assert written_sources(group, "w1") == {"data", "/srv/shop"}
+
+
+def test_a_proxy_is_recognised_by_its_images_title_under_any_name():
+    site = container("site", config={"Labels": {"traefik.http.routers.a.rule": "Host(`a`)"}})
+    edge = container("edge", config={"Labels": {"org.opencontainers.image.title": "Traefik"}})
+    whoami = container("whoami", config={"Image": "registry.test/traefik/whoami"})
+    assert [group.name for group in plan_of(site, edge, whoami).groups] == ["edge, site", "whoami"]
+    proxy = replace(service("proxy"), tasks=(DockerTask(docker_node_id="d", image_title="Traefik"),))
+    assert [group.name for group in plan_of(site, services=[proxy]).groups] == ["proxy, site"]
