@@ -30,12 +30,15 @@ class Node:
         monkeypatch.setattr(standalone, "_start", self._start)
 
     def switch(self, *, services_healthy_at: float = 0) -> None:
+        services_are_healthy = asyncio.Event()
+
         async def wait_until_healthy() -> None:
-            await asyncio.sleep(services_healthy_at - self._now())
+            await services_are_healthy.wait()
             await standalone.wait_until_healthy(FLEET, self.group, timeout_seconds=120)
 
         async def run() -> None:
             self._origin = asyncio.get_running_loop().time()
+            asyncio.get_running_loop().call_later(services_healthy_at, services_are_healthy.set)
             await standalone.start(FLEET, self.group, {("m1", name) for name in self._containers}, wait_until_healthy)
             await wait_until_healthy()
 
