@@ -1,7 +1,4 @@
-"""Notice a container of Docker's that writes the data of a group which `pyswarm migrate` has switched.
-
-The guards that `switch` leaves in Docker go by name, so they do not stop a new service or a job.
-"""
+"""Notice a container of Docker's that writes data which `pyswarm migrate` has switched, and that no guard stops."""
 
 import asyncio
 import json

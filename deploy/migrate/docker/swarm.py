@@ -11,7 +11,7 @@ from pyswarm.deploy.migrate.docker import compose, guards
 from pyswarm.deploy.migrate.docker.holders import running_containers
 from pyswarm.deploy.migrate.machines import Fleet, Machine
 from pyswarm.deploy.migrate.plan import swarm_specs
-from pyswarm.deploy.migrate.plan.compose_containers import is_stopped, project_containers
+from pyswarm.deploy.migrate.plan.compose_containers import is_stopped
 from pyswarm.deploy.migrate.plan.records import HEAD_START_SECONDS, DockerService, Group
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.worker.docker.engine.errors import EngineFailure
@@ -114,7 +114,8 @@ async def start(fleet: Fleet, group: Group) -> list[str]:
     batches = ([project for project in group.projects if not project.is_standalone], *([item] for item in standalone))
     failed, head_start_seconds = list[list[str]](), HEAD_START_SECONDS
     for index, batch in enumerate(filter(None, batches)):
-        if (index or group.docker_services) and any(c.gets_one_attempt for p in batch for c in project_containers(p)):
+        containers = [c for each in batch for c in await compose.current_containers(fleet.machine(each.machine), each)]
+        if (index or group.docker_services) and any(container.gets_one_attempt for container in containers):
             await asyncio.sleep(head_start_seconds)
             head_start_seconds = 0
         failed += await asyncio.gather(*(compose.start_project(fleet.machine(each.machine), each) for each in batch))
