@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import closing
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from lib.builders import a_service
@@ -116,14 +117,7 @@ async def test_a_port_that_closes_without_a_word_does_not_answer(greeting, respo
 
 
 @pytest.mark.parametrize(("parts", "status"), [((b"HTTP/1.1 ", b"502 x\r\n"), 502), ((b"-ERR\r\n",), CONNECTED)])
-async def test_a_status_line_may_arrive_in_parts_and_another_protocol_is_not_waited_for(parts, status):
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with closing(writer):
-            await reader.readuntil(b"\r\n\r\n")
-            for part in parts:
-                writer.write(part)
-                await asyncio.sleep(0.02)
-            await reader.read()
-
-    async with await asyncio.start_server(serve, "127.0.0.1") as server:
-        assert await statuses_of([Site("", server.sockets[0].getsockname()[1])]) == [status]
+async def test_a_status_line_may_arrive_in_parts_and_another_protocol_is_not_waited_for(monkeypatch, parts, status):
+    reader = Mock(read=AsyncMock(side_effect=[TimeoutError, *parts]))  # the server does not greet
+    monkeypatch.setattr(asyncio, "open_connection", AsyncMock(return_value=(reader, Mock())))
+    assert await statuses_of([PORT]) == [status]
