@@ -23,7 +23,7 @@ from pyswarm.deploy.migrate.plan.pausing import mounted_volumes, next_update_aft
 from pyswarm.deploy.migrate.plan.planning import make_plan
 from pyswarm.deploy.migrate.plan.records import TASK_ID_LABEL
 from pyswarm.deploy.migrate.reading import read_inventory
-from pyswarm.deploy.migrate.switching import check_switched
+from pyswarm.deploy.migrate.switching import HEALTH_SECONDS, check_switched
 from pyswarm.deploy.migrate.target import standalone, volumes
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError, Unavailable
 from pyswarm.proto.model.spec import ServiceSpec
@@ -37,6 +37,7 @@ If you gave pyswarm other ports, run this on each node, one manager at a time, t
     pyswarm node update --advertise-addr :2377 --raft-port 7946 self
 Use each context once, so that it learns the new port, and update the addresses in CI. Then run this on each manager:
     pyswarm node update --close-former-ports self"""
+_COPIED_REMEDY: Final = "Its volumes are copied. See `pyswarm logs` there, start or stop it, and run `finish` again."
 _FILE: Final = click.Path(dir_okay=False, path_type=Path, resolve_path=True)
 
 
@@ -67,10 +68,13 @@ async def finish(fleet: Fleet, *, yes: bool, archive: Path | None, key_file: Pat
             for group in groups:
                 await check_switched(fleet, group)
                 await volumes.borrow_again(fleet, group)
+            running = [await standalone.running_part(fleet, group) for group in groups]
             await _copy_volumes(fleet)
             for group in groups:
                 await check_switched(fleet, group)
             await _replace_paused_previous_specs(fleet)
+            for group in running:
+                await standalone.wait_until_healthy(fleet, group, timeout_seconds=HEALTH_SECONDS, remedy=_COPIED_REMEDY)
         await leave_swarm(fleet, inventory, yes=yes, archive=archive, key_file=key_file)
         click.echo("The migration is finished.")
         for machine in fleet.machines:

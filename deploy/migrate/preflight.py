@@ -6,12 +6,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.deploy.migrate.docker import swarm
+from pyswarm.deploy.migrate.docker import guards, holders, swarm
 from pyswarm.deploy.migrate.machines import Fleet
 from pyswarm.deploy.migrate.plan.records import Group, Inventory, Plan
 from pyswarm.deploy.migrate.target import cluster, payloads, standalone, volumes
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, SwarmError
 from pyswarm.proto.model.states import NodeState
+from pyswarm.worker.conditions.second_writer import writable_sources
 
 _MEASURE_SECONDS: Final = 20.0
 
@@ -26,6 +27,7 @@ async def checked_group(fleet: Fleet, inventory: Inventory, plan: Plan, group: G
         partial(payloads.check_names, fleet, inventory, secrets=secrets, configs=configs),
         partial(volumes.check_can_borrow, fleet, group),
         partial(_check_container_names, fleet, group),
+        partial(_check_new_writers, fleet, group),
         partial(cluster.check_placement, fleet.cluster, group, has_node_labels=not plan.node_labels),
     ]
     blockers = []
@@ -74,6 +76,23 @@ async def check_nodes(fleet: Fleet, group: Group) -> None:
             f"tasks of {group.name} may still run on node {', '.join(sorted(unnamed))}",
             remedy="Name that machine with --machine. If it is switched off for good, remove the node with `node rm`.",
         )
+
+
+async def _check_new_writers(fleet: Fleet, group: Group) -> None:
+    """Raise if a member that pyswarm lacks writes switched data. A manual return leaves a group its own record."""
+    new = set(group.members) - {s.stack or s.spec.name for s in await cluster.services_of(fleet.cluster, group)}
+    new -= {container.name for _, container in await standalone.containers_of(fleet, group)}
+    for machine in fleet.machines:
+        for member, switched_at, record in await guards.watched(machine):
+            for item in await holders.running_containers(machine) if group.is_stopped or member not in new else ():
+                name, sources = min(item.texts("Names"), key=len)[1:], record.sources & writable_sources(item)
+                is_member = bool(new & {name, *item.text_map("Labels").values()})  # labels name its stack or project
+                if sources and is_member and item.integer("Created") >= switched_at:
+                    raise FailedPrecondition(
+                        f"container {name} on {machine.name} writes {min(sources)}, which {member} already uses",
+                        remedy="In Docker, remove it and any service that it belongs to, and check the data. If both "
+                        f"are meant to write there, run `pyswarm migrate back {member}`, and switch them together.",
+                    )
 
 
 async def _check_container_names(fleet: Fleet, group: Group) -> None:

@@ -78,7 +78,7 @@ async def switch(fleet: Fleet, names: Sequence[str], options: SwitchOptions) -> 
     _check_blockers(plan, groups)
     for group in switched:
         await volumes.borrow_again(fleet, group)
-        await swarm.guard(fleet, group)
+        await swarm.guard(fleet, group, is_repair=True)
     if not groups:
         click.echo("Nothing is left to switch.")
         return

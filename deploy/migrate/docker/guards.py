@@ -8,6 +8,7 @@ None of this touches data. swarm_specs.py guards the services. The worker report
 
 import json
 import posixpath
+import re
 from contextlib import suppress
 
 import msgspec
@@ -57,14 +58,24 @@ async def remove_guards(machine: Machine, project: Project) -> None:
             await _change_network(machine, container.id, "disconnect")
 
 
-async def watch(machine: Machine, group: Group) -> None:
-    """A path that a container outside the group writes is shared on purpose."""
+async def watch(machine: Machine, group: Group, *, is_repair: bool) -> None:
+    """A path that a container outside the group writes at the switch is shared on purpose. Later it is not."""
+    if is_repair and any(member in group.members for member, _, _ in await watched(machine)):
+        return
     shared = (writable_sources(container) for container in await running_containers(machine))
     sources = frozenset(written_sources(group, machine.name).difference(*shared))
     record = msgspec.json.encode(SwitchedData(docker_socket=machine.docker_socket, sources=sources))
     file = machine.paths.worker / SWITCHED_FOLDER / f"{group.main_member}.json"
     script = 'mkdir -p "${0%/*}" && cat > "$0.new" && mv "$0.new" "$0"'
     await machine.run("sh", "-c", script, str(file), action="watch Docker", input=record)
+
+
+async def watched(machine: Machine) -> list[tuple[str, int, SwitchedData]]:
+    """Return for each switched group a member, the time of its switch, and the record of `watch`."""
+    script = r'[ ! -d "$0" ] || find "$0" -name "*.json" -printf "\n%f %Ts " -exec cat {} ";"'
+    output = await machine.run("sh", "-c", script, str(machine.paths.worker / SWITCHED_FOLDER), action="read records")
+    rows = re.findall(r"\n(\S+)\.json (\d+) (.*)", output.decode())
+    return [(member, int(time), msgspec.json.decode(text, type=SwitchedData)) for member, time, text in rows]
 
 
 async def unwatch(machine: Machine, group: Group) -> None:

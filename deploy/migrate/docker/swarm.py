@@ -52,7 +52,7 @@ async def stop(fleet: Fleet, group: Group) -> None:
     await asyncio.gather(*(compose.stop_project(fleet.machine(project.machine), project) for project in group.projects))
 
 
-async def guard(fleet: Fleet, group: Group) -> None:
+async def guard(fleet: Fleet, group: Group, *, is_repair: bool = False) -> None:
     """Keep Docker from starting the stopped group. A second update leaves `docker service rollback` a stopped spec."""
 
     def unchanged(current: JsonObject) -> dict[str, Any] | None:
@@ -63,7 +63,7 @@ async def guard(fleet: Fleet, group: Group) -> None:
         await _update(fleet, service, unchanged)
     for project in group.projects:
         await guards.guard(fleet.machine(project.machine), project)
-    await asyncio.gather(*(guards.watch(machine, group) for machine in fleet.machines))
+    await asyncio.gather(*(guards.watch(machine, group, is_repair=is_repair) for machine in fleet.machines))
 
 
 async def stopped_containers(fleet: Fleet, group: Group) -> set[tuple[str, str]]:

@@ -43,6 +43,11 @@ async def containers_of(fleet: Fleet, group: Group) -> list[tuple[Machine, Store
     return sorted(pairs, key=lambda pair: pair[1].created_at)
 
 
+async def running_part(fleet: Fleet, group: Group) -> Group:
+    running = ((m.name, c.name) for m, c in await containers_of(fleet, group) if c.state in RUNNING_STATES)
+    return replace(group, projects=tuple(group.standalone_projects[key] for key in running))
+
+
 async def create(fleet: Fleet, group: Group) -> None:
     """Create the containers without starting them. One that exists stays as it is."""
     existing = {(machine.name, container.name) for machine, container in await containers_of(fleet, group)}
@@ -79,7 +84,7 @@ async def start(
             await _start(machine, container.id)
 
 
-async def wait_until_healthy(fleet: Fleet, group: Group, *, timeout_seconds: float) -> None:
+async def wait_until_healthy(fleet: Fleet, group: Group, *, timeout_seconds: float, remedy: str = "") -> None:
     """Only its own restart policy starts a container again: it may be a script that must not run twice."""
     clock = asyncio.get_running_loop().time
     deadline, first_seen = clock() + timeout_seconds, dict[tuple[str, float, str], float]()
@@ -91,7 +96,8 @@ async def wait_until_healthy(fleet: Fleet, group: Group, *, timeout_seconds: flo
             if container.state == "exited" and container.exit_code and not is_new:
                 raise FailedPrecondition(
                     f"{subject} has exited with {container.exit_code} in pyswarm, and is not restarted",
-                    remedy="If it is a script, switch after it has ended. If it may be retried until its database "
+                    remedy=remedy
+                    or "If it is a script, switch after it has ended. If it may be retried until its database "
                     f"is up, run `docker update --restart on-failure {container.name}` and switch again.",
                 )
             if container.state in ("exited", "restarting") and container.exit_code:
@@ -103,7 +109,7 @@ async def wait_until_healthy(fleet: Fleet, group: Group, *, timeout_seconds: flo
         if now >= deadline + _STABLE_SECONDS:
             raise FailedPrecondition(
                 f"{group.name} did not become healthy in pyswarm within {timeout_seconds:g} s: {'; '.join(problems)}",
-                remedy="Raise --timeout, or watch `pyswarm logs --follow` there during the next switch.",
+                remedy=remedy or "Raise --timeout, or watch `pyswarm logs --follow` there during the next switch.",
             )
         await asyncio.sleep(1)
 
