@@ -28,7 +28,7 @@ def test_after_a_prune_back_refuses_and_the_volumes_are_held_again() -> None:
             site.docker("volume", "rm", "notes_notes")
 
 
-def test_back_releases_the_volumes_of_a_refused_switch_and_finish_names_the_remaining_holders() -> None:
+def test_a_refused_switch_holds_no_volume_and_finish_names_the_remaining_holders() -> None:
     with migration_lab(workers=0, has_swarm=False) as site:
 
         def pyswarm(*arguments: str) -> str:
@@ -47,8 +47,6 @@ def test_back_releases_the_volumes_of_a_refused_switch_and_finish_names_the_rema
         pyswarm("node", "update", "--availability=active", "self")
         with pytest.raises(RuntimeError, match="does not work even before the switch"):
             pyswarm("migrate", "switch", f"--check=http://127.0.0.1:{NOTES_PORT}/missing")
-        assert holders() == ["pyswarm-holds-notes_notes"]
-        pyswarm("migrate", "back")
         assert (holders(), pyswarm("volume", "ls", "--quiet")) == ([], "")
 
         pyswarm("migrate", "switch")
