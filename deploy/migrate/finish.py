@@ -28,7 +28,7 @@ from pyswarm.deploy.migrate.target import standalone, volumes
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError, Unavailable
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState
-from pyswarm.worker.conditions.second_writer import SWITCHED_FOLDER
+from pyswarm.worker.conditions.second_writer import SWITCHED_FOLDER, listed_name
 
 _STOP_SECONDS: Final = 600.0
 _UPDATE_SECONDS: Final = 30.0
@@ -94,7 +94,7 @@ async def _release_old_copies(machine: Machine) -> None:
     for item in (
         await machine.engine.get_list("/containers/json", action="list containers", query=query) if names else ()
     ):
-        name = min(item.texts("Names"), key=len)[1:]
+        name = listed_name(item)
         if original_name(name) != name or TASK_ID_LABEL in item.text_map("Labels"):
             replaced.append(name)
         elif used := sorted({mount.text("Name") for mount in item.each("Mounts")}.intersection(names)):
@@ -194,7 +194,7 @@ async def _edit_services(fleet: Fleet, edit: Callable[[ServiceSpec], ServiceSpec
 async def _copy(machine: Machine, name: str, directory: str) -> None:
     if writers := await running_containers(machine, volume=[Path(directory).parent.name]):
         raise FailedPrecondition(
-            f"Docker's container {writers[0].texts('Names')[0][1:]} on {machine.name} uses the data of volume {name}",
+            f"Docker's container {listed_name(writers[0])} on {machine.name} uses the data of volume {name}",
             remedy="Stop it, and run the same command again.",
         )
     command = ("env", f"PYSWARM_ROOT={machine.paths.root}", "pyswarm", "migrate", "copy-volume", name)

@@ -12,7 +12,7 @@ from pyswarm.deploy.migrate.plan.records import Group, Inventory, Plan
 from pyswarm.deploy.migrate.target import cluster, payloads, standalone, volumes
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, SwarmError
 from pyswarm.proto.model.states import NodeState
-from pyswarm.worker.conditions.second_writer import writable_sources
+from pyswarm.worker.conditions.second_writer import listed_name, writable_sources
 
 _MEASURE_SECONDS: Final = 20.0
 
@@ -83,9 +83,11 @@ async def _check_new_writers(fleet: Fleet, group: Group) -> None:
     new = set(group.members) - {s.stack or s.spec.name for s in await cluster.services_of(fleet.cluster, group)}
     new -= {container.name for _, container in await standalone.containers_of(fleet, group)}
     for machine in fleet.machines:
-        for member, switched_at, record in await guards.watched(machine):
-            for item in await holders.running_containers(machine) if group.is_stopped or member not in new else ():
-                name, sources = min(item.texts("Names"), key=len)[1:], record.sources & writable_sources(item)
+        records = await guards.watched(machine)
+        containers = await holders.running_containers(machine) if records else []
+        for member, switched_at, record in records:
+            for item in containers if group.is_stopped or member not in new else ():
+                name, sources = listed_name(item), record.sources & writable_sources(item)
                 is_member = bool(new & {name, *item.text_map("Labels").values()})  # labels name its stack or project
                 if sources and is_member and item.integer("Created") >= switched_at:
                     raise FailedPrecondition(

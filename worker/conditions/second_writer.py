@@ -31,7 +31,7 @@ async def second_writer_conditions(paths: NodePaths) -> tuple[NodeCondition, ...
                 state, is_new = container.text("State"), container.integer("Created") > switched_at
                 has_run = state in ("running", "restarting") or (is_new and state != "created")
                 if has_run and (sources := record.sources & writable_sources(container)):
-                    name = min(container.texts("Names"), key=len)[1:]
+                    name = listed_name(container)
                     message = f"Docker's container {name} ({state}) can write {min(sources)}, which pyswarm now uses"
                     remedy = (
                         "In Docker, remove the container and any service that it belongs to, and check the data. "
@@ -39,6 +39,11 @@ async def second_writer_conditions(paths: NodePaths) -> tuple[NodeCondition, ...
                     )
                     return (NodeCondition(SECOND_WRITER, message, remedy),)
     return ()
+
+
+def listed_name(container: JsonObject) -> str:
+    """Return the name of a container in Docker's list, whose `Names` also have `/OTHER/ALIAS` for each link to it."""
+    return min(container.texts("Names"), key=len)[1:]
 
 
 def writable_sources(container: JsonObject) -> set[str]:

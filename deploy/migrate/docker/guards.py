@@ -85,7 +85,7 @@ async def unwatch(machine: Machine, group: Group) -> None:
 
 def written_sources(group: Group, machine: str) -> set[str]:
     """Return Docker's names of the volumes, and the host's paths, that the group may write on the machine."""
-    containers = (service.spec.inner("TaskTemplate").inner("ContainerSpec") for service in group.docker_services)
+    containers = (service.container_spec for service in group.docker_services)
     sources = {m.text("Source") for item in containers for m in item.each("Mounts") if not m.flag("ReadOnly")}
     sources.update(*(writable_sources(c) for p in group.projects if p.machine == machine for c in p.containers))
     sources.update(volume.docker.text("Name") for volume in group.volumes if volume.machine == machine)

@@ -46,7 +46,7 @@ def _links(part: Group, inventory: Inventory) -> Iterator[str]:
     volumes = [volume.docker.text("Name") for volume in part.volumes]
     volumes += (m.source for s in part.services for m in mounts_of(s.task_template) if m.type is MountType.VOLUME)
     for service in part.docker_services:
-        mounts = service.spec.inner("TaskTemplate").inner("ContainerSpec").each("Mounts")
+        mounts = service.container_spec.each("Mounts")
         networks += (names.get(target, target) for target in service.network_ids)
         volumes += (mount.text("Source") for mount in mounts if mount.text("Type") == "volume")
     for project in part.projects:

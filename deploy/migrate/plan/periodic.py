@@ -35,8 +35,8 @@ def without_early_run(
 
 def _schedule(text: str, services: Sequence[DockerService]) -> CronSchedule:
     """swarm-cronjob allows a time zone before the fields and seconds as the first field, and defaults to its own TZ."""
-    schedulers = (s.spec for s in services if "swarm-cronjob" in program_names(s.image, s.labels))
-    variables = (item for spec in schedulers for item in spec.inner("TaskTemplate").inner("ContainerSpec").texts("Env"))
+    schedulers = (s for s in services if "swarm-cronjob" in program_names(s.image, s.labels))
+    variables = (item for scheduler in schedulers for item in scheduler.container_spec.texts("Env"))
     words = [*(item for item in variables if item[:3] == "TZ="), *text.split()]
     zones = [word.partition("=")[2] for word in words if "TZ=" in word]
     fields = [word for word in words if "TZ=" not in word]

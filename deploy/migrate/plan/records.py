@@ -104,15 +104,18 @@ class DockerService(Struct, frozen=True, kw_only=True):
         return [network.text("Target") for network in networks]
 
     @property
+    def container_spec(self) -> JsonObject:
+        return self.spec.inner("TaskTemplate").inner("ContainerSpec")
+
+    @property
     def image(self) -> str:
-        return self.spec.inner("TaskTemplate").inner("ContainerSpec").text("Image")
+        return self.container_spec.text("Image")
 
     @property
     def labels(self) -> dict[str, str]:
         """Those of its containers and its own, with its image's title, which a container would have among them."""
         title = max((task.image_title for task in self.tasks), default="")
-        container = self.spec.inner("TaskTemplate").inner("ContainerSpec")
-        return {IMAGE_TITLE_LABEL: title} | container.text_map("Labels") | self.spec.text_map("Labels")
+        return {IMAGE_TITLE_LABEL: title} | self.container_spec.text_map("Labels") | self.spec.text_map("Labels")
 
     @property
     def is_cronjob(self) -> bool:

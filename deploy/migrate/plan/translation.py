@@ -151,7 +151,7 @@ class Translation:
 
     def _check_machines(self, service: DockerService) -> None:
         """Without tasks that show where a service's data is, any node may have it."""
-        mounts = service.spec.inner("TaskTemplate").inner("ContainerSpec").each("Mounts")
+        mounts = service.container_spec.each("Mounts")
         has_volumes = any(mount.text("Type") == "volume" and mount.text("Source") for mount in mounts)
         node_ids = {task.docker_node_id for task in service.tasks}
         if has_volumes and (not node_ids or "Global" in service.spec.inner("Mode")):
