@@ -13,6 +13,7 @@ import click
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.common.retry import poll
+from pyswarm.deploy.migrate import probes
 from pyswarm.deploy.migrate.docker.holders import holder_names, remove_holders, running_containers
 from pyswarm.deploy.migrate.docker.swarm_removal import leave_swarm
 from pyswarm.deploy.migrate.machines import Fleet, Machine, locked
@@ -22,6 +23,7 @@ from pyswarm.deploy.migrate.plan.compose_containers import original_name
 from pyswarm.deploy.migrate.plan.pausing import mounted_volumes, next_update_after_resume, paused, resumed
 from pyswarm.deploy.migrate.plan.planning import make_plan
 from pyswarm.deploy.migrate.plan.records import TASK_ID_LABEL
+from pyswarm.deploy.migrate.plan.sites import find_sites
 from pyswarm.deploy.migrate.reading import read_inventory
 from pyswarm.deploy.migrate.switching import HEALTH_SECONDS, check_switched
 from pyswarm.deploy.migrate.target import standalone, volumes
@@ -38,6 +40,7 @@ If you gave pyswarm other ports, run this on each node, one manager at a time, t
 Use each context once, so that it learns the new port, and update the addresses in CI. Then run this on each manager:
     pyswarm node update --close-former-ports self"""
 _COPIED_REMEDY: Final = "Its volumes are copied. See `pyswarm logs` there, start or stop it, and run `finish` again."
+_SITES_REMEDY: Final = "See `pyswarm service logs` or `pyswarm logs`. When the sites work, run `finish` again."
 _FILE: Final = click.Path(dir_okay=False, path_type=Path, resolve_path=True)
 
 
@@ -69,12 +72,15 @@ async def finish(fleet: Fleet, *, yes: bool, archive: Path | None, key_file: Pat
                 await check_switched(fleet, group)
                 await volumes.borrow_again(fleet, group)
             running = [await standalone.running_part(fleet, group) for group in groups]
+            answers = await probes.working_sites(fleet, find_sites(inventory))
             await _copy_volumes(fleet)
             for group in groups:
                 await check_switched(fleet, group)
             await _replace_paused_previous_specs(fleet)
             for group in running:
                 await standalone.wait_until_healthy(fleet, group, timeout_seconds=HEALTH_SECONDS, remedy=_COPIED_REMEDY)
+            if failure := await probes.wait_for_answers(fleet, answers, HEALTH_SECONDS):
+                raise FailedPrecondition(f"the volumes are copied, but {failure}", remedy=_SITES_REMEDY)
         await leave_swarm(fleet, inventory, yes=yes, archive=archive, key_file=key_file)
         click.echo("The migration is finished.")
         for machine in fleet.machines:

@@ -7,12 +7,15 @@ from collections.abc import Sequence
 from functools import partial
 
 import click
+from msgspec.structs import replace
 
 from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.deploy.migrate import probes
 from pyswarm.deploy.migrate.docker import compose, swarm
 from pyswarm.deploy.migrate.machines import Fleet
 from pyswarm.deploy.migrate.plan.checks import changes_since_switch, service_names
-from pyswarm.deploy.migrate.plan.records import Group, Plan
+from pyswarm.deploy.migrate.plan.records import Group, Plan, Target
+from pyswarm.deploy.migrate.plan.sites import Site, find_sites
 from pyswarm.deploy.migrate.preflight import check_nodes
 from pyswarm.deploy.migrate.state import (
     announced_groups,
@@ -28,7 +31,8 @@ from pyswarm.proto.errors import FailedPrecondition, SwarmError
 
 async def back(fleet: Fleet, names: Sequence[str], *, force: bool, timeout_seconds: float) -> None:
     """A group that cannot return does not keep the others from it."""
-    _, plan = await read_plan(fleet)
+    inventory, plan = await read_plan(fleet)
+    sites = find_sites(replace(inventory, target=Target()))  # ports and routes that only pyswarm has cannot return
     await volumes.restore_holders(fleet)
     errors: list[SwarmError] = []
     if error := await removed_from_docker(fleet, plan, names):
@@ -38,7 +42,7 @@ async def back(fleet: Fleet, names: Sequence[str], *, force: bool, timeout_secon
     has_moved = False
     for group in announced_groups(plan, names):
         try:
-            has_moved |= await _return_group(fleet, group, force=force, timeout_seconds=timeout_seconds)
+            has_moved |= await _return_group(fleet, group, sites, force=force, timeout_seconds=timeout_seconds)
         except SwarmError as failure:
             errors.append(failure)
     echo_warnings(f"{other.message}. {other.remedy}" for other in errors[1:])
@@ -49,11 +53,18 @@ async def back(fleet: Fleet, names: Sequence[str], *, force: bool, timeout_secon
         click.echo("Nothing is switched on these machines.")
 
 
-async def _return_group(fleet: Fleet, group: Group, *, force: bool, timeout_seconds: float) -> bool:
+async def _return_group(
+    fleet: Fleet, group: Group, sites: Sequence[Site], *, force: bool, timeout_seconds: float
+) -> bool:
     """Return whether it was switched."""
     if any(swarm.stop_marks(group)) or await cluster.markers(fleet.cluster, group) or await runs_in_both(fleet, group):
         await check_can_return(fleet, group, force=force)
-        await move_to_docker(fleet, group, timeout_seconds)
+        if failure := await move_to_docker(fleet, group, sites, timeout_seconds):
+            raise FailedPrecondition(
+                f"{group.name} is back in Docker, but {failure}",
+                remedy="See `docker logs` or `docker service logs` of the site and of its proxy. To run it in pyswarm "
+                f"again, run `pyswarm migrate switch {group.members[0]}`.",
+            )
         return True
     if await cluster.services_of(fleet.cluster, group):
         echo_warnings([f"both systems have services of {group.name}; if they share data, stop one side yourself"])
@@ -144,13 +155,16 @@ async def _record_container_states(fleet: Fleet, group: Group) -> None:
             await compose.record_state(machine, project, ran=container.state in standalone.RUNNING_STATES)
 
 
-async def move_to_docker(fleet: Fleet, group: Group, timeout_seconds: float) -> None:
+async def move_to_docker(fleet: Fleet, group: Group, sites: Sequence[Site], timeout_seconds: float) -> str:
+    """Return "", or a message with the sites that no longer answer. A marker's earlier answers replace `sites`."""
     client = fleet.cluster
     runtimes = {machine.name: await machine.clients.containers() for machine in fleet.machines if machine.node_id}
+    answers = await cluster.marked_answers(client, group)
     if not await cluster.markers(client, group):  # during a switch, an exit is a failure and not the user's wish
+        answers = await probes.working_sites(fleet, sites)
         await _record_container_states(fleet, group)
     await swarm.open_connections(fleet, group)
-    await cluster.mark(client, group)
+    await cluster.mark(client, group, answers)
     click.echo(f"Stopping in pyswarm: {group.name}")
     await standalone.remove(fleet, group)
     await cluster.remove(client, group)
@@ -179,4 +193,6 @@ async def move_to_docker(fleet: Fleet, group: Group, timeout_seconds: float) -> 
             remedy=f"See `docker service ps --no-trunc {down[0]}`. For a container, see `docker logs {down[0]}`, and "
             "start it if it may run again.",
         )
-    click.echo(f"Switched back {group.name} to Docker")
+    if not (failure := await probes.wait_for_answers(fleet, answers, timeout_seconds)):
+        click.echo(f"Switched back {group.name} to Docker")
+    return failure

@@ -10,10 +10,14 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from typing import Final
 
+import click
 import msgspec
 
+from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.deploy.migrate.machines import Fleet, Machine
 from pyswarm.deploy.migrate.plan.sites import CONNECTED, NO_ANSWER, Answer, Site, lost_answers
+from pyswarm.deploy.migrate.state import pending_after_wait
+from pyswarm.proto.errors import SwarmError
 
 _REQUEST_SECONDS: Final = 5.0
 _GREETING_SECONDS: Final = 0.5
@@ -39,7 +43,25 @@ async def request_sites(fleet: Fleet, sites: Sequence[Site], urls: Sequence[Site
     return answers + [answer for each in await asyncio.gather(*map(on_machine, fleet.machines)) for answer in each]
 
 
-async def no_longer_answering(fleet: Fleet, before: Sequence[Answer]) -> list[str]:
+async def working_sites(fleet: Fleet, sites: Sequence[Site]) -> list[Answer]:
+    """A machine that cannot send the requests, as with version 0.4.0, must not prevent `back` or `finish`."""
+    try:
+        return [answer for answer in await request_sites(fleet, sites, ()) if answer.is_working]
+    except SwarmError as error:
+        echo_warnings([f"no site is checked: {error.message}"])
+        return []
+
+
+async def wait_for_answers(fleet: Fleet, before: Sequence[Answer], timeout_seconds: float) -> str:
+    """Return "", or a message with the sites that fail at the timeout. Traefik looks for new tasks only every 15 s."""
+    if not before:
+        return ""
+    click.echo(f"Checking what answered before: {', '.join(dict.fromkeys(str(answer.site) for answer in before))}")
+    lost = await pending_after_wait(lambda: _no_longer_answering(fleet, before), timeout_seconds, interval_seconds=1)
+    return "\n- ".join([f"after {timeout_seconds:g} s, these do not answer as before:", *lost]) if lost else ""
+
+
+async def _no_longer_answering(fleet: Fleet, before: Sequence[Answer]) -> list[str]:
     sites = list(dict.fromkeys(answer.site for answer in before if answer.machine))
     urls = [answer.site for answer in before if not answer.machine]
     return lost_answers(before, await request_sites(fleet, sites, urls))

@@ -233,15 +233,11 @@ async def _stop_in_docker(fleet: Fleet, group: Group) -> None:
 
 
 async def _check_sites(fleet: Fleet, answers: Sequence[Answer], timeout_seconds: float) -> None:
-    """A proxy needs time to find the new tasks: Traefik looks for them every 15 s."""
     if not answers:
         click.echo("No site was found to answer before the switch, so none is checked")
-        return
-    click.echo(f"Checking what answered before: {', '.join(dict.fromkeys(str(answer.site) for answer in answers))}")
-    request = partial(probes.no_longer_answering, fleet, answers)
-    if lost := await pending_after_wait(request, timeout_seconds, interval_seconds=1):
+    elif failure := await probes.wait_for_answers(fleet, answers, timeout_seconds):
         raise FailedPrecondition(
-            f"after {timeout_seconds:g} s, these do not answer as before:" + "".join(f"\n- {text}" for text in lost),
+            failure,
             remedy="Watch the logs of the site and of its proxy during the next switch. If it needs more time, raise "
             "--timeout. If that site does not matter, use --no-site-checks, and --check for those that do.",
         )
@@ -253,7 +249,9 @@ async def _switch_back_after(error: SwarmError, fleet: Fleet, group: Group, time
     try:
         _, _, group = await current_group(fleet, group.members[0])
         await check_can_return(fleet, group, force=False)
-        await move_to_docker(fleet, group, max(timeout_seconds, HEALTH_SECONDS))  # a short --timeout is for pyswarm
+        # A short --timeout is meant for pyswarm.
+        if failure := await move_to_docker(fleet, group, (), max(timeout_seconds, HEALTH_SECONDS)):
+            echo_warnings([f"{group.name} is back in Docker, but {failure}"])
     except SwarmError as second:
         return FailedPrecondition(
             f"{group.name} may be down: the switch failed, and so did the switch back: {second.message}",

@@ -41,8 +41,8 @@ async def markers(client: ControlClient, group: Group) -> list[str]:
     return [config.spec.name for config in await client.configs() if config.spec.name in names]
 
 
-async def mark(client: ControlClient, group: Group, answers: Sequence[Answer] = ()) -> None:
-    """The marker stores what answered before the switch, for a later run that finds the group stopped."""
+async def mark(client: ControlClient, group: Group, answers: Sequence[Answer]) -> None:
+    """The marker stores what answered before the move, for a later run that finds the group stopped."""
     with suppress(AlreadyExists):
         await client.create_config(ConfigSpec(_marker_name(group.main_member), data=msgspec.json.encode(answers)))
 

@@ -1,7 +1,7 @@
 """What a user may do by mistake while a Compose project is switched. One host, without a swarm."""
 
 import pytest
-from lib.migration_lab import BUSYBOX_IMAGE, NOTES_PORT, migration_lab
+from lib.migration_lab import BUSYBOX_IMAGE, NOTES_PORT, migration_lab, serving
 from lib.own_node import busybox_image
 
 pytestmark = pytest.mark.timeout(600)
@@ -61,3 +61,22 @@ def test_a_refused_switch_holds_no_volume_and_finish_names_the_remaining_holders
         site.docker("create", *options, "localhost/pyswarm-migrate", "/bin/sleep")
         assert "docker rm --force pyswarm-holds-old\n" in pyswarm("migrate", "finish", "--yes")
         assert holders() == ["pyswarm-holds-old"]
+
+
+def test_back_fails_if_a_site_no_longer_answers() -> None:
+    with migration_lab(workers=0, has_swarm=False) as site:
+        page = "rm -f /tmp/index.html; [ -e /data/broken ] || echo page > /tmp/index.html"
+        command = serving("/tmp", page)
+        options = ("--name=app", "--publish=8090:80", "--volume=data:/data", "--restart=always")
+        site.docker("run", "--detach", *options, BUSYBOX_IMAGE, *command)
+        site.run("m1", "pyswarm", "init", "--advertise-addr", site.manager.address)
+        site.run("m1", "pyswarm", "migrate", "switch")
+        site.run("m1", "pyswarm", "exec", "app", "touch", "/data/broken")
+
+        with pytest.raises(RuntimeError, match="port 8090 on local: HTTP 200 before, HTTP 404 now") as raised:
+            site.run("m1", "pyswarm", "migrate", "back", "--timeout=2")
+
+        assert "app is back in Docker, but" in str(raised.value)
+        assert site.docker("ps", "--all", "--format={{.Names}} {{.State}}") == "app running\n"
+        site.docker("exec", "app", "rm", "/data/broken")
+        site.run("m1", "pyswarm", "migrate", "switch", "app")
