@@ -116,7 +116,7 @@ class Migration:
 
     def _run(self, program: tuple[str, ...], command: str, *arguments: str) -> tuple[int, str]:
         flags = [f"--machine=root@{host.name}" for host in self.site.hosts]
-        if command == "switch":
+        if command == "switch" and self.site.has_swarm:
             flags.append(f"--secret-source={TEMPLATED_SECRET}={self.secret_source}")
         # A file, because the processes that outlive a killed command would keep a pipe open.
         log = self.site.folder / f"command-{next(self._numbers)}.log"

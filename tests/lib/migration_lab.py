@@ -165,6 +165,7 @@ class DockerSite:
         self.laptop = Laptop(lab, folder / "laptop")
         self.hosts = list(lab.hosts.values())
         self.manager, self.database_host = self.hosts[0], self.hosts[-1]
+        self.has_swarm = False
         self.ssh_log = folder / "ssh.log"
         """The command line of each ssh that the laptop has run."""
 
@@ -278,6 +279,7 @@ class DockerSite:
         self.load_image(busybox_image(Volumes={"/cache": {}}), WEB_IMAGE, on=host.name)
 
     def _form_swarm(self) -> None:
+        self.has_swarm = True
         self.docker("swarm", "init", "--advertise-addr", self.manager.address)
         token = self.docker("swarm", "join-token", "--quiet", "worker").strip()
         for host in self.hosts[1:]:
