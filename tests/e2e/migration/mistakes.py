@@ -63,10 +63,10 @@ def test_a_refused_switch_holds_no_volume_and_finish_names_the_remaining_holders
         assert holders() == ["pyswarm-holds-old"]
 
 
-def test_back_fails_if_a_site_no_longer_answers() -> None:
+def test_back_fails_if_a_site_no_longer_answers_and_finish_waits_for_a_slow_one() -> None:
     with migration_lab(workers=0, has_swarm=False) as site:
         page = "rm -f /tmp/index.html; [ -e /data/broken ] || echo page > /tmp/index.html"
-        command = serving("/tmp", page)
+        command = serving("/tmp", f"{page}; [ ! -e /data/slow ] || sleep 15")
         options = ("--name=app", "--publish=8090:80", "--volume=data:/data", "--restart=always")
         site.docker("run", "--detach", *options, BUSYBOX_IMAGE, *command)
         site.run("m1", "pyswarm", "init", "--advertise-addr", site.manager.address)
@@ -80,3 +80,8 @@ def test_back_fails_if_a_site_no_longer_answers() -> None:
         assert site.docker("ps", "--all", "--format={{.Names}} {{.State}}") == "app running\n"
         site.docker("exec", "app", "rm", "/data/broken")
         site.run("m1", "pyswarm", "migrate", "switch", "app")
+        site.run("m1", "pyswarm", "exec", "app", "touch", "/data/slow")
+
+        site.run("m1", "pyswarm", "migrate", "finish")
+
+        assert site.run("m1", "busybox", "wget", "-qO-", "127.0.0.1:8090") == b"page\n"
