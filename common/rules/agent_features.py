@@ -98,6 +98,9 @@ REBOOTS: Final = "reboots"
 CLUSTER_VOLUMES: Final = "cluster-volumes"
 """The node can have a pool for cluster volumes: it has btrfs and btrfs-progs."""
 
+SYNC_VOLUMES: Final = "sync-volumes"
+"""The node can have volumes with `standby: sync`: it has DRBD 8.4, which no other program uses, and WireGuard."""
+
 _KERNEL_DOMAIN_LENGTH_MAX: Final = 64
 _NEW_PROBES: Final = frozenset({"HTTPS", "GRPC"})
 

@@ -121,6 +121,11 @@ SINCE: Final[Mapping[str, int]] = {
     "WrittenFiles.is_kept": 5,
     "ClusterImage.has_no_registry": 5,
     "ClusterImage.orphaned_since": 5,
+    "SyncDevice": 5,
+    "ClusterVolume.device": 5,
+    "OperationVolume.new_device": 5,
+    "OperationVolume.old_device": 5,
+    "VolumeCopy.device_id": 5,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.

@@ -85,7 +85,7 @@ class VolumeCopy(Struct, frozen=True, omit_defaults=True, gc=False):
     """Data that a move or a restore has replaced. It stays on its node until the user discards it.
 
     `expires_at` is set only for a cluster volume's copy that has no writes of its own. `is_diverged` means that the
-    copy may contain writes that the current volume lacks.
+    copy may contain writes that the current volume lacks. With a `device_id`, it changes nodes with that device.
     """
 
     id: str = ""
@@ -99,6 +99,7 @@ class VolumeCopy(Struct, frozen=True, omit_defaults=True, gc=False):
     expires_at: float = 0.0
     is_diverged: bool = False
     origin: StateReason | None = None
+    device_id: str = ""
 
 
 class PoolAction(IntEnum):
@@ -126,6 +127,25 @@ class VolumeSnapshot(Struct, frozen=True, omit_defaults=True, gc=False):
     label: str = ""
     created_at: float = 0.0
     is_scheduled: bool = False
+
+
+class SyncDevice(Struct, frozen=True, omit_defaults=True, gc=False):
+    """The DRBD device that holds a volume with `standby: sync` (docs/reference/synchronous-standby.md).
+
+    `number` is unique among the devices in use, and gives the minor number and the port. While `is_in_sync`, the
+    primary has no permission to write without the standby. `counter` rises whenever it gets that permission.
+    """
+
+    id: str = ""
+    number: int = 0
+    is_in_sync: bool = False
+    counter: int = 0
+    standby_node_id: str = ""
+    """That of the volume, kept here so that a reverted operation can restore it."""
+    paired_at: float = 0.0
+    """When these two nodes became a pair. It stays when they swap roles."""
+    is_unconfirmed: bool = False
+    """The managers were restored from a backup, and the nodes have yet to report their epochs."""
 
 
 class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -171,6 +191,8 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     """Why the last scheduled snapshot failed."""
     replicated_at: float = 0.0
     """A standby has all writes up to this time. Updated only when it becomes newer than a backup or retained copy."""
+    device: SyncDevice | None = None
+    """Where `copy_id` is, unless it is in the node's pool. It follows the option `standby` after a conversion."""
 
 
 class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volume"):
@@ -226,6 +248,8 @@ class OperationPhase(IntEnum):
     - move: STOPPING, SEALING, COPYING, ACTIVATING; for a cluster volume, preceded by FETCHING while its tasks run
     - create: STOPPING, COPYING, ACTIVATING
 
+    A volume that stays in its `SyncDevice` moves without COPYING, and fails over without FETCHING.
+
     The write that enters ACTIVATING is the commit: it relocates the volumes. Before it, a failure or a cancellation
     leads through REVERTING to FAILED, with the data where it was.
     """
@@ -261,6 +285,14 @@ class OperationVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     source_volume_id: str = ""
     """For `restore --as` of a cluster volume: the original. `volume_id` is the new volume."""
     is_conversion: bool = False
+    old_device: SyncDevice | None = None
+    new_device: SyncDevice | None = None
+    """The devices of the two copies, as they were when the operation was committed or, until then, started."""
+
+    @property
+    def is_switchover(self) -> bool:
+        """Whether the nodes of a `SyncDevice` only swap roles, so that no copy is built."""
+        return self.new_device is not None and self.new_copy_id == self.old_copy_id
 
 
 class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="operation"):

@@ -1,0 +1,1 @@
+"""Devices: the DRBD-replicated file systems of volumes with `standby: sync` (docs/reference/synchronous-standby.md)."""
