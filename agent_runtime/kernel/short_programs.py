@@ -8,13 +8,21 @@ from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.process import wait_for_exit
 from pyswarm.common.descriptors import wait_until_ready
 
-_MESSAGE_BYTES_MAX = 600
+_MESSAGE_LENGTH_MAX = 600
+_OUTPUT_BYTES_MAX = 1 << 17
 
 
 def run_program(
     path: str, arguments: Sequence[str], *, stdin: bytes = b"", timeout_seconds: float | None = None
 ) -> str | None:
     """Return None if the program succeeds, else why it failed, on one line. Raises OSError if it cannot be started."""
+    return capture_program(path, arguments, stdin=stdin, timeout_seconds=timeout_seconds)[0]
+
+
+def capture_program(
+    path: str, arguments: Sequence[str], *, stdin: bytes = b"", timeout_seconds: float | None = None
+) -> tuple[str | None, str]:
+    """Like `run_program`, and also return what the program wrote to its standard output and error."""
     with open(os.memfd_create("input"), "rb") as source, open(os.memfd_create("output"), "rb") as output:
         os.pwrite(source.fileno(), stdin, 0)
         streams = [(os.POSIX_SPAWN_DUP2, file.fileno(), number) for number, file in enumerate((source, output, output))]
@@ -25,12 +33,12 @@ def run_program(
         finally:
             os.kill(pid, signal.SIGKILL)  # a no-op once it has exited; the pid cannot be reused before it is reaped
             status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-        if not has_ended:
-            return f"it did not end within {timeout_seconds:g} s"
-        if status == 0:
-            return None
-        message = os.pread(output.fileno(), _MESSAGE_BYTES_MAX, 0).decode(errors="replace")
-        return " ".join(message.split()) or f"exit status {status}"
+        text = os.pread(output.fileno(), _OUTPUT_BYTES_MAX, 0).decode(errors="replace")
+    if not has_ended:
+        return f"it did not end within {timeout_seconds:g} s", text
+    if status == 0:
+        return None, text
+    return " ".join(text[:_MESSAGE_LENGTH_MAX].split()) or f"exit status {status}", text
 
 
 async def wait_for_child(pid: int) -> None:
