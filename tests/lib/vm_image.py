@@ -59,6 +59,14 @@ DEBIAN_13 = Recipe(
     ),
     disabled_units=("rsyslog.service",),
 )
+DEBIAN_12_DRBD = Recipe(
+    SUITE,
+    "amd64",
+    packages=(
+        *(*_SYSTEM, *_NODE, "linux-image-amd64", "btrfs-progs", "e2fsprogs", "drbd-utils"),
+        *("nftables", "ufw", "wireguard-tools", "socat"),
+    ),
+)
 
 
 def arm64(suite: str) -> Recipe:
