@@ -56,6 +56,9 @@ def pool_findings(pool: Pool) -> Iterator[Finding]:
             "On a manager, `pyswarm volume ls --pools` shows which nodes have room for `pyswarm volume move`."
         )
         yield Finding("pool", "warning", f"this node's pool for cluster volumes {shortage}", remedy)
+    if pool.sync_refusal:
+        message = f"this node's volumes with `standby: sync` cannot be used: {pool.sync_refusal}"
+        yield Finding("pool", "warning", message, "They need drbd-utils, and a kernel's DRBD 8.4 to themselves.")
     if pool.error:
         yield Finding("pool", "warning", "this node's pool for cluster volumes cannot be used", pool.error)
     elif pool.volumes and not pool.has_btrfs_progs:

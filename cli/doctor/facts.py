@@ -47,6 +47,8 @@ class Pool(NamedTuple):
     error: str = ""
     has_btrfs_progs: bool = True
     usage: PoolUsage = PoolUsage()
+    sync_refusal: str = ""
+    """Why DRBD cannot be used, if this node has a copy of a volume with `standby: sync`."""
 
 
 class AppArmorFacts(NamedTuple):

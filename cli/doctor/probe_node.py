@@ -24,6 +24,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.node.apparmor import HostAppArmor, find_obstacle
+from pyswarm.common.node.drbd_support import sync_volume_refusal
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.tls import channel_credentials
@@ -118,7 +119,8 @@ async def _pool(settings: Settings) -> Pool:
             report = await stub.InspectPool(volume_jobs_pb2.InspectPoolRequest(), timeout=RESPONSE_TIMEOUT_SECONDS)
     except SwarmError:
         return Pool()  # the check of this node's daemons reports why
-    return Pool(len(report.volumes), report.error, shutil.which("btrfs") is not None, pool_usage(report))
+    refusal = sync_volume_refusal() if any(volume.device.id for volume in report.volumes) else ""
+    return Pool(len(report.volumes), report.error, shutil.which("btrfs") is not None, pool_usage(report), refusal)
 
 
 async def _read(settings: Settings, request: Callable[[ControlClient], Awaitable[T]]) -> T | None:

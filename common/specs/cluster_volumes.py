@@ -47,6 +47,9 @@ GROUP_OPTIONS: Final = ("standby", "standby-spread", *_BACKUP_OPTIONS, *SNAPSHOT
 
 OPTIONS: Final = (*GROUP_OPTIONS, "required-bytes", "limit-bytes", "availability", "failover", "sharing")
 
+_FIRST_DEVICE_PORT: Final = 61000
+"""Above Linux's default range of ephemeral ports."""
+
 _VALUE_LENGTH_MAX: Final = 256
 _PARSERS: Final = {"standby": parse_duration, "required-bytes": parse_bytes, "limit-bytes": parse_bytes}
 _CHOICES: Final = {"availability": ("active", "pause", "drain"), "failover": ("manual",), "sharing": ("none",)}
@@ -64,6 +67,11 @@ class ClusterOptions(NamedTuple):
     backup: BackupPolicy
     snapshot_schedule: str
     snapshot_keep: str
+
+
+def device_port(number: int) -> int:
+    """Return the TCP port on which both ends of a synchronous standby's DRBD device listen, inside the tunnel."""
+    return _FIRST_DEVICE_PORT + number
 
 
 def has_cluster_mount(task: TaskSpec) -> bool:

@@ -236,6 +236,9 @@ Resources:
   Packets:
     Type: AWS::EC2::SecurityGroupIngress
     Properties: {GroupId: !GetAtt Nodes.GroupId, SourceSecurityGroupId: !GetAtt Nodes.GroupId, IpProtocol: udp, FromPort: 4789, ToPort: 4790}
+  Standbys:
+    Type: AWS::EC2::SecurityGroupIngress
+    Properties: {GroupId: !GetAtt Nodes.GroupId, SourceSecurityGroupId: !GetAtt Nodes.GroupId, IpProtocol: udp, FromPort: 7947, ToPort: 7947}
   Visitors:
     Type: AWS::EC2::PrefixList
     Properties:

@@ -49,7 +49,7 @@ _PROCESSORS = {"amd64": "amd64", "x86_64": "amd64", "arm64": "arm64", "aarch64":
 _SLOTS = {"admin-from": 4, "publish": PORT_SLOTS, "publish-from": 4, "worker-size": 4}
 """How many numbered parameters the template has for each repeatable option."""
 _SSH_PORT = 22
-_RESERVED_PORTS = {"tcp": (_SSH_PORT, 2377, 2378, 7946, 7947), "udp": (4789, 4790)}
+_RESERVED_PORTS = {"tcp": (_SSH_PORT, 2377, 2378, 7946, 7947), "udp": (4789, 4790, 7947)}
 _BUILT_FOR = re.compile(r"-py(3\.[0-9]{1,3})[-_]([a-z0-9_]{1,20})\.(?:deb|tar\.gz)$")
 _SIZE = re.compile(r"[a-z0-9-]{1,30}\.[a-z0-9-]{1,30}")
 _NETWORK = re.compile(r"(10\.(?:[1-9]?[0-9]|1[01][0-9]|12[0-7]))\.0\.0/16")

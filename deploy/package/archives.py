@@ -17,7 +17,7 @@ Maintainer: pyswarm <pyswarm@localhost>
 Installed-Size: {kibibytes}
 Depends: python{python}, libc6 (>= {glibc}), libgcc-s1, libstdc++6, libnftables1, libseccomp2, mount
 Recommends: apparmor, btrfs-progs, ca-certificates, keepalived, restic
-Suggests: haproxy, busybox-static, docker-registry, iproute2, procps, uidmap
+Suggests: haproxy, busybox-static, docker-registry, drbd-utils, iproute2, procps, uidmap
 Section: admin
 Priority: optional
 Description: cluster orchestrator in the manner of Docker Swarm

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.node.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity
 from pyswarm.common.node.device_files import offered_devices
+from pyswarm.common.node.drbd_support import sync_volume_refusal
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.rules.agent_features import (
@@ -23,6 +24,7 @@ from pyswarm.common.rules.agent_features import (
     REMOTE_BUILDS,
     ROOT_ROTATION,
     SERVED_PORTS,
+    SYNC_VOLUMES,
     TASK_FEATURES,
     USAGE_SAMPLES,
     VOLUME_JOBS,
@@ -66,6 +68,8 @@ def describe_node(
     """Return the node's description. `resources` is the whole machine; `allocatable` excludes the reserve."""
     capacity = replace(machine_capacity(), generic=declared.generic)
     optional = [CLUSTER_VOLUMES] if supports_btrfs() else []
+    if CLUSTER_VOLUMES in optional and data_path is not None and data_path.public_key and not sync_volume_refusal():
+        optional.append(SYNC_VOLUMES)
     if publishes_ipv6:
         optional.append(IPV6_PORTS)
     return NodeDescription(

@@ -80,6 +80,7 @@ def test_a_cluster_is_made_scaled_changed_and_deleted_with_nothing_left(aws: Aws
     assert {each.state for each in first} == {MachineState.RUNNING}
     assert f"admin@{first[0].public_address}" in provider.shell(first[0]).login()
     between = {"2377-2378/tcp nodes", "7946-7947/tcp nodes", "4789-4790/udp nodes", "22-22/tcp 203.0.113.7/32"}
+    between.add("7947-7947/udp nodes")
     assert open_ports(aws, deployment.stack) == between | {"443-443/tcp 0.0.0.0/0", "53-53/udp 0.0.0.0/0"}
     bucket = f"{deployment.stack}-123456789012-eu-west-1"
     assert all(aws.client("s3").get_public_access_block(Bucket=bucket)["PublicAccessBlockConfiguration"].values())

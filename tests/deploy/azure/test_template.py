@@ -89,7 +89,7 @@ def test_only_traffic_between_nodes_and_ssh_for_administrators_is_allowed() -> N
     world = deployed()
     sources = (NODE, ADMIN, STRANGER, PEERED)
     assert [open_ports(world, each, "Tcp") for each in sources] == [{2377, 2378, 7946, 7947}, {22}, set(), set()]
-    assert [open_ports(world, each, "Udp") for each in sources] == [{4789, 4790}, set(), set(), set()]
+    assert [open_ports(world, each, "Udp") for each in sources] == [{4789, 4790, 7947}, set(), set(), set()]
     (network,) = world.of_type("Microsoft.Network/virtualNetworks")
     assert network["properties"]["subnets"][0]["properties"]["networkSecurityGroup"]["id"] in world.resources
 

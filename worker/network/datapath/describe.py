@@ -81,6 +81,14 @@ async def until_assigned(address: str) -> None:
         await asyncio.sleep(_ASSIGNMENT_POLL_SECONDS)
 
 
+def mtu_towards(address: str) -> int:
+    """Return the MTU of the link whose address is the source of packets to `address`."""
+    try:
+        return _mtu_at(route_source(address))
+    except OSError:  # no route
+        return _DEFAULT_MTU
+
+
 def _is_assigned(address: str) -> bool:
     """Uses a route lookup, because with `ip_nonlocal_bind` any address can be bound."""
     try:

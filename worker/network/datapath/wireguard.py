@@ -16,7 +16,7 @@ from pyswarm.worker.kernel import namespaces, netlink, netlink_socket, rtnetlink
 from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Link, Route, RtnetlinkSocket
 from pyswarm.worker.network.datapath import keys
 from pyswarm.worker.network.datapath import wireguard_messages as messages
-from pyswarm.worker.network.datapath.wireguard_messages import WireGuardDevice, WireGuardPeer
+from pyswarm.worker.network.datapath.wireguard_messages import WireGuardPeer
 from pyswarm.worker.network.model.tunnel_addressing import tunnel_address
 from pyswarm.worker.network.model.views import Delta
 
@@ -39,18 +39,11 @@ class WireGuard:
         Returns what was changed. Raises FailedPrecondition if the kernel has no WireGuard or the port is in use.
         """
         private_key = keys.private_key(self._paths)
-        changed = []
         with namespaces.within(namespace, RtnetlinkSocket) as rtnl:
             link = rtnl.link(DEVICE) or _create_device(rtnl, namespace)
-            with closing(namespaces.within(namespace, _ControlSocket)) as control:
-                current = control.read()
+            with closing(namespaces.within(namespace, ControlSocket)) as control:
                 try:
-                    if (current.public_key, current.port) != (keys.public_key(private_key), place.port + 1):
-                        control.request(messages.set_device(DEVICE, private_key=private_key, port=place.port + 1))
-                        changed.append(f"{DEVICE} key and port")
-                    if current.wg_peers != (wg_peers := _wireguard_peers(peers, place)):
-                        control.change(current.wg_peers, wg_peers)
-                        changed.append(f"{DEVICE} peers")
+                    changed = control.converge(private_key, place.port + 1, _wireguard_peers(peers, place))
                     if not link.is_up or link.mtu != mtu:
                         rtnl.execute([rtnetlink.set_link(DEVICE, up=True, mtu=mtu)])
                         changed.append(f"link {DEVICE}")
@@ -70,7 +63,7 @@ class WireGuard:
         previous = _wireguard_peers((delta.old for delta in deltas), place)
         desired = _wireguard_peers((delta.new for delta in deltas), place)
         if previous != desired:
-            with closing(namespaces.within(namespace, _ControlSocket)) as control:
+            with closing(namespaces.within(namespace, ControlSocket)) as control:
                 control.change(previous, desired)
 
     def remove(self, namespace: Path) -> None:
@@ -85,19 +78,29 @@ class WireGuard:
         self._target = None
 
 
-class _ControlSocket:
-    """A generic netlink socket for the device, in the namespace of the thread that created it."""
+class ControlSocket:
+    """A generic netlink socket for one device, in the namespace of the thread that created it."""
 
-    def __init__(self) -> None:
+    def __init__(self, device: str = DEVICE) -> None:
+        self._device = device
         self._socket = netlink_socket.new_socket(_GENERIC_NETLINK)
         self._family = 0
 
-    def read(self) -> WireGuardDevice:
-        return messages.decode_device(self.request(messages.get_device(DEVICE), netlink.DUMP))
+    def converge(self, private_key: bytes, port: int, wg_peers: dict[bytes, WireGuardPeer]) -> list[str]:
+        """Change what differs, and return what that was. Sessions with unchanged peers continue. Raises OSError."""
+        current = messages.decode_device(self.request(messages.get_device(self._device), netlink.DUMP))
+        changed = []
+        if (current.public_key, current.port) != (keys.public_key(private_key), port):
+            self.request(messages.set_device(self._device, private_key=private_key, port=port))
+            changed.append(f"{self._device} key and port")
+        if current.wg_peers != wg_peers:
+            self.change(current.wg_peers, wg_peers)
+            changed.append(f"{self._device} peers")
+        return changed
 
     def change(self, previous: dict[bytes, WireGuardPeer], desired: dict[bytes, WireGuardPeer]) -> None:
         put = [wg_peer for key, wg_peer in desired.items() if previous.get(key) != wg_peer]
-        for body in messages.set_peers(DEVICE, put=put, removed=sorted(previous.keys() - desired.keys())):
+        for body in messages.set_peers(self._device, put=put, removed=sorted(previous.keys() - desired.keys())):
             self.request(body)
 
     def request(self, body: bytes, flags: int = netlink.ACK) -> list[bytes]:

@@ -22,12 +22,12 @@ _HEADER = struct.Struct("=BBxx")
 _GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 3, 1, 2
 _GET_DEVICE, _SET_DEVICE, _VERSION = 0, 1, 1
 _NAME, _PRIVATE_KEY, _PUBLIC_KEY, _PORT, _PEERS = 2, 3, 4, 6, 8
-_PEER_KEY, _PEER_FLAGS, _PEER_ENDPOINT, _PEER_ALLOWED = 1, 3, 4, 9
+_PEER_KEY, _PEER_FLAGS, _PEER_ENDPOINT, _PEER_KEEPALIVE, _PEER_ALLOWED = 1, 3, 4, 5, 9
 _REMOVE, _REPLACE_ALLOWED = 1, 2
 _ALLOWED_FAMILY, _ALLOWED_ADDRESS, _ALLOWED_LENGTH = 1, 2, 3
 _KEY_BYTES = 32
 _PEERS_PER_MESSAGE = 256
-"""An attribute holds 64 KiB, and a peer takes 112 bytes."""
+"""An attribute holds 64 KiB, and a peer takes 120 bytes."""
 
 
 class WireGuardPeer(NamedTuple):
@@ -37,6 +37,7 @@ class WireGuardPeer(NamedTuple):
     address: str
     port: int
     allowed: tuple[tuple[str, int], ...]
+    keepalive_seconds: int = 0
 
 
 class WireGuardDevice(NamedTuple):
@@ -49,12 +50,16 @@ class WireGuardDevice(NamedTuple):
 
 def to_wireguard_peer(peer: Peer, port: int) -> WireGuardPeer | None:
     """Return None for a peer without a key or an address: no packets are exchanged with it."""
+    return parse_peer(public_key=peer.public_key, address=peer.address, port=port, inner=tunnel_address(peer.number))
+
+
+def parse_peer(*, public_key: str, address: str, port: int, inner: str) -> WireGuardPeer | None:
+    """Return the peer at `address` whose only allowed IP is `inner`; None if its key or address is invalid."""
     try:
-        key, address = base64.b64decode(peer.public_key, validate=True), ip_address(ip_address(peer.address).packed)
+        key, endpoint = base64.b64decode(public_key, validate=True), ip_address(ip_address(address).packed)
     except ValueError:
         return None
-    allowed = ((tunnel_address(peer.number), 32),)
-    return WireGuardPeer(key, str(address), port, allowed) if len(key) == _KEY_BYTES else None
+    return WireGuardPeer(key, str(endpoint), port, ((inner, 32),)) if len(key) == _KEY_BYTES else None
 
 
 def get_family() -> bytes:
@@ -91,6 +96,8 @@ def decode_device(bodies: Iterable[bytes]) -> WireGuardDevice:
         for entry in _entries(attrs.get(_PEERS, b"")):
             key = entry[_PEER_KEY]
             peer = wg_peers.get(key) or WireGuardPeer(key, *_decode_endpoint(entry.get(_PEER_ENDPOINT, b"")), ())
+            if _PEER_KEEPALIVE in entry:
+                peer = peer._replace(keepalive_seconds=struct.unpack("=H", entry[_PEER_KEEPALIVE])[0])
             allowed = _entries(entry.get(_PEER_ALLOWED, b""))
             ips = tuple((wire.read_address(ip[_ALLOWED_ADDRESS]), ip[_ALLOWED_LENGTH][0]) for ip in allowed)
             wg_peers[key] = peer._replace(allowed=peer.allowed + ips)
@@ -117,6 +124,7 @@ def _encode_peer(wg_peer: WireGuardPeer) -> bytes:
         attribute(_PEER_KEY, wg_peer.key),
         wire.number(_PEER_FLAGS, _REPLACE_ALLOWED),
         attribute(_PEER_ENDPOINT, _endpoint(wg_peer.address, wg_peer.port)),
+        attribute(_PEER_KEEPALIVE, struct.pack("=H", wg_peer.keepalive_seconds)),
         nested(_PEER_ALLOWED, *allowed),
     )
 

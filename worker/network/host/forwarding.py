@@ -19,7 +19,7 @@ from collections.abc import Collection, Iterable, Sequence
 from pyswarm.common.log import get_logger
 from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.kernel.scripts import Table
-from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, IPV6, LOCAL_BRIDGE_GROUP, MESH, Family
+from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, IPV6, LOCAL_BRIDGE_GROUP, MESH, SYNC_TUNNEL, Family
 
 log = get_logger(__name__)
 
@@ -47,6 +47,8 @@ _RULES = {
     (BRIDGE, IPV6): _BRIDGE_RULES,
     (MESH, IPV4): _MESH_RULES,
     (MESH, IPV6): _MESH_RULES,
+    # The tunnel's own table admits only DRBD.
+    (SYNC_TUNNEL, IPV4): (("INPUT", "-i", SYNC_TUNNEL, "-j", "ACCEPT"), ("OUTPUT", "-o", SYNC_TUNNEL, "-j", "ACCEPT")),
 }
 _LOCK_WAIT_SECONDS = 10
 """How long to wait for the xtables lock."""

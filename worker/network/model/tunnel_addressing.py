@@ -23,5 +23,12 @@ def tunnel_hardware_address(node_number: int) -> str:
 
 def tunnel_overhead_bytes(data_address: str, *, is_encrypted: bool = False) -> int:
     """Return the per-packet overhead between nodes: VXLAN over IPv4 or IPv6, or VXLAN over IPv4 inside WireGuard."""
-    outer = 40 if ":" in data_address else 20
-    return 50 + outer + 8 + 32 if is_encrypted else 30 + outer
+    return 50 + wireguard_overhead_bytes(data_address) if is_encrypted else 30 + _ip_header_bytes(data_address)
+
+
+def wireguard_overhead_bytes(data_address: str) -> int:
+    return _ip_header_bytes(data_address) + 8 + 32
+
+
+def _ip_header_bytes(address: str) -> int:
+    return 40 if ":" in address else 20
