@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from lib.own_node import StandaloneNode
 
 repair_timeouts()
-pytest.register_assert_rewrite("lib.runtime.port_suite")
+pytest.register_assert_rewrite("lib.drbd_contract", "lib.runtime.port_suite")
 
 # No test may reach the cluster that the developer's shell or current context selects.
 for _name in ("PYSWARM_HOST", "PYSWARM_CONTEXT", "PYSWARM_CREDENTIALS"):

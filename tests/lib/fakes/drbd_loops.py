@@ -33,6 +33,8 @@ def main() -> None:
                 if not _is_backed_by(path, file):
                     os.close(devices.pop(file)[1])
         print(devices[file][0] if file in devices else "", flush=True)
+    for _, descriptor in devices.values():
+        os.close(descriptor)  # before the exit closes the output, for which `drbd_server` waits
 
 
 def _is_backed_by(path: str, file: Path) -> bool:

@@ -375,7 +375,7 @@ def _run_and_exit(work: Callable[[], object]) -> None:
     """End the whole process with any of its threads, so that no I/O is left waiting."""
     try:
         work()
-    except BaseException:
+    except BaseException:  # noqa: BLE001 - printed, and the process ends
         traceback.print_exc()
     finally:
         os._exit(1)
