@@ -54,6 +54,23 @@ def test_a_lost_peer_is_noticed_in_about_three_seconds(bed: GuestBed):
     assert 1.5 < time.monotonic() - cut_at < 6
 
 
+def test_a_standby_whose_disk_stalls_keeps_the_link(bed: GuestBed):
+    directory = shlex.quote(str(bed.b.directory))
+    image = shlex.quote(f"{bed.b.directory}.img")
+    bed.b.shell(f"truncate -s 128M {image}; mkfs.btrfs -q {image}; mount -o loop {image} {directory}")
+    try:
+        a, b = start_pair(bed)
+        b.shell(f"fsfreeze --freeze {directory}")
+        a.write(2, 2)
+        time.sleep(15)
+        state, outcome = a.state(), a.outcome(2)
+        b.shell(f"fsfreeze --unfreeze {directory}")
+        assert (state.is_in_sync, outcome) == (True, None)
+        bed.until(lambda: a.outcome(2))
+    finally:
+        bed.lose_power(bed.b)
+
+
 def test_reading_the_state_removes_the_marker_of_a_crashed_promotion(bed: GuestBed):
     a, b = start_pair(bed)
     a.shell(f"touch {shlex.quote(str(a.directory))}/pyswarm-contract.alone")

@@ -322,6 +322,27 @@ class BlockCases:
         bed.until(lambda: a.outcome(3) is not None)
         assert (a.outcome(3), a.state().is_suspended) == (False, False)
 
+    @pytest.mark.parametrize("peer", ["blank", "diskless"])
+    def test_an_outdated_disk_becomes_up_to_date_when_it_meets_a_peer_without_data(self, bed: Bed, peer: str):
+        a, b = start_pair(bed)
+        b.down()
+        commit(bed, a, 2)
+        if peer == "blank":
+            a.down()
+            a.create(SIZE_BYTES)
+            a.attach()
+        else:
+            a.fail_disk()
+            a.write(3, 3)
+            bed.until(lambda: a.outcome(3) is False and a.state().disk is Disk.DISKLESS)
+            a.demote()
+            a.disconnect()
+        b.attach()
+        for host in (a, b):
+            host.connect()
+        bed.until(lambda: b.state().disk is Disk.UP_TO_DATE)
+        assert b.stored(2) == 0
+
     @pytest.mark.parametrize("size_bytes", [2 * SIZE_BYTES, 70 << 30], ids=["a little", "beyond the metadata"])
     def test_a_connected_pair_grows_once_both_are_extended_and_stays_in_sync(self, bed: Bed, size_bytes: int):
         a, b = start_pair(bed)

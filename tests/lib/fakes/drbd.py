@@ -190,6 +190,8 @@ class DrbdModel:
             return
         self.notice(name)  # the request waits for the peer's answer, or for the timeout
         _require(not node.is_peer_primary, "Multiple primaries not allowed by config")
+        if node.resync is Resync.STARTING_TARGET:
+            self.resynchronize(node.peer)  # the request waits until this transient state has passed
         disk, peer_disk = node.disk, node.peer_disk
         is_forced = is_new and Disk.UP_TO_DATE not in (disk, peer_disk) and disk is not Disk.DISKLESS
         if is_forced or (disk is Disk.CONSISTENT and is_alone):
@@ -357,6 +359,8 @@ class DrbdModel:
             self._change(node.peer, resync=Resync.TARGET, disk=Disk.INCONSISTENT)
             self._change(name, resync=Resync.SOURCE, peer_disk=Disk.INCONSISTENT)
         elif source.out_of_sync:
+            while self.resources[node.peer].pending:  # a target that is primary copies no block that it is writing
+                self.replicate(node.peer)
             for _ in range(min(blocks, source.out_of_sync.bit_count())):
                 lowest = source.out_of_sync & -source.out_of_sync
                 self._copy(name, node.peer, lowest.bit_length() - 1)

@@ -95,7 +95,9 @@ class _Hosts:
 
     def watch(self, host: str) -> None:
         if self._lab is not None:
-            self._inits[host] = json.loads((self._lab / "lab.json").read_text())["hosts"][host]["pid"]
+            if (init := json.loads((self._lab / "lab.json").read_text())["hosts"][host]) is None:
+                raise FailedPrecondition("the host has no power")
+            self._inits[host] = init["pid"]
 
     def switch_off(self, host: str) -> None:
         """Until the host's next boot."""
