@@ -29,8 +29,9 @@ from pyswarm.proto.ports import PORTS as PORTS
 from pyswarm.proto.ports import RAFT_PORT as RAFT_PORT
 
 POOL_FILE = "pool.img"
-DEVICES_DIRECTORY = "devices"
 """The pool of cluster volumes, in the runtime's directory."""
+DEVICES_DIRECTORY = "devices"
+"""Beside it: the volumes with a synchronous standby."""
 
 
 @dataclass(frozen=True)

@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 from typing import Final
 
+from pyswarm.common.node.data_root import has_pool_files
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError, Unavailable
-from pyswarm.proto.paths import POOL_FILE, NodePaths
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc
 
@@ -19,7 +20,7 @@ async def active_pool_volumes(paths: NodePaths) -> list[str]:
             stub = volume_jobs_pb2_grpc.VolumeDataStub(channel)
             report = await stub.InspectPool(pb.InspectPoolRequest(), timeout=_CALL_SECONDS)
     except SwarmError as error:
-        has_no_pool = isinstance(error, Unavailable) and not (paths.runtime / POOL_FILE).exists()
+        has_no_pool = isinstance(error, Unavailable) and not has_pool_files(paths.runtime)
         if has_no_pool or error.reason == Reason.UNKNOWN_METHOD:
             return []
         report = pb.PoolReport(error=error.message)

@@ -15,12 +15,12 @@ from pyswarm.common.atomic_file import Sync, atomic_write, sync_directory
 from pyswarm.common.node.lock_file import try_lock
 from pyswarm.common.stored_paths import is_directory, is_regular_file, path_exists
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.paths import POOL_FILE, NodePaths
+from pyswarm.proto.paths import DEVICES_DIRECTORY, POOL_FILE, NodePaths
 
 _LOCK = "lock"
 _DISPOSABLE = frozenset({_LOCK, "seccomp", "images.json", "origins.json"})
 """The files that the runtime leaves in a data root that has no images, containers or volumes."""
-_LEFT_BY_PURGE = frozenset({"volumes", "volume-copies", POOL_FILE, "lost+found"})
+_LEFT_BY_PURGE = frozenset({"volumes", "volume-copies", POOL_FILE, DEVICES_DIRECTORY, "lost+found"})
 
 
 def data_root_error(paths: NodePaths, setting: str) -> str:
@@ -99,6 +99,11 @@ def _source_error(paths: NodePaths, target: Path) -> str:
     if path_exists(paths.data_root_mark) and paths.runtime.is_symlink() and not _is_data_root(source) and not has_moved:
         return f"the current data root {source} is missing. Mount its disk, or to start empty: rm {paths.runtime}"
     return ""
+
+
+def has_pool_files(runtime_directory: Path) -> bool:
+    """Whether a data root may have cluster volumes, other than on a dedicated disk."""
+    return any(os.access(runtime_directory / name, os.F_OK) for name in (POOL_FILE, DEVICES_DIRECTORY))
 
 
 def _has_mounted_disk(directory: Path) -> bool:

@@ -31,6 +31,9 @@ SLOTS_MAX: Final = 500
 """The maximum number of slots with their own volumes in one service. The volumes are written with the service."""
 
 STANDBY_MIN_SECONDS: Final = 10.0
+SYNC: Final = "sync"
+DEVICE_MIN_BYTES: Final = 512 * 1024 * 1024
+"""btrfs needs much of a smaller device for itself."""
 LIMIT_MIN_BYTES: Final = 1024 * 1024
 """A smaller limit is nearly always a size without its unit."""
 
@@ -52,8 +55,10 @@ _FIRST_DEVICE_PORT: Final = 61000
 
 _VALUE_LENGTH_MAX: Final = 256
 _PARSERS: Final = {"standby": parse_duration, "required-bytes": parse_bytes, "limit-bytes": parse_bytes}
-_CHOICES: Final = {"availability": ("active", "pause", "drain"), "failover": ("manual",), "sharing": ("none",)}
-_MANUAL_FAILOVER: Final = "Remove it. Failover is manual: set standby, and run `pyswarm volume failover NAME`."
+_CHOICES: Final = {"availability": ("active", "pause", "drain"), "failover": ("manual", "auto"), "sharing": ("none",)}
+_MANUAL_FAILOVER: Final = (
+    "Remove it, or set `standby: sync`. Otherwise failover is manual: `pyswarm volume failover NAME`."
+)
 
 
 class ClusterOptions(NamedTuple):
@@ -67,6 +72,12 @@ class ClusterOptions(NamedTuple):
     backup: BackupPolicy
     snapshot_schedule: str
     snapshot_keep: str
+    is_sync: bool
+    """`standby: sync`, for which `standby_seconds` is 0."""
+
+    @property
+    def has_standby(self) -> bool:
+        return self.is_sync or self.standby_seconds > 0
 
 
 def device_port(number: int) -> int:
@@ -136,7 +147,7 @@ def differing_group_options(first: Mapping[str, str], second: Mapping[str, str])
     """Return the `GROUP_OPTIONS` whose meaning differs between two volumes with valid options."""
     first_values, second_values = (
         (
-            *(opts.standby_seconds, opts.standby_spread),
+            *(opts.standby_seconds or -opts.is_sync, opts.standby_spread),
             *(opts.backup.target, opts.backup.schedule, opts.backup.keep),
             *(opts.snapshot_schedule, opts.snapshot_keep),
         )
@@ -152,8 +163,14 @@ def cluster_option_problems(options: Mapping[str, str]) -> Iterator[Problem]:
         return
     parsed = _parsed(options)
     if 0 < parsed.standby_seconds < STANDBY_MIN_SECONDS:
-        yield Problem(f"the standby interval {options['standby']} is too short", "Use at least 10s, or off.")
-    if 0 < parsed.limit_bytes < LIMIT_MIN_BYTES:
+        yield Problem(f"the standby interval {options['standby']} is too short", "Use at least 10s, sync, or off.")
+    if options.get("failover") == "auto" and not parsed.is_sync:
+        yield Problem("failover: auto is not supported without standby: sync", _MANUAL_FAILOVER)
+    if parsed.is_sync and parsed.limit_bytes < DEVICE_MIN_BYTES:
+        yield Problem(
+            "standby: sync needs limit-bytes of at least 512M", "Set it, as in 20G. Both nodes allocate that much."
+        )
+    elif 0 < parsed.limit_bytes < LIMIT_MIN_BYTES:
         yield Problem(f"limit-bytes is only {format_bytes(parsed.limit_bytes)}", "Use at least 1M, as in 50G.")
     elif 0 < parsed.limit_bytes < parsed.required_bytes:
         yield Problem("required-bytes is more than limit-bytes", "Raise the limit, or reserve less.")
@@ -185,6 +202,8 @@ def _volume_name(mount: Mount, service_name: str, slot: int) -> str:
 
 def _value(options: Mapping[str, str], key: str) -> str:
     value = options.get(key, "")
+    if (key, value) == ("standby", SYNC):
+        return ""
     return "" if value == OFF and key in ("standby", "backup", "snapshot-schedule") else value
 
 
@@ -200,6 +219,7 @@ def _parsed(options: Mapping[str, str]) -> ClusterOptions:
         ),
         snapshot_schedule=_value(options, "snapshot-schedule"),
         snapshot_keep=options.get("snapshot-keep") or DEFAULT_SNAPSHOT_KEEP,
+        is_sync=options.get("standby") == SYNC,
     )
 
 
@@ -215,8 +235,6 @@ def _value_problems(key: str, value: str) -> Iterator[Problem]:
             f"the option {key} has an invalid value {value[:80]!r}",
             f"Use at most {_VALUE_LENGTH_MAX} printable characters, without placeholders.",
         )
-    elif (key, value) == ("failover", "auto"):
-        yield Problem("failover: auto is not supported", _MANUAL_FAILOVER)
     elif key == "sharing" and value in ("all", "readonly", "onewriter"):
         yield Problem(
             f"sharing: {value} is not supported",

@@ -138,6 +138,7 @@ class SyncDevice(Struct, frozen=True, omit_defaults=True, gc=False):
 
     id: str = ""
     number: int = 0
+    size_bytes: int = 0
     is_in_sync: bool = False
     counter: int = 0
     standby_node_id: str = ""
@@ -193,6 +194,7 @@ class ClusterVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     """A standby has all writes up to this time. Updated only when it becomes newer than a backup or retained copy."""
     device: SyncDevice | None = None
     """Where `copy_id` is, unless it is in the node's pool. It follows the option `standby` after a conversion."""
+    conversion_error: str = ""
 
 
 class ManagedVolume(Struct, frozen=True, omit_defaults=True, gc=False, tag="volume"):
@@ -248,7 +250,7 @@ class OperationPhase(IntEnum):
     - move: STOPPING, SEALING, COPYING, ACTIVATING; for a cluster volume, preceded by FETCHING while its tasks run
     - create: STOPPING, COPYING, ACTIVATING
 
-    A volume that stays in its `SyncDevice` moves without COPYING, and fails over without FETCHING.
+    A volume that stays in its `SyncDevice` moves without COPYING. A device fails over without FETCHING.
 
     The write that enters ACTIVATING is the commit: it relocates the volumes. Before it, a failure or a cancellation
     leads through REVERTING to FAILED, with the data where it was.
@@ -288,6 +290,8 @@ class OperationVolume(Struct, frozen=True, omit_defaults=True, gc=False):
     old_device: SyncDevice | None = None
     new_device: SyncDevice | None = None
     """The devices of the two copies, as they were when the operation was committed or, until then, started."""
+    source_device_id: str = ""
+    """For a failover that may lose writes: the device on the destination that becomes the new one."""
 
     @property
     def is_switchover(self) -> bool:
@@ -320,6 +324,7 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
     """The failed attempts of the job ACTIVATE."""
     reason: str = ""
     """For an automatic move: "drain", "rebalance" or "placement". For a snapshot: "schedule".
+    For the failover of a synchronous standby that the leader has started: "automatic".
     For a backup that a user requested, which expires no others: "manual".
     """
     label: str = ""
@@ -330,6 +335,15 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
     @property
     def is_finished(self) -> bool:
         return self.phase >= OperationPhase.SUCCEEDED
+
+    @property
+    def is_switchover(self) -> bool:
+        return any(volume.is_switchover for volume in self.volumes)
+
+    @property
+    def is_conversion(self) -> bool:
+        """Whether it copies existing cluster volumes between the pool and devices."""
+        return self.kind is OperationKind.CREATE and any(volume.old_copy_id for volume in self.volumes)
 
     @property
     def holds_tasks(self) -> bool:
