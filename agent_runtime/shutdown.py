@@ -14,6 +14,7 @@ from collections.abc import Callable
 
 from pyswarm.agent_runtime.components import RuntimeComponents, assemble
 from pyswarm.agent_runtime.image.store import ImageStore
+from pyswarm.agent_runtime.volume.servicer import VolumeDataService
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.node_record import read_node_record
@@ -45,7 +46,11 @@ async def stop_all_containers(
         return  # Docker Engine stops any containers that the agent has not stopped
     async with asyncio.TaskGroup() as tasks:
         parts = await assemble(paths, config, open_images, tasks)
-        await _stop_running(parts, seconds=max(_MIN_GRACE_SECONDS, deadline - now()))
+        seconds = max(_MIN_GRACE_SECONDS, deadline - now())
+        stopping = tasks.create_task(_stop_running(parts, seconds=seconds))
+        await asyncio.wait([stopping], timeout=seconds + _MIN_GRACE_SECONDS)
+        await VolumeDataService(parts, paths.runtime / "restic-cache").stop_devices()
+        await stopping
         parts.close()
         if parts.pool_mounts.has_pool():
             pool = parts.pool_mounts.pool

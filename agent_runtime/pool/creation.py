@@ -1,5 +1,5 @@
 """Build the first copy of a cluster volume. It starts empty, or with the files of the `local` volume of the same name,
-which is left in place.
+which is left in place. Copies also go file by file between the pool and a device.
 """
 
 from collections.abc import AsyncGenerator
@@ -33,16 +33,26 @@ async def create_first_copy(pool: Pool, volume: pb.JobVolume, local: Volumes, ex
         async with pool.staging(volume, required_bytes=volume.pool.required_bytes) as staging:
             if source is None:
                 return
-            try:
-                async with aclosing(_archive_with_space(pool, source)) as chunks:
-                    await tar.extract(staging.data, chunks)
-            except tar.TarFailed as error:
-                raise FailedPrecondition(
-                    f"failed to copy the local volume {volume.name} into the pool: {error}",
-                    remedy=f"Check {source} and its disk on that node. The local volume is unchanged.",
-                ) from error
+            await _copy_files(pool, volume, source, staging.data, subject="local volume")
             await pool.on_disk(f"convert volume {volume.name}", _check_limit, staging.data, volume)
             await pool.on_disk(f"convert volume {volume.name}", _mark_converted, local, volume)
+
+
+async def copy_from_other_storage(pool: Pool, volume: pb.JobVolume, source: Path) -> None:
+    async with pool.staging(volume) as staging:
+        await _copy_files(pool, volume, source, staging.data, subject="previous copy of volume")
+        await pool.on_disk(f"copy volume {volume.name}", _check_limit, staging.data, volume)
+
+
+async def _copy_files(pool: Pool, volume: pb.JobVolume, source: Path, destination: Path, *, subject: str) -> None:
+    try:
+        async with aclosing(_archive_with_space(pool, volume, source)) as chunks:
+            await tar.extract(destination, chunks)
+    except tar.TarFailed as error:
+        raise FailedPrecondition(
+            f"failed to copy the {subject} {volume.name} into the pool: {error}",
+            remedy=f"Check {source} and its disk on that node. The {subject.removesuffix(' of volume')} is unchanged.",
+        ) from error
 
 
 def _check_name_is_free(directories: list[VolumeDirectory], volume: pb.JobVolume) -> None:
@@ -97,13 +107,13 @@ def _mark_converted(local: Volumes, volume: pb.JobVolume) -> None:
     atomic_write(local.root / volume.name / CONVERTED, volume.pool.volume_id, sync=Sync.FULL)
 
 
-async def _archive_with_space(pool: Pool, source: Path) -> AsyncGenerator[bytes, None]:
+async def _archive_with_space(pool: Pool, volume: pb.JobVolume, source: Path) -> AsyncGenerator[bytes, None]:
     """Yield an archive, growing the pool as it goes, so that a conversion never fills the pool for other volumes."""
     granted_bytes = 0
     async with aclosing(tar.archive(source)) as chunks:
         async for chunk in chunks:
             if granted_bytes < len(chunk):
-                await pool.ensure_space(4 * _SPACE_CHECK_BYTES)
+                await pool.ensure_space_for(volume, (1 if volume.pool.device_id else 4) * _SPACE_CHECK_BYTES)
                 granted_bytes = _SPACE_CHECK_BYTES
             granted_bytes -= len(chunk)
             yield chunk

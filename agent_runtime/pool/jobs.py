@@ -3,11 +3,14 @@
 This module validates, locks, and blocks container starts; `transitions.py` has the steps on disk.
 """
 
+from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool import transitions
-from pyswarm.agent_runtime.pool.creation import create_first_copy
+from pyswarm.agent_runtime.pool.creation import copy_from_other_storage, create_first_copy
+from pyswarm.agent_runtime.pool.devices.devices import check_serving
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory, delete_tree
 from pyswarm.agent_runtime.pool.pool import Pool
 from pyswarm.agent_runtime.pool.snapshots import Snapshotter, check_no_nested_subvolume
@@ -51,8 +54,8 @@ class PoolJobs:
                 await pool.on_disk("sync the volume pool", btrfs.sync, pool.root)
                 await pool.update_reservations()
             results = [
-                await pool.on_disk("read the volume pool", _result, await pool.find(volume.pool.volume_id), job, volume)
-                for volume in job.volumes
+                await pool.on_disk("read the volume pool", _result, await pool.find_all(vol.pool.volume_id), job, vol)
+                for vol in job.volumes
             ]
         return pb.VolumeJobResult(volumes=results, pause_seconds=pause_seconds)
 
@@ -60,21 +63,24 @@ class PoolJobs:
         pool, name = self._pool, volume.name
         directory = await pool.find(volume.pool.volume_id)
         match job.action:
+            case pb.VolumeJob.CREATE if volume.source_copy_id:
+                async with self._exclusion.without_containers([name], in_pool=True):
+                    await self._duplicate(volume)
             case pb.VolumeJob.CREATE:
                 if await pool.find_copy(volume) is None:
                     await create_first_copy(pool, volume, self._local, self._exclusion)
             case pb.VolumeJob.FETCH:
-                if await pool.find_copy(volume) is None:
-                    owner = await pool.find(volume.pool.source_volume_id or volume.pool.volume_id)
-                    await pool.clone(await pool.on_disk(f"read volume {name}", _source, owner, volume), volume)
+                await self._duplicate(volume)
             case pb.VolumeJob.CONFIGURE:
                 await self._configure(volume)
             case pb.VolumeJob.RETIRE:
-                if directory is not None:
-                    await self._retire(directory, only_copy_id=volume.copy_id)
+                for owner in await pool.find_all(volume.pool.volume_id):
+                    await self._retire(owner, only_copy_id=volume.copy_id)
             case pb.VolumeJob.DISCARD:
-                if directory is not None:
-                    await pool.on_disk(f"delete copy {volume.copy_id}", transitions.discard, directory, volume.copy_id)
+                if volume.pool.device_id:
+                    await pool.devices.find(volume)  # raises while the copy may be in a device that is not mounted
+                for owner in await pool.find_all(volume.pool.volume_id):
+                    await pool.on_disk(f"delete copy {volume.copy_id}", transitions.discard, owner, volume.copy_id)
             case pb.VolumeJob.DESTROY:
                 if directory is not None:
                     await self._retire(directory)
@@ -83,6 +89,17 @@ class PoolJobs:
                 raise InvalidArgument(
                     f"the runtime cannot run volume jobs of kind {job.action}", remedy="Upgrade pyswarm on that node."
                 )
+
+    async def _duplicate(self, volume: pb.JobVolume) -> None:
+        pool = self._pool
+        if await pool.find_copy(volume) is not None:
+            return
+        owners = await pool.find_all(volume.pool.source_volume_id or volume.pool.volume_id)
+        source = await pool.on_disk(f"read volume {volume.name}", _source, owners, volume)
+        if source.is_relative_to((await pool.volume(volume, create=True)).root):
+            await pool.clone(source, volume)
+        else:
+            await copy_from_other_storage(pool, volume, source)
 
     async def _snapshot(self, job: pb.VolumeJob) -> float:
         volumes = await self._directories(job)
@@ -99,11 +116,15 @@ class PoolJobs:
             for directory, volume in volumes:
                 await self._pool.on_disk(f"seal volume {volume.name}", transitions.check_sealable, directory, volume)
             for directory, volume in volumes:
-                await self._pool.on_disk(f"seal volume {volume.name}", transitions.seal, directory, job.operation_id)
+                seal = partial(transitions.seal, directory, job.operation_id, is_sent=not volume.pool.device_id)
+                await self._pool.on_disk(f"seal volume {volume.name}", seal)
 
     async def _activate(self, job: pb.VolumeJob) -> None:
         """Check every volume before changing any. Volumes that are already activated may be in use."""
-        pool, volumes = self._pool, await self._directories(job)
+        pool = self._pool
+        for volume in filter(lambda volume: volume.pool.device_id, job.volumes):
+            check_serving(pool.devices.get(volume.pool.device_id), volume.name)
+        volumes = await self._directories(job)
         changing = [
             volume.name
             for directory, volume in volumes
@@ -112,6 +133,7 @@ class PoolJobs:
         async with self._exclusion.without_containers(changing, in_pool=True):
             others = await pool.volumes()
             for directory, volume in volumes:
+                await pool.devices.supersede_others(volume)
                 await pool.on_disk(f"activate volume {volume.name}", transitions.activate, directory, volume, others)
 
     async def _configure(self, volume: pb.JobVolume) -> None:
@@ -123,7 +145,9 @@ class PoolJobs:
     async def _retire(self, directory: VolumeDirectory, *, only_copy_id: str = "") -> None:
         record = await self._pool.on_disk("read the volume pool", directory.read_record)
         if record.active_copy_id and only_copy_id in ("", record.active_copy_id):
-            async with self._exclusion.without_containers([record.name], in_pool=True):
+            # The containers of a local device have been killed, and others of that name use another copy.
+            names = [record.name] if directory.root == self._pool.root else []
+            async with self._exclusion.without_containers(names, in_pool=True):
                 await self._pool.on_disk(f"retire volume {record.name}", transitions.retire, directory)
 
     async def _directories(self, job: pb.VolumeJob) -> list[tuple[VolumeDirectory, pb.JobVolume]]:
@@ -146,16 +170,18 @@ def _validate(job: pb.VolumeJob) -> None:
         raise InvalidArgument(f"job {job.id} names a volume twice", remedy=_BUG_REMEDY)
 
 
-def _source(owner: VolumeDirectory | None, volume: pb.JobVolume) -> Path:
-    if (source := _copy_or_snapshot(owner, volume.source_copy_id)) is None:
+def _source(owners: Sequence[VolumeDirectory], volume: pb.JobVolume) -> Path:
+    if (source := _copy_or_snapshot(owners, volume.source_copy_id)) is None:
         raise missing_copy(volume.source_copy_id)
     check_no_nested_subvolume(volume.name, source)
     return source
 
 
-def _result(directory: VolumeDirectory | None, job: pb.VolumeJob, volume: pb.JobVolume) -> pb.JobVolumeResult:
+def _result(owners: Sequence[VolumeDirectory], job: pb.VolumeJob, volume: pb.JobVolume) -> pb.JobVolumeResult:
+    for directory in owners:
+        btrfs.sync(directory.root)
     replaced_id = volume.copy_id if job.action == pb.VolumeJob.RETIRE else volume.replaced_copy_id
-    copy, replaced = _copy_or_snapshot(directory, volume.copy_id), _copy_or_snapshot(directory, replaced_id)
+    copy, replaced = _copy_or_snapshot(owners, volume.copy_id), _copy_or_snapshot(owners, replaced_id)
     return pb.JobVolumeResult(
         name=volume.name,
         size_bytes=btrfs.usage(copy).referenced_bytes if copy else 0,
@@ -164,7 +190,6 @@ def _result(directory: VolumeDirectory | None, job: pb.VolumeJob, volume: pb.Job
     )
 
 
-def _copy_or_snapshot(directory: VolumeDirectory | None, copy_id: str) -> Path | None:
-    if directory is None or not copy_id:
-        return None
-    return next(filter(Path.exists, (directory.copy(copy_id), directory.snapshot(copy_id))), None)
+def _copy_or_snapshot(owners: Sequence[VolumeDirectory], copy_id: str) -> Path | None:
+    paths = (path for owner in owners if copy_id for path in (owner.copy(copy_id), owner.snapshot(copy_id)))
+    return next(filter(Path.exists, paths), None)

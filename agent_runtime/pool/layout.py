@@ -22,8 +22,11 @@ from msgspec import Struct
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.volume.copies.store import check_id
+from pyswarm.common.log import get_logger
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition
+
+log = get_logger(__name__)
 
 _RECORD_XATTR = "user.pyswarm"
 """Unlike a file, an attribute can be written when the pool has no space left for data."""
@@ -51,6 +54,11 @@ class VolumeDirectory:
     @property
     def volume_id(self) -> str:
         return self.path.name
+
+    @property
+    def root(self) -> Path:
+        """The root of the pool or of the device that has the directory."""
+        return self.path.parents[1]
 
     @property
     def snapshots(self) -> Path:
@@ -123,6 +131,17 @@ def no_active_copy(name: str) -> FailedPrecondition:
     )
 
 
+def prepare_root(root: Path) -> None:
+    """Create the top directories of a pool or a device, and erase what interrupted jobs have left."""
+    if root.stat().st_mode & 0o077:
+        root.chmod(0o700)  # volumes contain setuid programs
+    for name in ("volumes", "tmp"):
+        (root / name).mkdir(exist_ok=True)
+    unfinished = [path for path in subvolumes_below(root / "volumes") if path.name.startswith(UNFINISHED)]
+    for path in (*unfinished, *(root / "tmp").iterdir()):
+        erase_temporary(path)
+
+
 def subvolumes_below(path: Path) -> list[Path]:
     """Return the outermost subvolumes at or below a path, which need not exist."""
     subvolumes, pending = [], [path]
@@ -141,6 +160,17 @@ def delete_tree(path: Path) -> None:
         btrfs.delete_subvolume(subvolume)
     if path_exists(path):
         remove_tree(str(path))
+
+
+def erase_temporary(path: Path) -> None:
+    try:
+        delete_tree(path)
+    except OSError as error:
+        log.error(
+            "failed to erase temporary files in the volume pool; retrying when the runtime restarts",
+            path=path,
+            error=error,
+        )
 
 
 def _ids_in(directory: Path) -> list[str]:

@@ -7,16 +7,19 @@ change after the container was created.
 import asyncio
 import os
 import threading
+from collections import defaultdict
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory, no_active_copy
+from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.origin import has_cluster_driver, origin_of
 from pyswarm.agent_runtime.volume.plugins import is_plugin_installed
 from pyswarm.agent_runtime.volume.populate import DEFAULT_MARK, needs_populating, populate_mounted
 from pyswarm.agent_runtime.volume.volumes import Volumes
+from pyswarm.common.node.data_root import has_pool_files
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values.container_name import TASK_LABEL
@@ -40,7 +43,7 @@ class PoolMounts:
         self._runtime_directory = runtime_directory
         self._links = links
         self._dedicated_mount = dedicated_mount
-        self._populate_lock = threading.Lock()
+        self._populate_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 
     @cached_property
     def pool(self) -> "Pool":
@@ -54,7 +57,7 @@ class PoolMounts:
             unfinished.unlink()
 
     def has_pool(self) -> bool:
-        return "pool" in vars(self) or bool(self._dedicated_mount) or path_exists(self._runtime_directory / POOL_FILE)
+        return "pool" in vars(self) or bool(self._dedicated_mount) or has_pool_files(self._runtime_directory)
 
     def close(self) -> None:
         if self.has_pool():
@@ -76,8 +79,16 @@ class PoolMounts:
         Raises SwarmError unless each has an active, unsealed copy on this node.
         """
         for mount in filter(has_cluster_driver, config.mounts):
-            directories = await self.pool.volumes() if self._local.is_in_pool(mount) else []
-            await self.pool.on_disk(f"mount volume {mount.source}", self._link, mount, directories)
+            action, is_in_pool = f"mount volume {mount.source}", self._local.is_in_pool(mount)
+            if is_in_pool and (device := await self.pool.devices.serving(mount.source)) is not None:
+                target = await self.pool.on_disk(action, self._target, mount, [device.directory])
+                if not device.is_serving():  # checked last and without an await, so that it cannot undo a release
+                    raise no_active_copy(mount.source)
+            else:
+                directories = await self.pool.volumes() if is_in_pool else []
+                target = await self.pool.on_disk(action, self._target, mount, directories)
+            with disk_errors(action, self._links):
+                set_link(self._links, mount.source, target)
 
     def populate(self, mount: types.Mount, rootfs: int) -> None:
         """If a linked volume is empty, copy the image's files into it and sync them. Blocking."""
@@ -85,16 +96,10 @@ class PoolMounts:
             self._local.populate(self._local.directory(mount.source), rootfs, mount.target, copy=True)
             return
         copy = (self._links / mount.source).readlink()
-        with self._populate_lock:
+        with self._populate_locks[mount.source]:  # one for each volume, because a device can be suspended
             if needs_populating(copy, DEFAULT_MARK):
                 populate_mounted(copy, rootfs, mount.target, mark=DEFAULT_MARK)
                 btrfs.sync(copy)
-
-    def _link(self, mount: types.Mount, directories: list[VolumeDirectory]) -> None:
-        target, temporary = self._target(mount, directories), self._links / f".{os.urandom(8).hex()}"
-        self._links.mkdir(mode=0o700, exist_ok=True)
-        temporary.symlink_to(target.absolute())
-        temporary.replace(self._links / mount.source)
 
     def _target(self, mount: types.Mount, directories: list[VolumeDirectory]) -> Path:
         name = mount.source
@@ -114,3 +119,10 @@ class PoolMounts:
             self._local.create(name, mount.volume.labels)
             self._local.set_origin(name, origin_of(mount.volume))
         return self._local.directory(name)
+
+
+def set_link(links: Path, name: str, target: Path) -> None:
+    temporary = links / f".{os.urandom(8).hex()}"
+    links.mkdir(mode=0o700, exist_ok=True)
+    temporary.symlink_to(target.absolute())
+    temporary.replace(links / name)

@@ -13,9 +13,14 @@ from pathlib import Path
 from typing import TypeVar
 
 from pyswarm.agent_runtime.kernel import btrfs
-from pyswarm.agent_runtime.pool.layout import UNFINISHED, VolumeDirectory, delete_tree, subvolumes_below
+from pyswarm.agent_runtime.pool.devices.devices import Devices
+from pyswarm.agent_runtime.pool.layout import (
+    VolumeDirectory,
+    erase_temporary,
+    prepare_root,
+)
 from pyswarm.agent_runtime.pool.sizing import PoolSpace
-from pyswarm.agent_runtime.pool.storage import DedicatedPool, PoolFile, PoolStorage
+from pyswarm.agent_runtime.pool.storage import DedicatedPool, PoolFile, PoolStorage, check_writable
 from pyswarm.agent_runtime.pool.usage import reserved_bytes, volume_reports
 from pyswarm.agent_runtime.threads import run_in
 from pyswarm.agent_runtime.volume.copies.store import Staging, StoredCopy, check_id, disk_errors
@@ -24,7 +29,8 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values import human
 from pyswarm.common.values.volume_name import check_volume_name
-from pyswarm.proto.errors import FailedPrecondition, NotFound, ResourceExhausted, SwarmError
+from pyswarm.proto.errors import NotFound, ResourceExhausted, SwarmError
+from pyswarm.proto.paths import DEVICES_DIRECTORY
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
 log = get_logger(__name__)
@@ -39,18 +45,23 @@ _THREADS_MAX = 32
 
 def node_pool(runtime_directory: Path, dedicated_mount: str, tasks: asyncio.TaskGroup) -> "Pool":
     """Return the pool on the mount that the setting `volumes.pool` names, or else the pool in a file."""
-    if dedicated_mount:
-        return Pool(DedicatedPool(Path(dedicated_mount), runtime_directory), tasks)
-    return Pool(PoolFile(runtime_directory), tasks)
+    storage = (
+        DedicatedPool(Path(dedicated_mount), runtime_directory) if dedicated_mount else PoolFile(runtime_directory)
+    )
+    return Pool(storage, tasks, devices=runtime_directory / DEVICES_DIRECTORY)
 
 
 class Pool:
-    """The node's btrfs pool, opened on first use. `tasks` owns its monitors. Methods raise SwarmError, not OSError."""
+    """The node's btrfs pool, opened on first use. `tasks` owns its monitors. Methods raise SwarmError, not OSError.
 
-    def __init__(self, storage: PoolStorage, tasks: asyncio.TaskGroup) -> None:
+    A job with a `device_id` works in that device instead, which is a small pool for one volume.
+    """
+
+    def __init__(self, storage: PoolStorage, tasks: asyncio.TaskGroup, *, devices: Path) -> None:
         self.storage = storage
+        self.devices = Devices(devices, self.on_disk)
         self.root = storage.root
-        self._tasks = tasks
+        self.tasks = tasks
         # A separate thread pool, so that a stalled disk cannot delay container starts, and image pulls cannot keep
         # containers frozen for longer.
         self._threads = ThreadPoolExecutor(_THREADS_MAX, "pool")
@@ -72,7 +83,7 @@ class Pool:
         """Start the background tasks that keep an existing pool mounted, grow it, and repair its quotas."""
         if not self._monitors and not self._is_closed:
             checks = ((self._check_space, _SPACE_CHECK_SECONDS), (self._check_quotas, _QUOTA_CHECK_SECONDS))
-            self._monitors = [self._tasks.create_task(_repeat(*check), name="volume-pool") for check in checks]
+            self._monitors = [self.tasks.create_task(_repeat(*check), name="volume-pool") for check in checks]
 
     def close(self) -> None:
         """Stop the monitors. The pool stays mounted."""
@@ -99,20 +110,27 @@ class Pool:
         exists = await self.open() and await self.on_disk("read the volume pool", directory.path.exists)
         return directory if exists else None
 
+    async def find_all(self, volume_id: str) -> list[VolumeDirectory]:
+        """Return the volume's directories in the pool and in the devices that can be read."""
+        return [*filter(None, [await self.find(volume_id)]), *await self.devices.directories(volume_id)]
+
     async def volume(self, volume: pb.JobVolume, *, create: bool = False) -> VolumeDirectory:
         """Return a volume's directory. With `create`, make it and the pool if necessary; otherwise raises NotFound."""
         directory = self._directory(volume.pool.volume_id)
+        if create and volume.pool.device_id:
+            return await self.devices.create(volume)
         if create:
             check_volume_name(volume.name)
             await self.open(create=True)
             async with self._create_lock:
                 await self.on_disk(f"create volume {volume.name}", directory.create, volume.name)
-        elif await self.find(directory.volume_id) is None:
+            return directory
+        if (existing := await self._find_for(volume)) is None:
             raise NotFound(
                 f"cluster volume {volume.name} is not in this node's pool",
                 remedy=f"`pyswarm volume history {volume.name}` lists the copies and backups to restore it from.",
             )
-        return directory
+        return existing
 
     async def report(self) -> pb.PoolReport:
         try:
@@ -127,6 +145,11 @@ class Pool:
         async with self._grow_lock:
             await self.on_disk("grow the volume pool", self._ensure_space, extra_bytes)
 
+    async def ensure_space_for(self, volume: pb.JobVolume, extra_bytes: int) -> None:
+        await (
+            self.devices.check_room(volume, extra_bytes) if volume.pool.device_id else self.ensure_space(extra_bytes)
+        )
+
     async def ensure_metadata_space(self) -> None:
         """Grow the pool if btrfs lacks metadata space. Call before operations that must succeed in a full pool."""
         if await self.open():
@@ -138,20 +161,20 @@ class Pool:
             self._reserved_bytes = await self.on_disk("read the volume pool", reserved_bytes, await self.volumes())
 
     @asynccontextmanager
-    async def scratch(self) -> AsyncIterator[Path]:
-        """Yield a directory in an open pool. It is erased with its subvolumes afterwards, or by the next daemon."""
-        path = self.root / "tmp" / os.urandom(8).hex()
+    async def scratch(self, beside: VolumeDirectory) -> AsyncIterator[Path]:
+        """Yield a directory in the same file system. It is erased afterwards, or else by the next daemon."""
+        path = beside.root / "tmp" / os.urandom(8).hex()
         try:
             await self.on_disk("write to the volume pool", path.mkdir)
             yield path
         finally:
-            await self.on_disk("erase temporary files", _erase, path)
+            await self.on_disk("erase temporary files", erase_temporary, path)
 
     # Copies
 
     async def find_copy(self, volume: pb.JobVolume) -> StoredCopy | None:
         """Return the copy `volume.copy_id` if it is complete, after syncing it to disk."""
-        if (directory := await self.find(volume.pool.volume_id)) is None:
+        if (directory := await self._find_for(volume)) is None:
             return None
         return await self.on_disk(f"read volume {volume.name}", _find_copy, directory, volume.copy_id)
 
@@ -166,8 +189,8 @@ class Pool:
         """
         action = f"write a copy of volume {volume.name}"
         directory = await self.volume(volume, create=True)
-        await self.ensure_space(required_bytes)
-        async with self.scratch() as temporary:
+        await self.ensure_space_for(volume, required_bytes)
+        async with self.scratch(directory) as temporary:
             staging = Staging(temporary / "data", temporary / "scratch")
             await self.on_disk(action, _create_staging, staging)
             with disk_errors(action, self.root):
@@ -178,6 +201,9 @@ class Pool:
         """Make the copy `copy_id`, unless it exists, as a writable snapshot of `source`."""
         directory = await self.volume(volume, create=True)
         return await self.on_disk(f"copy volume {volume.name}", _clone, source, directory, volume.copy_id)
+
+    async def _find_for(self, volume: pb.JobVolume) -> VolumeDirectory | None:
+        return await (self.devices.find(volume) if volume.pool.device_id else self.find(volume.pool.volume_id))
 
     async def _check_space(self) -> None:
         if await self.open():
@@ -202,13 +228,7 @@ class Pool:
         if not create and not self.storage.exists():
             return False
         self.storage.mount()
-        if self.root.stat().st_mode & 0o077:
-            self.root.chmod(0o700)  # volumes contain setuid programs
-        for name in ("volumes", "tmp"):
-            (self.root / name).mkdir(exist_ok=True)
-        unfinished = [path for path in subvolumes_below(self.root / "volumes") if path.name.startswith(UNFINISHED)]
-        for path in (*unfinished, *(self.root / "tmp").iterdir()):
-            _erase(path)
+        prepare_root(self.root)
         self._reserved_bytes = reserved_bytes(self._directories())
         self._is_open = True
         return True
@@ -230,11 +250,7 @@ class Pool:
         self.storage.grow(self._reserved_bytes + extra_bytes)
 
     def _report(self) -> pb.PoolReport:
-        if os.statvfs(self.root).f_flag & os.ST_RDONLY:
-            raise FailedPrecondition(
-                f"the volume pool {self.root} has become read-only",
-                remedy="See `dmesg` on that node for the disk error, repair the disk, and reboot.",
-            )
+        check_writable(self.root)
         space = self.storage.space()
         return pb.PoolReport(
             volumes=volume_reports(self._directories()),
@@ -285,14 +301,3 @@ def _publish(data: Path, directory: VolumeDirectory, copy_id: str, backup_id: st
         btrfs.sync(data)
         data.rename(directory.copy(copy_id))
     btrfs.sync(directory.path)
-
-
-def _erase(path: Path) -> None:
-    try:
-        delete_tree(path)
-    except OSError as error:
-        log.error(
-            "failed to erase temporary files in the volume pool; retrying when the runtime restarts",
-            path=path,
-            error=error,
-        )

@@ -47,15 +47,16 @@ class Snapshotter:
         await self._pool.ensure_metadata_space()
         snapshots = await self._pool.on_disk("take a snapshot", _plan, destinations)
         names = ", ".join(snapshot.volume_name for snapshot in snapshots)
+        roots = {directory.root for directory in destinations}
         action, pause_seconds = f"take a snapshot of {names}", 0.0
         try:
             for _ in range(_ATTEMPTS):
                 await self._pool.on_disk(action, _delete_unfinished, snapshots)
-                await self._pool.on_disk(action, btrfs.sync, self._pool.root)  # leaves less to write during the freeze
+                await self._pool.on_disk(action, _sync, roots)  # leaves less to write during the freeze
                 is_consistent, freeze = await self._attempt(action, snapshots)
                 pause_seconds += freeze.pause_seconds
                 if is_consistent:
-                    await self._pool.on_disk(action, _publish, snapshots, self._pool.root)
+                    await self._pool.on_disk(action, _publish, snapshots, roots)
                     return pause_seconds
             raise FailedPrecondition(
                 f"failed to {action} after {_ATTEMPTS} attempts: a container was stopped, or the snapshots exceeded "
@@ -107,12 +108,17 @@ def _create(snapshots: Sequence[_Snapshot]) -> None:
         btrfs.snapshot(snapshot.source, snapshot.unfinished, read_only=True)
 
 
-def _publish(snapshots: Sequence[_Snapshot], root: Path) -> None:
+def _publish(snapshots: Sequence[_Snapshot], roots: Collection[Path]) -> None:
     for snapshot in snapshots:
         btrfs.delete_subvolume(snapshot.destination)
     for snapshot in snapshots:
         snapshot.unfinished.rename(snapshot.destination)
-    btrfs.sync(root)
+    _sync(roots)
+
+
+def _sync(roots: Collection[Path]) -> None:
+    for root in roots:
+        btrfs.sync(root)
 
 
 def _delete_unfinished(snapshots: Sequence[_Snapshot]) -> None:

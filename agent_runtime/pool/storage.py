@@ -75,16 +75,14 @@ class PoolFile:
             self._fill_holes()
         with loop_device.attached(self._image) as device:
             if not self.is_mounted():
-                self._mount(device)
+                mount_btrfs(device, self.root, self._image)
         btrfs.enable_quotas(self.root)
         if is_new:
             btrfs.wait_for_quota_scan(self.root)
         btrfs.resize_to_device(self.root)  # a crash may have interrupted `grow`
 
     def unmount(self) -> None:
-        if self.is_mounted():
-            syscalls.unmount(self.root)
-            self.root.rmdir()  # also detaches the copies of the mount in other mount namespaces
+        unmount_everywhere(self.root)
 
     def space(self) -> PoolSpace:
         size_bytes, _, free_bytes = shutil.disk_usage(self.root)
@@ -130,12 +128,8 @@ class PoolFile:
             )
         temporary.touch(mode=0o600)
         try:
-            with temporary.open("r+b") as file:
-                if btrfs.is_btrfs(temporary.parent):
-                    btrfs.disable_copy_on_write(file.fileno())  # or overwrites would need new space
-                os.posix_fallocate(file.fileno(), 0, INITIAL_BYTES)
-                _make_file_system(temporary)
-                os.fsync(file)
+            allocate(temporary, INITIAL_BYTES)
+            make_file_system(temporary)
             temporary.rename(self._image)
         finally:
             temporary.unlink(missing_ok=True)
@@ -152,21 +146,6 @@ class PoolFile:
         elif missing_bytes > 0:
             with self._image.open("r+b") as file:
                 os.posix_fallocate(file.fileno(), 0, status.st_size)
-
-    def _mount(self, device: str) -> None:
-        self.root.mkdir(mode=0o700, exist_ok=True)
-        try:
-            syscalls.mount(device, self.root, "btrfs", n.MS_NOATIME | n.MS_NODEV, "nodiscard")
-        except OSError as error:
-            if error.errno == errno.ENODEV:
-                raise FailedPrecondition(
-                    "cluster volumes need btrfs, which this node's kernel lacks",
-                    remedy="Run `modprobe btrfs`, or install a kernel that has it.",
-                ) from error
-            raise FailedPrecondition(
-                f"failed to mount the volume pool {self._image}: {os.strerror(error.errno or 0)}",
-                remedy=f"See `dmesg` and `btrfs check --readonly {self._image}` on that node.",
-            ) from error
 
     def _growable_bytes(self) -> int:
         disk = shutil.disk_usage(self._image.parent)
@@ -220,7 +199,46 @@ class DedicatedPool:
         """Only the administrator can add space."""
 
 
-def _make_file_system(image: Path) -> None:
+def allocate(image: Path, size_bytes: int) -> None:
+    """Enlarge a file without holes, durably."""
+    with image.open("r+b") as file:
+        if not image.stat().st_size and btrfs.is_btrfs(image.parent):
+            btrfs.disable_copy_on_write(file.fileno())  # or overwrites would need new space
+        os.posix_fallocate(file.fileno(), 0, size_bytes)
+        os.fsync(file)
+
+
+def mount_btrfs(device: str, root: Path, image: Path) -> None:
+    root.mkdir(mode=0o700, exist_ok=True)
+    try:
+        syscalls.mount(device, root, "btrfs", n.MS_NOATIME | n.MS_NODEV, "nodiscard")
+    except OSError as error:
+        if error.errno == errno.ENODEV:
+            raise FailedPrecondition(
+                "cluster volumes need btrfs, which this node's kernel lacks",
+                remedy="Run `modprobe btrfs`, or install a kernel that has it.",
+            ) from error
+        raise FailedPrecondition(
+            f"failed to mount the volume pool {image}: {os.strerror(error.errno or 0)}",
+            remedy=f"See `dmesg` and `btrfs check --readonly {image}` on that node.",
+        ) from error
+
+
+def unmount_everywhere(root: Path) -> None:
+    if root.is_mount():
+        syscalls.unmount(root)
+        root.rmdir()  # also detaches the copies of the mount in other mount namespaces
+
+
+def check_writable(root: Path) -> None:
+    if os.statvfs(root).f_flag & os.ST_RDONLY:
+        raise FailedPrecondition(
+            f"the volume pool {root} has become read-only",
+            remedy="See `dmesg` on that node for the disk error, repair the disk, and reboot.",
+        )
+
+
+def make_file_system(image: Path) -> None:
     if (program := shutil.which("mkfs.btrfs")) is None:
         raise FailedPrecondition(
             "cluster volumes need btrfs-progs, which is not installed on this node",
@@ -232,3 +250,5 @@ def _make_file_system(image: Path) -> None:
             f"mkfs.btrfs failed to create the volume pool: {reason}",
             remedy=f"Check the disk of {image.parent} on that node.",
         )
+    with image.open("rb") as file:
+        os.fsync(file)

@@ -10,7 +10,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.kernel import btrfs
-from pyswarm.agent_runtime.pool.layout import VolumeDirectory, VolumeRecord
+from pyswarm.agent_runtime.pool.layout import VolumeDirectory, VolumeRecord, subvolumes_below
 from pyswarm.agent_runtime.pool.snapshots import check_no_nested_subvolume
 from pyswarm.agent_runtime.volume.copies.switch import missing_copy
 from pyswarm.common.stored_paths import path_exists
@@ -37,6 +37,9 @@ def activate(directory: VolumeDirectory, volume: pb.JobVolume, all_volumes: Iter
     for other in all_volumes:
         if other != directory and other.read_record().name == volume.name:
             retire(other)
+            if other.volume_id == directory.volume_id:  # it was converted, so nothing is sent from there any more
+                for snapshot in subvolumes_below(other.replication):
+                    btrfs.delete_subvolume(snapshot)
     _make_writable(directory.copy(volume.copy_id), desired.limit_bytes)
     directory.write_record(
         VolumeRecord(volume.name, volume.copy_id, desired.epoch, "", desired.limit_bytes, desired.required_bytes)
@@ -61,13 +64,14 @@ def check_sealable(directory: VolumeDirectory, volume: pb.JobVolume) -> None:
     check_no_nested_subvolume(volume.name, directory.active_copy())
 
 
-def seal(directory: VolumeDirectory, operation_id: str) -> None:
+def seal(directory: VolumeDirectory, operation_id: str, *, is_sent: bool = True) -> None:
+    """With `is_sent`, also take the final snapshot for the destination to pull."""
     record, copy, final = directory.read_record(), directory.active_copy(), directory.final_snapshot(operation_id)
     if record.sealed_by != operation_id:
         btrfs.delete_subvolume(final)  # a final snapshot from an earlier epoch lacks the later writes
         directory.write_record(replace(record, sealed_by=operation_id))
     btrfs.set_limit(copy, 0)  # a subvolume at its limit cannot even change its flags
-    if not path_exists(final):
+    if is_sent and not path_exists(final):
         btrfs.snapshot(copy, final, read_only=True)
     btrfs.set_read_only(copy, True)
 

@@ -6,6 +6,10 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm.agent_runtime.components import RuntimeComponents
+from pyswarm.agent_runtime.pool.devices.jobs import DeviceJobs
+from pyswarm.agent_runtime.pool.devices.reconciler import DeviceReconciler
+from pyswarm.agent_runtime.pool.devices.reports import DeviceReports
+from pyswarm.agent_runtime.pool.devices.users import DeviceUsers
 from pyswarm.agent_runtime.pool.jobs import PoolJobs
 from pyswarm.agent_runtime.pool.pool import Pool
 from pyswarm.agent_runtime.pool.replication.jobs import ReplicationJobs
@@ -17,8 +21,14 @@ from pyswarm.agent_runtime.volume.exclusion import ContainerExclusion
 from pyswarm.agent_runtime.volume.freeze import VolumeFreezer
 from pyswarm.agent_runtime.volume.merge.merger import FolderMerger
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import path_exists
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.paths import DEVICES_DIRECTORY
 from pyswarm.proto.v1 import runtime_pb2, volume_jobs_pb2_grpc
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
+
+log = get_logger(__name__)
 
 
 class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
@@ -27,6 +37,9 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
         self._restic_cache = restic_cache
 
     async def RunVolumeJob(self, request: pb.VolumeJob, _context: Any) -> pb.VolumeJobResult:
+        is_in_pool = any(volume.HasField("pool") for volume in request.volumes)
+        if has_devices := self._has_devices() and is_in_pool:
+            await self._device_jobs.before(request)
         match request.action:
             case pb.VolumeJob.BACKUP:
                 result = await self._backups.backup(request)
@@ -36,15 +49,31 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
                 result = await self._backups.fetch(request)
             case pb.VolumeJob.PROMOTE | pb.VolumeJob.DROP_REPLICA:
                 result = await self.replication.run(request)
-            case _ if any(volume.HasField("pool") for volume in request.volumes):
+            case _ if is_in_pool:
                 result = await self._pool_jobs.run(request)
             case _:
                 result = await self._jobs.run(request)
+        if has_devices:
+            await self._device_jobs.after(request)
         result.job_id = request.id
         return result
 
     async def InspectPool(self, _request: pb.InspectPoolRequest, _context: Any) -> pb.PoolReport:
-        return await self.replication.report() if self._parts.pool_mounts.has_pool() else pb.PoolReport()
+        report = await self.replication.report() if self._parts.pool_mounts.has_pool() else pb.PoolReport()
+        if self._has_devices() and not report.error:
+            await self._device_reports.add_to(report)
+        return report
+
+    async def ReconcileDevice(self, request: pb.ReconcileDeviceRequest, _context: Any) -> pb.ReconcileDeviceResponse:
+        return await self._reconciler.reconcile(request)
+
+    async def stop_devices(self) -> None:
+        """Stop all devices for a shutdown. That kills the containers of a suspended one, which cannot exit."""
+        for device in self.pool.devices.all() if self._has_devices() else ():
+            try:
+                await self._reconciler.stop(device)
+            except SwarmError as error:
+                log.error("failed to stop a volume's device", reason=error.message)
 
     async def MergeFolders(
         self, request: runtime_pb2.MergeFoldersRequest, _context: Any
@@ -91,11 +120,30 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
     def replication(self) -> ReplicationJobs:
         return ReplicationJobs(self.pool, self.snapshotter)
 
+    def _has_devices(self) -> bool:
+        return path_exists(self._parts.paths.runtime / DEVICES_DIRECTORY)
+
+    @cached_property
+    def _exclusion(self) -> ContainerExclusion:
+        return ContainerExclusion(self._parts.volumes, self._parts.inventory, self._parts.launcher)
+
     @cached_property
     def _pool_jobs(self) -> PoolJobs:
+        return PoolJobs(self.pool, self.snapshotter, self._parts.volumes, self._exclusion)
+
+    @cached_property
+    def _reconciler(self) -> DeviceReconciler:
         parts = self._parts
-        exclusion = ContainerExclusion(parts.volumes, parts.inventory, parts.launcher)
-        return PoolJobs(self.pool, self.snapshotter, parts.volumes, exclusion)
+        users = DeviceUsers(parts.inventory, parts.cgroups, self._exclusion, Path(parts.host.pool_links))
+        return DeviceReconciler(self.pool.devices, users, self.pool.tasks)
+
+    @cached_property
+    def _device_jobs(self) -> DeviceJobs:
+        return DeviceJobs(self.pool, self._reconciler)
+
+    @cached_property
+    def _device_reports(self) -> DeviceReports:
+        return DeviceReports(self.pool.devices, self._reconciler, self.pool.tasks)
 
     @cached_property
     def _freezer(self) -> VolumeFreezer:

@@ -10,7 +10,7 @@ from lib.builders import FakeClock
 
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.pool.jobs import PoolJobs
-from pyswarm.agent_runtime.pool.pool import Pool
+from pyswarm.agent_runtime.pool.pool import node_pool
 from pyswarm.agent_runtime.pool.snapshots import Snapshotter
 from pyswarm.agent_runtime.pool.storage import PoolFile
 from pyswarm.agent_runtime.volume.exclusion import ContainerExclusion
@@ -47,7 +47,7 @@ class PoolNode:
         self._start()
 
     def _start(self) -> None:
-        self.pool = Pool(PoolFile(self.directory), self._tasks)
+        self.pool = node_pool(self.directory, "", self._tasks)
         self.snapshotter = Snapshotter(self.pool, self.frozen, freeze_seconds_max=600)
         no_launcher: Any = None
         exclusion = ContainerExclusion(self.local, Inventory(FakeClock()), no_launcher)

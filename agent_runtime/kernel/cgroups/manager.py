@@ -324,16 +324,16 @@ class Cgroups:
             with suppress(ProcessLookupError):
                 os.kill(pid, 9)
 
-    def freeze(self, name: str, *, frozen: bool) -> None:
-        """Freeze or thaw all processes of the container, and wait until that is complete.
+    def freeze(self, name: str, *, frozen: bool, wait: bool = True) -> None:
+        """Freeze or thaw all processes of the container, and with `wait`, return only once that is complete.
 
         Raises FileNotFoundError when the cgroup is gone, OSError, TimeoutError.
         """
         with _enodev_as_not_found():
             if self.layout.unified:
-                _freeze_v2(self.layout.unified / self.path_of(name), frozen=frozen)
+                _freeze_v2(self.layout.unified / self.path_of(name), frozen=frozen, wait=wait)
             else:
-                _freeze_v1(self.layout.v1["freezer"] / self.path_of(name), frozen=frozen)
+                _freeze_v1(self.layout.v1["freezer"] / self.path_of(name), frozen=frozen, wait=wait)
 
     def is_frozen(self, name: str) -> bool:
         """Return whether the container's cgroup is set to frozen; False if it is gone."""
@@ -450,25 +450,25 @@ def _remove_directory(directory: Path, deadline: float) -> None:
         pause = min(pause * 2, 0.05)
 
 
-def _freeze_v2(directory: Path, *, frozen: bool) -> None:
+def _freeze_v2(directory: Path, *, frozen: bool, wait: bool) -> None:
     deadline = time.monotonic() + _FREEZE_SECONDS
     with (directory / "cgroup.events").open("rb") as events:
         poll = select.poll()
         poll.register(events, select.POLLPRI)
         (directory / "cgroup.freeze").write_text("1" if frozen else "0")
-        while counter(events.read(), b"frozen") != frozen:
+        while wait and counter(events.read(), b"frozen") != frozen:
             if not poll.poll(max(0.0, deadline - time.monotonic()) * 1000):
                 raise TimeoutError(f"the processes did not freeze within {_FREEZE_SECONDS:.0f} s")
             events.seek(0)
 
 
-def _freeze_v1(directory: Path, *, frozen: bool) -> None:
+def _freeze_v1(directory: Path, *, frozen: bool, wait: bool) -> None:
     deadline = time.monotonic() + _FREEZE_SECONDS
     desired, pause = "FROZEN" if frozen else "THAWED", _FIRST_PAUSE_SECONDS
     state = directory / "freezer.state"
     state.write_text(desired)
     # A v1 hierarchy has no event for the end of a freeze.
-    while state.read_text().strip() != desired:
+    while wait and state.read_text().strip() != desired:
         if time.monotonic() > deadline:
             raise TimeoutError(f"the processes did not freeze within {_FREEZE_SECONDS:.0f} s")
         time.sleep(pause)

@@ -38,5 +38,9 @@ class DrbdState(Struct, frozen=True):
     out_of_sync_bytes: int = 0
 
     @property
+    def is_consistent(self) -> bool:
+        return self.disk in (Disk.UP_TO_DATE, Disk.CONSISTENT, Disk.OUTDATED)
+
+    @property
     def is_in_sync(self) -> bool:
         return self.connection is Connection.CONNECTED and self.disk is self.peer_disk is Disk.UP_TO_DATE

@@ -50,7 +50,7 @@ class SnapshotStreams:
         directory = await pool.volume(transfer.volume)
         # The size of an incremental stream is unknown, so the pool's monitor grows the pool as the data arrives.
         await pool.ensure_space(max(_FREE_BYTES_MIN, 0 if transfer.parent_uuid else transfer.size_bytes))
-        async with pool.scratch() as scratch:
+        async with pool.scratch(directory) as scratch:
             target = await pool.on_disk(action, _prepare, scratch, directory, transfer.parent_uuid)
             try:
                 async with _running_btrfs(transfer, "receive", "--chroot", "-e", target):

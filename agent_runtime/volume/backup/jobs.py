@@ -183,7 +183,7 @@ class VolumeBackups:
             path = await asyncio.to_thread(layout.local_directory, self._volumes, volume.name)
             return _Source(volume.name, path, restic, keep, None)
         directory = await self._pool.volume(volume)
-        path = await cleanup.enter_async_context(self._pool.scratch())
+        path = await cleanup.enter_async_context(self._pool.scratch(directory))
         await self._pool.on_disk(f"back up volume {volume.name}", layout.write_cluster_record, path, volume.name)
         return _Source(volume.name, path, restic, keep, directory)
 

@@ -121,7 +121,7 @@ async def test_quota_maintenance_keeps_the_groups_of_existing_volumes(tmp_path: 
 
 async def test_a_dedicated_pool_must_be_mounted_and_the_only_one(tmp_path: Path) -> None:
     async with open_pool(tmp_path / "disk") as disk, asyncio.TaskGroup() as tasks:
-        pool = Pool(DedicatedPool(disk.pool.root, tmp_path), tasks)
+        pool = Pool(DedicatedPool(disk.pool.root, tmp_path), tasks, devices=tmp_path / "devices")
         assert "not a btrfs mount" in (await pool.report()).error
         disk.pool.storage.mount()
         async with pool.staging(job_volume()) as staging:

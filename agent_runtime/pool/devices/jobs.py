@@ -1,0 +1,102 @@
+"""The parts of volume jobs that retire, promote or delete whole devices. `../jobs.py` then works on their copies.
+
+These take no lock of the pool: a job that holds it may be blocked in a suspended device, which they have to stop.
+"""
+
+from msgspec.structs import replace
+
+from pyswarm.agent_runtime.pool import transitions
+from pyswarm.agent_runtime.pool.devices.device import Device
+from pyswarm.agent_runtime.pool.devices.drbd_state import DrbdState
+from pyswarm.agent_runtime.pool.devices.reconciler import DeviceReconciler
+from pyswarm.agent_runtime.pool.devices.steps import DeviceRecord
+from pyswarm.agent_runtime.pool.pool import Pool
+from pyswarm.common.atomic_file import sync_directory
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.v1 import volume_jobs_pb2 as pb
+
+
+class DeviceJobs:
+    def __init__(self, pool: Pool, reconciler: DeviceReconciler) -> None:
+        self._pool, self._devices = pool, pool.devices
+        self._reconciler = reconciler
+
+    async def before(self, job: pb.VolumeJob) -> None:
+        for volume in job.volumes:
+            if job.action == pb.VolumeJob.ACTIVATE and volume.pool.source_device_id:
+                await self._promote(volume)
+            for device in self._devices.of_volume(volume.pool.volume_id):
+                assert device.record is not None, "it is listed"
+                active_id = device.record.active_copy_id
+                is_standby = not device.is_local() and not active_id
+                if (
+                    job.action == pb.VolumeJob.RETIRE
+                    and active_id == volume.copy_id
+                    and device.id != volume.pool.device_id
+                ):
+                    await self._make_local(device, replace(device.record, active_copy_id="", is_new=False))
+                elif (
+                    job.action == pb.VolumeJob.DESTROY
+                    or (job.action == pb.VolumeJob.DISCARD and is_standby and device.id == volume.copy_id)
+                    or (job.action == pb.VolumeJob.DROP_REPLICA and is_standby and not volume.pool.device_id)
+                ):
+                    await self._erase(device)
+
+    async def after(self, job: pb.VolumeJob) -> None:
+        """Delete the local devices that a DISCARD job has emptied."""
+        for volume in job.volumes if job.action == pb.VolumeJob.DISCARD else ():
+            for device in filter(Device.is_local, self._devices.of_volume(volume.pool.volume_id)):
+                if await self._pool.on_disk(f"read volume {volume.name}", _is_empty, device):
+                    await self._erase(device)
+
+    async def _promote(self, volume: pb.JobVolume) -> None:
+        """Turn a device that may be behind into the job's new one. Renaming its directory is the last step."""
+        action = f"promote the standby of volume {volume.name}"
+        source, device = map(self._devices.get, (volume.pool.source_device_id, volume.pool.device_id))
+        if device.record is not None:
+            return
+        if source.record is None or not await self._pool.on_disk(action, _is_consistent, source):
+            raise FailedPrecondition(
+                f"this node has no complete copy of volume {volume.name}",
+                remedy=f"Run `pyswarm volume cancel {volume.name}`, then bring its node back or restore a backup.",
+            )
+        await self._make_local(source, DeviceRecord(volume.pool.volume_id, volume.name, is_new=True))
+        await self._pool.on_disk(action, _rename, source, device, volume.copy_id)
+        self._devices.forget(source)
+        self._devices.forget(device)
+
+    async def _make_local(self, device: Device, record: DeviceRecord) -> None:
+        await self._reconciler.stop(device)
+        await self._pool.on_disk(f"retire volume {record.name}", device.make_local)
+        await self._pool.on_disk(f"retire volume {record.name}", device.write_record, record)
+
+    async def _erase(self, device: Device) -> None:
+        await self._reconciler.stop(device)
+        await self._pool.on_disk("delete a volume's device", device.erase)
+        self._devices.forget(device)
+
+
+def _is_empty(device: Device) -> bool:
+    device.mount_if_local()
+    return not device.directory.copy_ids() and not device.directory.snapshot_ids()
+
+
+def _is_consistent(device: Device) -> bool:
+    """Disconnect first, so that no resynchronization begins after the answer."""
+    if device.is_local():
+        return True
+    drbd = device.drbd()
+    if drbd.state() is None:
+        drbd.attach(device.data, device.metadata)
+    drbd.disconnect()
+    return (drbd.state() or DrbdState()).is_consistent
+
+
+def _rename(source: Device, device: Device, copy_id: str) -> None:
+    source.mount_if_local()
+    if not (directory := source.directory).copy(copy_id).exists():
+        directory.active_copy().rename(directory.copy(copy_id))
+    transitions.retire(directory)
+    source.unmount()
+    source.path.rename(device.path)
+    sync_directory(device.path.parent)
