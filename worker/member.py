@@ -14,6 +14,7 @@ from pyswarm.common import log as logging
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.node.data_root import has_pool_files
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.node_config.schema import NodeSettings
@@ -22,7 +23,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.paths import POOL_FILE, NodePaths
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
 from pyswarm.proto.v1.usage_pb2 import RestartingContainer
 from pyswarm.worker.agent.agent import Agent
@@ -116,12 +117,11 @@ class NativeMember:
         self._volume_jobs = NodeVolumeJobs(
             runtime=runtime.channel,
             listener=listener,
-            certificates=paths.certificates,
+            paths=paths,
             managers=pool,
-            run_directory=paths.run,
             pull_image=lambda image: self._agent.images.for_task(image),
         )
-        if settings.volumes_pool or (paths.runtime / POOL_FILE).exists():
+        if settings.volumes_pool or has_pool_files(paths.runtime):
             self._volume_jobs.start_pool_reports()
         required_volumes = RequiredVolumes(paths)
         self._floating = AssignedFloatingAddress(paths)
@@ -221,9 +221,12 @@ class NativeMember:
         """Leave the cluster: notify the managers if they are reachable, and clean up locally in any case."""
         self._floating.leave()
         await self._member.announce_leave(self._leave_raft)
+        self._volume_jobs.assigned.keep_only({})
+        await self._volume_jobs.remove_tunnel()
         await self._agent.remove_everything()
 
     async def end_tasks(self) -> None:
+        self._volume_jobs.begin_shutdown()
         await self._member.end_tasks()
         await self._volume_jobs.serve_last_rounds()
 

@@ -19,6 +19,7 @@ from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.runtime.port import RuntimePort
 from pyswarm.worker.secrets.files import SecretFiles
+from pyswarm.worker.volumes.sync.tunnel import SyncTunnel
 from pyswarm.worker.volumes.task_volumes import TaskVolumes
 
 
@@ -42,6 +43,7 @@ async def _remove(paths: NodePaths) -> dict[str, Any]:
     settings = load_startup_settings(paths, component="remains")
     runtime, network = RuntimeClient(paths.runtime_socket), Networks(paths, settings, DataPath())
     try:
+        await SyncTunnel(paths, 0).keep_only(())
         secrets, volumes = SecretFiles(paths.run / "secrets"), TaskVolumes(paths.task_volumes)
         return {"containers": await remove_task_leftovers(runtime, network, secrets, volumes)}
     finally:

@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, NoReturn, TypeVar
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import ManagerPool
 from pyswarm.proto.errors import Unavailable, Unreachable
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 from pyswarm.worker.peer_listener import PeerListener
@@ -16,9 +16,11 @@ from pyswarm.worker.volumes.jobs import LatestJob, is_pool_job
 from pyswarm.worker.volumes.peer_servicer import VolumePeerServicer
 from pyswarm.worker.volumes.receiver import VolumeReceiver
 from pyswarm.worker.volumes.replication.pipes import SnapshotPipes
-from pyswarm.worker.volumes.replication.puller import SnapshotPuller
+from pyswarm.worker.volumes.replication.puller import SnapshotPuller, pull_images
 from pyswarm.worker.volumes.replication.reporter import SEND_SECONDS_MAX, PoolReporter
 from pyswarm.worker.volumes.replication.source import SnapshotSource
+from pyswarm.worker.volumes.sync.jobs import ARBITRATION_SECONDS, SyncJobs
+from pyswarm.worker.volumes.sync.tunnel import SyncTunnel
 
 log = get_logger(__name__)
 
@@ -39,24 +41,28 @@ class JobActions:
         *,
         runtime: Any,
         listener: PeerListener,
-        certificates: Path,
+        paths: NodePaths,
         managers: ManagerPool,
-        run_directory: Path,
         pull_image: Callable[[str], Awaitable[object]],
     ) -> None:
         self._runtime: pb_grpc.VolumeDataAsyncStub = pb_grpc.VolumeDataStub(runtime)
         self._listener = listener
-        self._certificates = certificates
+        self._certificates = paths.certificates
         self._managers = managers
         self._pull_image = pull_image
         self._served_jobs: dict[str, pb.VolumeJob] = {}
-        pipes = SnapshotPipes(self._runtime, run_directory)
-        self.reporter = PoolReporter(
-            self._runtime, lambda report: self.reports().ReportPool(report, timeout=SEND_SECONDS_MAX)
+        pipes = SnapshotPipes(self._runtime, paths.run)
+        self.reporter = PoolReporter(self._runtime, self._send_pool_report)
+        self.tunnel = SyncTunnel(paths, listener.port)
+        self.sync = SyncJobs(
+            self._runtime,
+            lambda request: self.reports().ArbitrateDevice(request, timeout=ARBITRATION_SECONDS),
+            self.reporter,
+            self.tunnel,
         )
         self.source = SnapshotSource(self._runtime, pipes, listener)
         self._puller = SnapshotPuller(
-            self._runtime, pipes, self.reporter, certificates=certificates, port=listener.port
+            self._runtime, pipes, self.reporter, certificates=paths.certificates, port=listener.port
         )
         self.servicer = VolumePeerServicer(runtime, self._served_jobs, self.source)
 
@@ -72,6 +78,12 @@ class JobActions:
                     await self.source.serve(latest)
                 case pb.VolumeJob.REPLICATE:
                     await self._puller.replicate(latest)
+                case pb.VolumeJob.SYNC:
+                    await self.sync.follow(latest)
+                case pb.VolumeJob.PRECOPY if job.volumes[0].pool.device_id:
+                    await pull_images(latest, self._pull_image)
+                    await self.sync.wait_until_in_sync(job)
+                    return pb.VolumeJobResult()
                 case pb.VolumeJob.PRECOPY:
                     return await self._puller.precopy(latest, self._pull_image)
                 case pb.VolumeJob.RECEIVE:
@@ -88,6 +100,10 @@ class JobActions:
         if job.action == pb.VolumeJob.DROP_REPLICA:
             self.reporter.report_soon()
         return result
+
+    async def _send_pool_report(self, report: pb.PoolReport) -> None:
+        await self.sync.close_unused_links(report)
+        await self.reports().ReportPool(report, timeout=SEND_SECONDS_MAX)
 
     async def _serve(self, job: pb.VolumeJob) -> NoReturn:
         """Serve until cancelled."""

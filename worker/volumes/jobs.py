@@ -97,6 +97,6 @@ def is_pool_job(job: pb.VolumeJob) -> bool:
 
 
 def _locked_names(job: pb.VolumeJob) -> set[str]:
-    """Return the volumes to lock. A cluster volume's SERVE and REPLICATE jobs never end, so they lock nothing."""
-    is_continuous = job.action in (pb.VolumeJob.SERVE, pb.VolumeJob.REPLICATE) and is_pool_job(job)
+    """Return the volumes to lock. A cluster volume's SERVE, REPLICATE and SYNC never end, and lock nothing."""
+    is_continuous = job.action in (pb.VolumeJob.SERVE, pb.VolumeJob.REPLICATE, pb.VolumeJob.SYNC) and is_pool_job(job)
     return set() if is_continuous else {volume.name for volume in job.volumes}

@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import cached_property
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from pyswarm.common.rpc.client import ManagerPool
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.worker.peer_listener import PeerListener
 from pyswarm.worker.volumes.jobs import LatestJob, VolumeJobs, is_pool_job
@@ -16,24 +16,22 @@ if TYPE_CHECKING:
 
 
 class NodeVolumeJobs:
-    """`runtime` is a channel to the node's runtime, which can also open files in `run_directory`."""
+    """`runtime` is a channel to the node's runtime, which can also open files in `paths.run`."""
 
     def __init__(
         self,
         *,
         runtime: Any,
         listener: PeerListener,
-        certificates: Path,
+        paths: NodePaths,
         managers: ManagerPool,
-        run_directory: Path,
         pull_image: Callable[[str], Awaitable[object]],
     ) -> None:
         self.assigned = VolumeJobs(self._perform, lambda result: self._actions.reports().ReportVolumeJob(result))
         self._runtime = runtime
         self._listener = listener
-        self._certificates = certificates
+        self._paths = paths
         self._managers = managers
-        self._run_directory = run_directory
         self._pull_image = pull_image
         self._uses_pool = asyncio.Event()
         listener.register(lambda server: self._actions.servicer.add_to(server))
@@ -48,6 +46,15 @@ class NodeVolumeJobs:
     def start_pool_reports(self) -> None:
         """Call if the node has a pool or should have one: an empty report tells the leader that a copy is missing."""
         self._uses_pool.set()
+
+    def begin_shutdown(self) -> None:
+        """Have suspended devices stopped, because their tasks could not exit."""
+        if self._uses_pool.is_set():
+            self._actions.sync.is_shutting_down = True
+
+    async def remove_tunnel(self) -> None:
+        if self._uses_pool.is_set():
+            await self._actions.tunnel.keep_only(())
 
     async def serve_last_rounds(self) -> None:
         if self._uses_pool.is_set():
@@ -65,8 +72,7 @@ class NodeVolumeJobs:
         return JobActions(
             runtime=self._runtime,
             listener=self._listener,
-            certificates=self._certificates,
+            paths=self._paths,
             managers=self._managers,
-            run_directory=self._run_directory,
             pull_image=self._pull_image,
         )

@@ -15,10 +15,11 @@ from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clients.pool_volumes import active_pool_volumes, check_may_leave
+from pyswarm.common.node.data_root import has_pool_files
 from pyswarm.common.node.kept_volumes import read_kept_volumes
 from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.paths import POOL_FILE, NodePaths
+from pyswarm.proto.paths import NodePaths
 
 
 @click.command(cls=Command, help="Leave the cluster. Images and standalone containers are kept.")
@@ -97,5 +98,4 @@ async def _cluster_volumes(settings: Settings, *, force: bool) -> Sequence[str]:
 
 
 def _may_have_volume_pool(paths: NodePaths) -> bool:
-    # Unlike `Path.exists`, this does not raise for a user who may not read the directory.
-    return is_served(paths.runtime_socket) or os.access(paths.runtime / POOL_FILE, os.F_OK)
+    return is_served(paths.runtime_socket) or has_pool_files(paths.runtime)

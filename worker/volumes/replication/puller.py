@@ -42,6 +42,11 @@ def is_precopy_done(round_seconds: Sequence[float]) -> bool:
     return round_seconds[-1] < SHORT_ROUND_SECONDS or has_stopped_shrinking or len(round_seconds) >= PRECOPY_ROUNDS_MAX
 
 
+async def pull_images(latest: LatestJob, pull_image: Callable[[str], Awaitable[object]]) -> None:
+    for image in latest().images:
+        await _with_retries(f"pull image {image}", partial(pull_image, image), Unavailable)
+
+
 class SnapshotPuller:
     def __init__(
         self,
@@ -94,13 +99,9 @@ class SnapshotPuller:
             await self._pull(latest, rounds)
             return now() - began_at
 
-        async def pull_images() -> None:
-            for image in latest().images:
-                await _with_retries(f"pull image {image}", partial(pull_image, image), Unavailable)
-
         try:
             async with asyncio.TaskGroup() as group:
-                group.create_task(pull_images(), name="precopy-images")
+                group.create_task(pull_images(latest, pull_image), name="precopy-images")
                 round_seconds = [await self._with_peer(latest, timed_round)]
                 copied_at = now()
         except ExceptionGroup as errors:
