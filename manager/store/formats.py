@@ -123,6 +123,8 @@ SINCE: Final[Mapping[str, int]] = {
     "ClusterImage.orphaned_since": 5,
     "SyncDevice": 5,
     "ClusterVolume.device": 5,
+    "ClusterVolume.conversion_error": 5,
+    "OperationVolume.source_device_id": 5,
     "OperationVolume.new_device": 5,
     "OperationVolume.old_device": 5,
     "VolumeCopy.device_id": 5,

@@ -54,5 +54,9 @@ def _changes_peer(event: Event) -> bool:
     old, new = event.old, event.object
     if not isinstance(new, Node):
         return False
-    has_changed = isinstance(old, Node) and (old.status.addr, old.status.state) != (new.status.addr, new.status.state)
+    has_changed = isinstance(old, Node) and _peer_facts(old) != _peer_facts(new)
     return has_changed or event.action == "delete"
+
+
+def _peer_facts(node: Node) -> object:
+    return node.status.addr, node.status.state, node.number, node.description.data_path, node.description.features

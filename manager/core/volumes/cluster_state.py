@@ -23,6 +23,8 @@ SNAPSHOTS_MAX: Final = 16
 
 SCHEDULE_REASON: Final = "schedule"
 """The `reason` of the operation that takes a scheduled snapshot."""
+AUTOMATIC_REASON: Final = "automatic"
+"""The `reason` of a failover that the leader has started."""
 
 
 def find_cluster_volume(snapshot: Snapshot, name: str) -> ManagedVolume | None:
@@ -36,6 +38,12 @@ def cluster_of(volume: ManagedVolume) -> ClusterVolume:
 
 def with_cluster(volume: ManagedVolume, **fields: Any) -> ManagedVolume:
     return replace(volume, cluster=replace(cluster_of(volume), **fields))
+
+
+def with_device(volume: ManagedVolume, **fields: Any) -> ManagedVolume:
+    device = cluster_of(volume).device
+    assert device is not None, "the caller handles only volumes in a device"
+    return with_cluster(volume, device=replace(device, **fields))
 
 
 def check_options_storable(snapshot: Snapshot, options: Mapping[str, str]) -> None:
@@ -119,6 +127,8 @@ def without_snapshot(snapshot: Snapshot, volume: ManagedVolume, discarded: Volum
     """Remove a snapshot and add deletion jobs. For a scheduled one, skip nodes that were down when it was taken."""
     cluster = cluster_of(volume)
     volume = with_cluster(volume, snapshots=tuple(snap for snap in cluster.snapshots if snap != discarded))
+    if cluster.device is not None:
+        return with_job(volume, PoolAction.DISCARD, "", discarded.id)
     for node in filter(None, map(snapshot.node, (volume.node_id, cluster.standby_node_id, *cluster.replica_node_ids))):
         if not (discarded.is_scheduled and is_lost(node) and node.status.changed_at < discarded.created_at):
             volume = with_job(volume, PoolAction.DISCARD, node.id, discarded.id)
@@ -137,6 +147,9 @@ def with_standby(volume: ManagedVolume, node_id: str, *, now: float) -> ManagedV
     previous_id = cluster_of(volume).standby_node_id
     if node_id == previous_id:
         return volume
+    if (device := cluster_of(volume).device) is not None:
+        volume = with_device(volume, is_in_sync=False, counter=device.counter + 1)
+        volume = with_device(volume, standby_node_id=node_id, paired_at=now)
     return with_replicas(with_cluster(volume, standby_node_id=node_id, standby_since=now), previous_id)
 
 

@@ -192,12 +192,16 @@ def _standby_source(snapshot: Snapshot, volume: ManagedVolume, standby_at: float
     node = None if volume.cluster is None else snapshot.node(volume.cluster.standby_node_id)
     if node is None and standby_at is None:
         return
-    if standby_at is None:
+    if (device := cluster_of(volume).device) is not None and device.is_in_sync:
+        standby_at = _LATEST
+    elif standby_at is None:
         is_recorded = can_store(snapshot, "ClusterVolume.replicated_at")
         standby_at = cluster_of(volume).replicated_at if is_recorded else _LATEST
     elif node is None or is_lost(node):
         node = None  # the report came from a previous standby
     advice = f"`pyswarm volume failover {volume.name}` continues from the standby"
+    if device is not None:
+        advice += ", which was in sync" if device.is_in_sync else ", without the writes that it has missed"
     if node is None or not is_lost(node):
         is_new = standby_at <= cluster_of(volume).standby_since  # if so, the time belongs to a previous standby
         yield DataSource(SourceKind.STANDBY, standby_at, f"{advice}, if that is complete" if is_new else advice)

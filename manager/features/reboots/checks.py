@@ -212,6 +212,8 @@ def _has_stale_standby(snapshot: Snapshot, volume: ManagedVolume, pools: PoolRep
         return False
     if is_lost(snapshot.node(volume.node_id)) or is_lost(snapshot.node(cluster.standby_node_id)):
         return False
+    if cluster.device is not None:
+        return not cluster.device.is_in_sync
     interval_seconds = cluster_options(cluster.options).standby_seconds
     if not interval_seconds:
         return False  # it is replicated only as a part of a set, with the volume that asks for it

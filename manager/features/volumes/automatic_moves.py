@@ -1,7 +1,7 @@
 """Start the moves of cluster volumes that a drain, `service rebalance` or changed constraints call for (pure).
 
-The tasks keep running meanwhile (orchestrator/moves/volume_moves.py). A volume whose node is down is not moved,
-because failover is manual.
+The tasks keep running meanwhile (orchestrator/moves/volume_moves.py). A volume whose node is down is not moved:
+that is a failover.
 """
 
 import hashlib

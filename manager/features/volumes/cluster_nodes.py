@@ -17,9 +17,10 @@ from pyswarm.manager.core.scheduler.mounts.cluster_placement import local_data_n
 from pyswarm.manager.core.scheduler.mounts.placement import VolumeNode, unready_state
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
-from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
-from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, VolumeUser
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, VolumeUser, is_created
 from pyswarm.manager.core.volumes.locations import VolumeLocations
+from pyswarm.manager.features.volumes.cluster.sync_nodes import needs_device, sync_refusal
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Task, revision_id
@@ -106,6 +107,10 @@ class ClusterNodes:
             return f"is {node.status.state.name.lower()}"
         if CLUSTER_VOLUMES not in node.description.features:
             return "cannot have cluster volumes: it needs btrfs-progs, btrfs in its kernel, and this version's runtime"
+        if any(map(needs_device, volumes)) and (reason := sync_refusal(self._snapshot, node)):
+            return reason
+        if len({cluster_of(volume).device is None for volume in volumes if is_created(volume)}) > 1:
+            return "cannot take volumes of which only some are converted to `standby: sync`"
         for volume in volumes:
             if any(copy.node_id == node.id and copy.state is CopyState.RETIRING for copy in volume.copies):
                 return f"has yet to take its earlier copy of volume {volume.name} out of use"
@@ -171,8 +176,9 @@ class ClusterNodes:
         total = 0
         for volume in volumes:
             assert volume.cluster is not None, "only cluster volumes get here"
-            used_bytes = self._used_bytes.get(volume.id, 0)
-            total += max(used_bytes, cluster_options(volume.cluster.options).required_bytes)
+            options, device = cluster_options(volume.cluster.options), volume.cluster.device
+            used_bytes = self._used_bytes.get(volume.id, 0) if device is None else device.size_bytes
+            total += max(used_bytes, options.limit_bytes if options.is_sync else options.required_bytes)
             total -= used_bytes if node_id in (volume.node_id, volume.cluster.standby_node_id) else 0
         return total
 

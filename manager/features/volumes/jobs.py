@@ -13,6 +13,7 @@ from pyswarm.common.rules.agent_features import VOLUME_JOBS
 from pyswarm.common.values.keep_policy import DEFAULT_KEEP
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.volumes.cluster_state import is_cluster_operation
+from pyswarm.manager.features.volumes.cluster.arbitration import sync_jobs
 from pyswarm.manager.features.volumes.cluster.jobs import (
     PoolJob,
     operation_actions,
@@ -66,7 +67,8 @@ def encoded_jobs_on(snapshot: Snapshot, node_id: str) -> dict[str, bytes]:
 
 def jobs_on(snapshot: Snapshot, node_id: str) -> tuple[pb.VolumeJob, ...]:
     """Return the node's jobs as they are sent to it, with credentials and passwords."""
-    return (*(_message(snapshot, job) for job in assigned_jobs(snapshot, node_id)), *standby_jobs(snapshot, node_id))
+    assigned = (_message(snapshot, job) for job in assigned_jobs(snapshot, node_id))
+    return (*assigned, *standby_jobs(snapshot, node_id), *sync_jobs(snapshot, node_id))
 
 
 def assigned_jobs(snapshot: Snapshot, node_id: str) -> Iterator[OperationJob | CleanupJob | PoolJob]:
@@ -190,6 +192,8 @@ def _cleanup_message(job: CleanupJob) -> pb.VolumeJob:
     if job.volume.cluster is not None:
         entry.copy_id = entry.copy_id or job.volume.cluster.copy_id
         entry.pool.CopyFrom(pool_volume(job.volume))
+        if job.copy is not None and job.copy.device_id != entry.pool.device_id:
+            entry.pool.device_id = ""
     return message
 
 
@@ -207,7 +211,13 @@ def _operation_message(snapshot: Snapshot, job: OperationJob) -> pb.VolumeJob:
         if (record := snapshot.find(ManagedVolume, volume.volume_id)) is not None and record.cluster is not None:
             entry.pool.CopyFrom(pool_volume(record))
             entry.pool.source_volume_id, entry.pool.is_conversion = volume.source_volume_id, volume.is_conversion
-            if action == pb.VolumeJob.PROMOTE:
+            if action in (pb.VolumeJob.CREATE, pb.VolumeJob.FETCH):
+                entry.pool.device_id = "" if volume.new_device is None else volume.new_device.id
+            if action == pb.VolumeJob.CREATE:
+                entry.source_copy_id = volume.old_copy_id
+            elif action == pb.VolumeJob.ACTIVATE:
+                entry.pool.source_device_id = volume.source_device_id
+            elif action == pb.VolumeJob.PROMOTE:
                 entry.pool.epoch = max(record.cluster.epoch, record.cluster.highest_epoch)
     if action == pb.VolumeJob.PRECOPY:
         message.images.extend(operation.images)

@@ -13,11 +13,13 @@ from pyswarm.common.clock import Clock, JumpDetector
 from pyswarm.common.entropy import Entropy
 from pyswarm.manager.core.leader.failures import LoopFailures
 from pyswarm.manager.core.leader.steps import Tenure, commit
+from pyswarm.manager.core.volumes.cluster_state import is_settled
 from pyswarm.manager.features.volumes.automatic_moves import plan_automatic_moves
 from pyswarm.manager.features.volumes.cluster.housekeeping import maintain_volume
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.snapshots import plan_snapshots
 from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
+from pyswarm.manager.features.volumes.cluster.takeovers import plan_conversion, plan_failover
 from pyswarm.manager.features.volumes.provisioning import plan_provisioning
 from pyswarm.manager.features.volumes.schedule import plan_schedule
 from pyswarm.manager.features.volumes.transitions import (
@@ -85,14 +87,19 @@ class VolumeLoop:
         return max(0.0, min(delays))
 
     async def _place(self) -> float:
-        """Start the creation and the automatic moves of cluster volumes."""
+        """Start the failovers, creations, conversions and automatic moves of cluster volumes."""
         inputs: dict[str, Any] = {
             "new_id": self._entropy.new_id,
             "isolate": self._failures.isolate,
             "available_bytes": self._pools.available_bytes(),
             "used_bytes": self._pools.used_bytes(self._store.view),
         }
-        delay_seconds = await self._commit(partial(plan_provisioning, pools=self._pools, **inputs))
+        starting: dict[str, Any] = {"new_id": self._entropy.new_id, "isolate": self._failures.isolate}
+        delay_seconds = min(
+            await self._commit(partial(plan_failover, pools=self._pools, **starting)),
+            await self._commit(partial(plan_provisioning, pools=self._pools, **inputs)),
+            await self._commit(partial(plan_conversion, **starting)),
+        )
         if self._clock.monotonic() >= self._moves_at:
             decide = partial(plan_automatic_moves, **inputs)
             self._moves_at = min(NODE_POLL_SECONDS, await self._commit(decide)) + self._clock.monotonic()
@@ -125,6 +132,10 @@ class VolumeLoop:
 
 
 def _standby_options(snapshot: Snapshot) -> dict[str, str]:
-    """Return the `standby` options by volume id. A change triggers housekeeping at once."""
+    """Return the `standby` options by volume id. A change, or a device that becomes usable, triggers housekeeping."""
     volumes = snapshot.all(ManagedVolume)
-    return {vol.id: option for vol in volumes if vol.cluster and (option := vol.cluster.options.get("standby"))}
+    return {
+        volume.id: f"{option} {is_settled(snapshot, volume)}" if cluster.device else option
+        for volume in volumes
+        if (cluster := volume.cluster) and (option := cluster.options.get("standby"))
+    }

@@ -95,6 +95,11 @@ def new_operation(kind: OperationKind, id: str, volumes: Sequence[ManagedVolume]
     )
 
 
+def comparable_standby(volume: ManagedVolume) -> str:
+    """Return the id of the standby that a verification compares, if any. A synchronous one cannot be mounted."""
+    return "" if volume.cluster is None or volume.cluster.device is not None else volume.cluster.standby_node_id
+
+
 def with_comparison(operation: VolumeOperation, standby_node_id: str) -> VolumeOperation:
     """Return a verification that first compares the standby with the primary."""
     return replace(operation, phase=OperationPhase.FETCHING, destination_node_id=standby_node_id)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.volumes.copies import new_copy, replacement_reason, with_copies, without_copy
-from pyswarm.manager.features.volumes.cluster.phases import after_commit, after_failure
+from pyswarm.manager.features.volumes.cluster.phases import after_commit, after_failure, with_devices_fixed
 from pyswarm.manager.features.volumes.sets import relocated
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -40,7 +40,7 @@ def enter(
 
 def commit(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Plan:
     """Enter ACTIVATING. This write is the commit point: from now on, the new copies hold the volumes' live data."""
-    records = []
+    operation, records = with_devices_fixed(snapshot, operation), []
     for volume, record in records_of(snapshot, operation):
         if record.cluster is not None:
             records.append(after_commit(snapshot, operation, volume, record, now=now))

@@ -8,9 +8,11 @@ is never reused.
 from msgspec.structs import replace
 
 from pyswarm.manager.core.volumes.cluster_state import (
+    cluster_of,
     current_operation,
     is_cluster_operation,
     with_cluster,
+    with_device,
     with_replicas,
     without_expiry,
 )
@@ -56,7 +58,9 @@ def _cancel_deletions(snapshot: Snapshot, volume: ManagedVolume) -> ManagedVolum
     """Withdraw a cluster volume's automatic deletions, which were decided on facts that may no longer hold."""
     if volume.cluster is None or volume.cluster.is_removing:
         return volume
+    if volume.cluster.device is not None:
+        volume = with_device(volume, is_in_sync=False, is_unconfirmed=True)
     operation = current_operation(snapshot, volume)
-    if operation is not None and operation.volumes[0].source_volume_id and not volume.cluster.epoch:
+    if operation is not None and operation.volumes[0].source_volume_id and not cluster_of(volume).epoch:
         volume = with_cluster(volume, conflict="the cluster was restored before this volume had its data")
     return with_replicas(without_expiry(volume), "" if operation is None else operation.destination_node_id)

@@ -5,6 +5,7 @@ from typing import Any
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.identity import current_caller
+from pyswarm.manager.features.volumes.cluster.arbitration import arbitrate
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.reconcile import apply_report
 from pyswarm.manager.features.volumes.results import apply_result
@@ -33,6 +34,14 @@ class VolumeReportsServicer(volume_jobs_pb2_grpc.VolumeReportsServicer):
         if plan.changes:
             log.info("decided", subject=request.job_id, changes=len(plan.changes), why=plan.why)
         return pb.ReportVolumeJobResponse()
+
+    async def ArbitrateDevice(self, request: pb.ArbitrationRequest, _context: Any) -> pb.ArbitrationResponse:
+        node_id = current_caller().node_id
+        async with self._writer.serialized():
+            _, plan = await self._writer.update(lambda view: arbitrate(view, node_id, request, now=self._clock.now()))
+        if plan.changes:
+            log.info("decided", subject="volumes", changes=len(plan.changes), why=plan.why)
+        return pb.ArbitrationResponse()
 
     async def ReportPool(self, request: pb.PoolReport, _context: Any) -> pb.ReportPoolResponse:
         node_id, now = current_caller().node_id, self._clock.now()

@@ -18,7 +18,13 @@ from pyswarm.manager.features.volumes import lookup
 from pyswarm.manager.features.volumes.cluster import requests as cluster_requests
 from pyswarm.manager.features.volumes.cluster.builders import start_move
 from pyswarm.manager.features.volumes.jobs import MANUAL_BACKUP
-from pyswarm.manager.features.volumes.operations import new_operation, node_refusal, start_changes, with_comparison
+from pyswarm.manager.features.volumes.operations import (
+    comparable_standby,
+    new_operation,
+    node_refusal,
+    start_changes,
+    with_comparison,
+)
 from pyswarm.manager.features.volumes.policies import labelled_volumes, with_policy
 from pyswarm.manager.features.volumes.sets import choose_destination, services_using
 from pyswarm.manager.store.changes import Delete, NewId, Plan, Update
@@ -80,7 +86,7 @@ def back_up(
 
 def verify(snapshot: Snapshot, volume: ManagedVolume, *, now: float, new_id: NewId) -> Plan:
     lookup.check_available(snapshot, [volume])
-    standby_id = "" if volume.cluster is None else volume.cluster.standby_node_id
+    standby_id = comparable_standby(volume)
     backups = lookup.available_backups(snapshot, volume)
     if not backups and not standby_id:
         if volume.backups:

@@ -134,7 +134,8 @@ def _pool_origins(snapshot: Snapshot, volume: ManagedVolume, id: str) -> list[Or
     """Return a cluster volume's matching snapshots, which the standby has too, and in a conflict its own copy."""
     if (cluster := volume.cluster) is None:
         return []
-    node_id = (has_failed_primary(snapshot, volume) and cluster.standby_node_id) or volume.node_id
+    is_on_standby = cluster.device is None and has_failed_primary(snapshot, volume)
+    node_id = (is_on_standby and cluster.standby_node_id) or volume.node_id
     origins = [Origin(snap.id, node_id=node_id) for snap in matching_snapshots(volume, id)]
     if cluster.conflict and cluster.copy_id.startswith(id):
         origins.append(Origin(cluster.copy_id, node_id=volume.node_id))

@@ -25,6 +25,7 @@ from pyswarm.manager.core.volumes.data_sources import (
 )
 from pyswarm.manager.features.volumes import lookup
 from pyswarm.manager.features.volumes.cluster.builders import new_cluster_volume, replacing_operation
+from pyswarm.manager.features.volumes.cluster.sync_nodes import sync_refusal
 from pyswarm.manager.features.volumes.operations import new_operation, operation_volume, start_changes
 from pyswarm.manager.features.volumes.restore_origins import Origin, find_origin, matching_ids, volumes_to_restore
 from pyswarm.manager.features.volumes.sets import (
@@ -157,6 +158,10 @@ def _restore_in_pool(
         else:
             _check_destination(snapshot, volumes, origin, node_id)
     operation = replacing_operation(OperationKind.RESTORE, restored, node_id, now, new_id)
+    if node_id == volume.node_id and all(is_healthy(snapshot, vol) for vol in restored):
+        operation = replace(operation, volumes=tuple(replace(p, new_device=p.old_device) for p in operation.volumes))
+    elif sync_refusal(snapshot, node):  # the data matters more than the option, which is applied when that is possible
+        operation = replace(operation, volumes=tuple(replace(p, new_device=None) for p in operation.volumes))
     source_id = volume.id if new_name else ""
     parts = tuple(
         replace(part, repository=source.repository, backup_id=source.backup_id, source_volume_id=source_id)

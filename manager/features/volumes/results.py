@@ -80,7 +80,7 @@ def apply_result(snapshot: Snapshot, node_id: str, result: pb.VolumeJobResult, *
     if not error:
         return _after_success(snapshot, job, result, now)
     error = f"node {name_of_node(snapshot, node_id)}: {error}"
-    if job.action == pb.VolumeJob.CREATE:
+    if job.action == pb.VolumeJob.CREATE and not operation.is_conversion:
         # The node's next pool report shows whether the cause is an earlier volume of that name.
         records = [with_cluster(record, awaited_node_id=node_id) for _, record in records_of(snapshot, operation)]
         return fail(snapshot, operation, error, remedy, now=now, changed=records)
@@ -115,6 +115,8 @@ def _after_failure(retry: JobRetry, error: str, now: float) -> JobRetry:
 
 
 def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobResult, now: float) -> Plan:
+    if job.action == pb.VolumeJob.SEAL and job.operation.is_switchover:
+        return _commit_unless_refused(snapshot, job.operation, now)
     if job.action == pb.VolumeJob.SEAL:
         return enter(job.operation, OperationPhase.COPYING, now=now)
     if job.action == pb.VolumeJob.PRECOPY:
@@ -136,9 +138,7 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
     if job.action == pb.VolumeJob.SNAPSHOT:
         return after_snapshot(snapshot, operation, now=now)
     if job.action in (pb.VolumeJob.RECEIVE, pb.VolumeJob.CREATE):
-        if conflict := destination_conflict(snapshot, operation):
-            return fail(snapshot, operation, *conflict, now=now)
-        return commit(snapshot, operation, now=now)
+        return _commit_unless_refused(snapshot, operation, now)
     records = [
         _after_repository_job(snapshot, operation, record, results[volume.name], now)
         for volume, record in records_of(snapshot, operation)
@@ -150,6 +150,12 @@ def _after_success(snapshot: Snapshot, job: OperationJob, result: pb.VolumeJobRe
         return fail(snapshot, operation, *mismatch, now=now, changed=records)
     phase = OperationPhase.ACTIVATING if is_restore_as_new(snapshot, operation) else OperationPhase.STOPPING
     return enter(operation, phase, records, now=now)
+
+
+def _commit_unless_refused(snapshot: Snapshot, operation: VolumeOperation, now: float) -> Plan:
+    if conflict := destination_conflict(snapshot, operation):
+        return fail(snapshot, operation, *conflict, now=now)
+    return commit(snapshot, operation, now=now)
 
 
 def _after_repository_job(

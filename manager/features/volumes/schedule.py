@@ -15,7 +15,13 @@ from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import is_usable, restore_reading_from
 from pyswarm.manager.features.volumes.health import DAY_SECONDS, last_success_at, next_backup_at
-from pyswarm.manager.features.volumes.operations import new_operation, node_refusal, start_changes, with_comparison
+from pyswarm.manager.features.volumes.operations import (
+    comparable_standby,
+    new_operation,
+    node_refusal,
+    start_changes,
+    with_comparison,
+)
 from pyswarm.manager.features.volumes.policies import policy_changes
 from pyswarm.manager.features.volumes.sets import volume_set
 from pyswarm.manager.store.changes import Change, Plan, Update
@@ -102,7 +108,7 @@ def _plan_node(
                         target=volume.policy.target,
                         is_live=volume.policy.is_live and kind is OperationKind.BACKUP,
                     )
-                    standby_id = "" if volume.cluster is None else volume.cluster.standby_node_id
+                    standby_id = comparable_standby(volume)
                     if kind is OperationKind.VERIFY and not is_lost(snapshot.node(standby_id)):
                         operation = with_comparison(operation, standby_id)
                     changes += start_changes(snapshot, operation, group)

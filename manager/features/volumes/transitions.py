@@ -186,6 +186,13 @@ def _cluster_problem(snapshot: Snapshot, operation: VolumeOperation) -> tuple[st
         if record.cluster is not None and record.cluster.conflict and not resolves_conflict:
             remedy = f"Choose the data to continue from with `pyswarm volume restore {record.name} ID`."
             return f"volume {record.name} is in conflict: {record.cluster.conflict}", remedy
+        device = record.cluster and record.cluster.device
+        if (
+            operation.is_switchover
+            and operation.phase is not OperationPhase.FETCHING
+            and not (device and device.is_in_sync)
+        ):
+            return f"the standby of volume {record.name} is no longer in sync", "Try again when it has caught up."
     if operation.kind is OperationKind.FAILOVER and not any(may_fail_over(snapshot, vol) for vol in records):
         return f"node {records[0].node_name} is back", "The volume continues there, and no writes are lost."
     return None
@@ -222,6 +229,8 @@ def _node_problem(snapshot: Snapshot, node_id: str) -> tuple[str, str]:
 def _finish_stopping(snapshot: Snapshot, operation: VolumeOperation, leading_since: float, now: float) -> Plan:
     if conflict := destination_conflict(snapshot, operation):
         return fail(snapshot, operation, *conflict, now=now)
+    if operation.is_switchover and operation.kind is OperationKind.FAILOVER:
+        return commit(snapshot, operation, now=now)  # the standby fences the old tasks, which may be unable to stop
     names = [volume.name for volume in operation.volumes]
     for node_id in sorted({operation.source_node_id, operation.destination_node_id}):
         # A restore does not wait for a lost source. What its tasks still write ends up in the retained copy.
@@ -253,7 +262,12 @@ def _await_activation(snapshot: Snapshot, operation: VolumeOperation, now: float
     )
     if is_fatal:
         return fail(snapshot, operation, operation.error, operation.remedy, now=now)
-    if not can_run_jobs(snapshot, node_id):
+    # No task has written on the destination yet, so the source of a switchover still has every write.
+    is_stranded = is_lost(snapshot.node(node_id)) or bool(operation.retry.error)
+    may_return = operation.is_switchover and is_stranded and not is_lost(snapshot.node(operation.source_node_id))
+    if may_return and operation.retry.error:
+        return fail(snapshot, operation, operation.error, operation.remedy, now=now)
+    if may_return or not can_run_jobs(snapshot, node_id):
         return fail(snapshot, operation, *_node_problem(snapshot, node_id), now=now)
     if (retry := clear_elapsed_delay(operation.retry, now)) != operation.retry:
         return Plan((Update(replace(operation, retry=retry)),), why="retrying the activation of a volume")

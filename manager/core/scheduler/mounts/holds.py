@@ -127,7 +127,7 @@ def _holds_on(snapshot: Snapshot, volume: str) -> Iterator[VolumeHold]:
 
 def hold_of(snapshot: Snapshot, operation: VolumeOperation, volume: str) -> VolumeHold:
     name = name_of_node(snapshot, operation.destination_node_id)
-    verb = _VERBS.get(operation.kind, "restored on")
+    verb = "converted on" if operation.is_conversion else _VERBS.get(operation.kind, "restored on")
     return VolumeHold(volume, _nodes_of(operation), f"is being {verb} node {name} (operation {operation.id})")
 
 

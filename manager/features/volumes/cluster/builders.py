@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.common.specs.image_mounts import without_seeds
-from pyswarm.manager.core.volumes.cluster_state import cluster_of, with_cluster, with_job
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, with_cluster, with_device, with_job, with_standby
 from pyswarm.manager.features.volumes.operations import new_operation, start_changes
 from pyswarm.manager.features.volumes.policies import with_policy
 from pyswarm.manager.features.volumes.sets import services_using
@@ -24,6 +24,7 @@ from pyswarm.proto.model.volumes import (
     OperationKind,
     OperationPhase,
     PoolAction,
+    SyncDevice,
     VolumeOperation,
 )
 
@@ -44,12 +45,14 @@ def with_options(volume: ManagedVolume, options: Mapping[str, str], now: float) 
     requested_sizes = (cluster.ordered_limit_bytes, cluster.ordered_required_bytes)
     if cluster.epoch and requested_sizes != (parsed.limit_bytes, parsed.required_bytes):
         volume = with_job(volume, PoolAction.CONFIGURE)
+    if cluster.device is not None and parsed.is_sync:
+        volume = with_device(volume, size_bytes=max(cluster.device.size_bytes, parsed.limit_bytes))
     volume = with_cluster(
         volume,
         options=options,
         ordered_limit_bytes=parsed.limit_bytes,
         ordered_required_bytes=parsed.required_bytes,
-        standby_since=(cluster.standby_since or now) if parsed.standby_seconds else 0.0,
+        standby_since=(cluster.standby_since or now) if parsed.has_standby else 0.0,
         snapshot_attempted_at=(cluster.snapshot_attempted_at or now) if parsed.snapshot_schedule else 0.0,
         snapshot_error=cluster.snapshot_error if parsed.snapshot_schedule else "",
     )
@@ -92,7 +95,11 @@ def start_move(
 ) -> list[Change]:
     services = services_using(snapshot, [volume.name for volume in volumes], volumes[0].node_id)
     images = {image for service in services for image in images_of(without_seeds(service.spec.task_template))}
-    operation = replacing_operation(OperationKind.MOVE, volumes, destination.id, now, new_id)
+    if cluster_of(volumes[0]).device is None:
+        operation = replacing_operation(OperationKind.MOVE, volumes, destination.id, now, new_id)
+    else:  # DRBD has two nodes, so any other destination first becomes the standby
+        volumes = [with_standby(volume, destination.id, now=now) for volume in volumes]
+        operation = switchover(OperationKind.MOVE, volumes, now, new_id)
     operation = replace(operation, phase=OperationPhase.FETCHING, reason=reason, images=tuple(sorted(images)))
     return list(start_changes(snapshot, operation, volumes))
 
@@ -117,8 +124,28 @@ def replacing_operation(
 ) -> VolumeOperation:
     """Return an operation that builds a new copy of each volume on a node, and activates it."""
     operation = new_operation(kind, new_id(), volumes, now=now)
+    parts = []
+    for part, cluster in zip(operation.volumes, map(cluster_of, volumes), strict=True):
+        part = replace(part, new_copy_id=new_id(), old_copy_id=cluster.copy_id, old_device=cluster.device)
+        parts.append(replace(part, new_device=_new_device(kind, cluster, new_id)))
+    source_id = volumes[0].node_id or node_id
+    return replace(operation, volumes=tuple(parts), source_node_id=source_id, destination_node_id=node_id)
+
+
+def switchover(kind: OperationKind, volumes: Sequence[ManagedVolume], now: float, new_id: NewId) -> VolumeOperation:
+    """Return a move or a failover in which the nodes of the volumes' devices swap roles."""
+    operation = new_operation(kind, new_id(), volumes, now=now)
     parts = tuple(
-        replace(part, new_copy_id=new_id(), old_copy_id=cluster_of(volume).copy_id)
-        for part, volume in zip(operation.volumes, volumes, strict=True)
+        replace(part, new_copy_id=old.copy_id, old_copy_id=old.copy_id, new_device=old.device, old_device=old.device)
+        for part, old in zip(operation.volumes, map(cluster_of, volumes), strict=True)
     )
-    return replace(operation, volumes=parts, source_node_id=volumes[0].node_id or node_id, destination_node_id=node_id)
+    standby_id = cluster_of(volumes[0]).standby_node_id
+    return replace(operation, phase=OperationPhase.STOPPING, volumes=parts, destination_node_id=standby_id)
+
+
+def _new_device(kind: OperationKind, cluster: ClusterVolume, new_id: NewId) -> SyncDevice | None:
+    """A move or a failover never converts. The device gets its number at the commit."""
+    if kind in (OperationKind.MOVE, OperationKind.FAILOVER):
+        return None if cluster.device is None else SyncDevice(new_id(), size_bytes=cluster.device.size_bytes)
+    options = cluster_options(cluster.options)
+    return SyncDevice(new_id(), size_bytes=options.limit_bytes) if options.is_sync else None

@@ -24,6 +24,7 @@ from pyswarm.manager.core.volumes.locations import NAMES_MAX, reattach_command
 from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.features.volumes.automatic_moves import move_reason, plan_automatic_moves
+from pyswarm.manager.features.volumes.cluster.sync_status import CATCHING_UP, IN_SYNC, ONE_COPY
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
 from pyswarm.manager.features.volumes.provisioning import plan_provisioning
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
@@ -121,6 +122,13 @@ def _facts(snapshot: Snapshot, nodes: ClusterNodes, volume: ManagedVolume) -> It
     operations = snapshot.found_by(VolumeOperation, "volume", volume.name)
     if is_created(volume):
         yield f"{subject} is on node {volume.node_name}"
+    if volume.cluster is not None and (device := volume.cluster.device) is not None:
+        standby = snapshot.node(device.standby_node_id)
+        if standby is None or is_lost(standby):
+            yield f"{subject} has {ONE_COPY}: its standby is down or missing"
+        else:
+            state = IN_SYNC if device.is_in_sync else f"{CATCHING_UP} or not connected, so it has {ONE_COPY}"
+            yield f"the standby of {subject} on node {node_name(standby)} is {state}"
     for operation in operations:
         if operation.holds_tasks or operation.kind is OperationKind.MOVE:
             yield f"{subject} {hold_of(snapshot, operation, volume.name).activity}"

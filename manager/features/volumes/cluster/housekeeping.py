@@ -11,6 +11,7 @@ from pyswarm.manager.core.volumes.cluster_state import (
     without_snapshot,
 )
 from pyswarm.manager.core.volumes.copies import with_copies
+from pyswarm.manager.features.volumes.cluster.arbitration import with_confirmation
 from pyswarm.manager.features.volumes.cluster.jobs import standby_interval
 from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolReports
 from pyswarm.manager.features.volumes.cluster.snapshots import expired_snapshots
@@ -35,12 +36,13 @@ def maintain_volume(snapshot: Snapshot, volume_id: str, pools: PoolReports, *, n
         return Plan((Delete("volume", stored.id, stored.version),), why=f"volume {stored.name} is removed")
     replica_ids = tuple(filter(snapshot.node, cluster.replica_node_ids))
     volume = with_cluster(stored, pending_jobs=jobs, replica_node_ids=replica_ids)
+    volume = with_confirmation(snapshot, volume, pools)
     if is_settled(snapshot, volume) and _has_confirmed_primary(volume, pools, now):
         volume = _expire_copies(volume, now)
         for expired in expired_snapshots(volume, pools.by_node[volume.node_id].volumes[volume.id].snapshot_ids):
             volume = without_snapshot(snapshot, volume, expired)
         if _is_standby_up_to_date(snapshot, volume, pools):
-            volume = _drop_replicas(volume)
+            volume = _drop_replicas(volume, pools)
     alerts = {problem.kind for problem in volume_problems(snapshot, volume, pools, now=now)}
     if now < pools.since + GRACE_SECONDS:
         alerts.update(cluster.alerts)  # the reports that raised them went to the previous leader
@@ -53,12 +55,14 @@ def maintain_volume(snapshot: Snapshot, volume_id: str, pools: PoolReports, *, n
 def _has_confirmed_primary(volume: ManagedVolume, pools: PoolReports, now: float) -> bool:
     """A node counts as up for a while after it has died, so deletions also need a recent report of the data."""
     entry = pools.entry(volume, volume.node_id)
-    has_copy = entry is not None and cluster_of(volume).copy_id in entry.copy_ids
+    has_copy = entry is not None and not entry.is_incomplete and cluster_of(volume).copy_id in entry.copy_ids
     return has_copy and now < pools.by_node[volume.node_id].received_at + GRACE_SECONDS
 
 
 def _is_standby_up_to_date(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> bool:
     cluster = cluster_of(volume)
+    if cluster.device is not None:
+        return cluster.device.is_in_sync
     if not standby_interval([volume]):
         return True
     node_id = cluster.standby_node_id
@@ -74,11 +78,13 @@ def _expire_copies(volume: ManagedVolume, now: float) -> ManagedVolume:
     return with_copies(volume, *(replace(copy, state=CopyState.DISCARDING) for copy in copies))
 
 
-def _drop_replicas(volume: ManagedVolume) -> ManagedVolume:
+def _drop_replicas(volume: ManagedVolume, pools: PoolReports) -> ManagedVolume:
     """Drop replicas, except on nodes with a copy: there they share its space, and make a move back incremental."""
     cluster = cluster_of(volume)
     kept_ids = {copy.node_id for copy in volume.copies} | {job.node_id for job in cluster.pending_jobs}
-    for node_id in cluster.replica_node_ids:
+    # After a conversion, the synchronous standby may still have the snapshots of the earlier one.
+    has_snapshots = cluster.device and pools.replica_age_seconds(volume, cluster.standby_node_id, now=0) is not None
+    for node_id in (*cluster.replica_node_ids, *([cluster.standby_node_id] if has_snapshots else ())):
         if node_id not in kept_ids and node_id != volume.node_id:
             volume = with_job(volume, PoolAction.DROP_REPLICA, node_id)
     return volume

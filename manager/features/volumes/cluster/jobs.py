@@ -51,7 +51,8 @@ class PoolJob(NamedTuple):
 
 def operation_actions(operation: VolumeOperation, node_id: str) -> Iterator["pb.VolumeJob.Action.ValueType"]:
     if node_id == operation.source_node_id:
-        yield from _SOURCE_ACTIONS.get((operation.kind, operation.phase), ())
+        actions = _SOURCE_ACTIONS.get((operation.kind, operation.phase), ())
+        yield from (action for action in actions if action != _Job.SERVE or not operation.is_switchover)
     if node_id == operation.destination_node_id:
         yield from _DESTINATION_ACTIONS.get((operation.kind, operation.phase), ())
 
@@ -76,6 +77,9 @@ def pool_job_message(job: PoolJob) -> pb.VolumeJob:
     message = pb.VolumeJob(id=job.id, action=_Job.Action.Value(job.pending.action.name))
     copy_id = job.pending.snapshot_id or cluster_of(job.volume).copy_id
     message.volumes.add(name=job.volume.name, copy_id=copy_id, pool=pool_volume(job.volume))
+    is_for_standby = job.pending.node_id == cluster_of(job.volume).standby_node_id
+    if job.pending.node_id and not (is_for_standby and job.pending.action is PoolAction.DROP_REPLICA):
+        message.volumes[0].pool.device_id = ""
     return message
 
 
@@ -83,7 +87,7 @@ def standby_jobs(snapshot: Snapshot, node_id: str) -> Iterator[pb.VolumeJob]:
     """Yield a SERVE job for each set of which the node is the primary, and REPLICATE where it is the standby."""
     sets: defaultdict[tuple[str, str, str], list[ManagedVolume]] = defaultdict(list)
     for volume in sorted(snapshot.found_by(ManagedVolume, "node", node_id), key=lambda v: v.name):
-        if (cluster := volume.cluster) is not None and cluster.standby_node_id and not cluster.is_removing:
+        if (cluster := volume.cluster) and cluster.standby_node_id and not (cluster.is_removing or cluster.device):
             sets[volume.node_id, cluster.standby_node_id, cluster.standby_group].append(volume)
     for (primary_id, standby_id, _), volumes in sets.items():
         if node_id not in (primary_id, standby_id) or not all(_is_replicated(snapshot, v) for v in volumes):
@@ -105,7 +109,8 @@ def standby_jobs(snapshot: Snapshot, node_id: str) -> Iterator[pb.VolumeJob]:
 
 def standby_interval(volumes: list[ManagedVolume]) -> float:
     """Return the shortest interval that a volume of a set asks for, or 0."""
-    return min(filter(None, (cluster_options(cluster_of(v).options).standby_seconds for v in volumes)), default=0)
+    in_pool = (cluster for cluster in map(cluster_of, volumes) if cluster.device is None)
+    return min(filter(None, (cluster_options(cluster.options).standby_seconds for cluster in in_pool)), default=0)
 
 
 def _is_replicated(snapshot: Snapshot, volume: ManagedVolume) -> bool:
@@ -127,4 +132,5 @@ def pool_volume(volume: ManagedVolume) -> pb.PoolVolume:
         limit_bytes=options.limit_bytes,
         required_bytes=options.required_bytes,
         snapshot_ids=[snapshot.id for snapshot in cluster.snapshots],
+        device_id="" if cluster.device is None else cluster.device.id,
     )

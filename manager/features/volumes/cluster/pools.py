@@ -74,6 +74,10 @@ class PoolReports:
         pool = self.by_node.get(node_id)
         return None if pool is None else pool.volumes.get(volume.id)
 
+    def device(self, volume: ManagedVolume, node_id: str) -> pb.DeviceReport:
+        """Return an empty report if the node has reported no device of the volume."""
+        return (self.entry(volume, node_id) or pb.PoolVolumeReport()).device
+
     def replica_epoch(self, volume: ManagedVolume, node_id: str) -> int:
         """Return the epoch of the newest complete snapshot that a node has received, or 0."""
         entry = self.entry(volume, node_id)

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.specs.cluster_volumes import SCHEDULED_SNAPSHOTS_MAX
+from pyswarm.common.specs.cluster_volumes import DEVICE_MIN_BYTES, SCHEDULED_SNAPSHOTS_MAX, SYNC
 from pyswarm.common.values.volume_name import is_volume_name
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -38,6 +38,7 @@ from pyswarm.proto.model.volumes import (
     CopyState,
     ManagedVolume,
     OperationKind,
+    SyncDevice,
     VolumeCopy,
     VolumeSnapshot,
 )
@@ -112,6 +113,9 @@ def _record_from_report(snapshot: Snapshot, node_id: str, entry: pb.PoolVolumeRe
     cause = f"node {node_name} has {data}, but the managers had no record of the volume"
     if _has_active_copy(entry):
         cluster = ClusterVolume(copy_id=entry.active_copy_id, epoch=entry.epoch, conflict=cause)
+        if _ID.fullmatch((report := entry.device).id) and report.size_bytes >= DEVICE_MIN_BYTES:
+            options = {"standby": SYNC, "limit-bytes": str(report.size_bytes)}
+            cluster = replace(cluster, options=options, device=SyncDevice(report.id, report.number, report.size_bytes))
         return replace(volume, node_id=node_id, node_name=node_name, cluster=cluster)
     epoch = max(entry.epoch, entry.standby_epoch)
     return replace(volume, cluster=ClusterVolume(conflict=cause, highest_epoch=epoch, replica_node_ids=(node_id,)))
@@ -139,8 +143,9 @@ def _reconcile_volume(
     if entry is not None and _has_rejoined(snapshot, volume, entry):
         volume = replace(volume, node_id=node_id, node_name=name_of_node(snapshot, node_id))
     if cluster.epoch and node_id == volume.node_id:
-        volume = with_cluster(volume, pool_error=pool.error[:TEXT_LENGTH_MAX])
-        if not pool.error:
+        error = pool.error or (entry.device.error if entry is not None and cluster.device is not None else "")
+        volume = with_cluster(volume, pool_error=error[:TEXT_LENGTH_MAX])
+        if not pool.error and not (entry is not None and entry.is_incomplete and cluster.device is not None):
             volume = _check_primary(volume, entry or pb.PoolVolumeReport(), now)
     return volume if entry is None else _check_copies(snapshot, volume, node_id, entry, now)
 
@@ -197,7 +202,12 @@ def _check_copies(
         volume = with_replicas(volume, node_id)
     reported_ids = {*entry.copy_ids, *entry.snapshot_ids}
     for copy in volume.copies:
-        if copy.node_id == node_id and copy.state is CopyState.RETAINED and copy.id not in reported_ids:
+        if (
+            copy.node_id == node_id
+            and copy.state is CopyState.RETAINED
+            and copy.id not in reported_ids
+            and not entry.is_incomplete
+        ):
             volume = without_copy(volume, copy.id)
     # A machine that was removed and has joined again has its copies under a new node id.
     on_current_nodes = {copy.id: copy for copy in volume.copies if snapshot.node(copy.node_id) is not None}

@@ -4,6 +4,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from pyswarm.common.specs.cluster_volumes import GROUP_OPTIONS, check_has_backup_target
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.core.ownership.dependents import Dependents
@@ -18,6 +20,7 @@ from pyswarm.manager.core.volumes.cluster_state import (
     current_operation,
     find_cluster_volume,
     may_fail_over,
+    with_cluster,
     without_snapshot,
 )
 from pyswarm.manager.core.volumes.data_sources import SourceKind, data_sources, newer_sources, recovery_steps
@@ -27,10 +30,13 @@ from pyswarm.manager.features.volumes.cluster.builders import (
     new_cluster_volume,
     replacing_operation,
     start_snapshot,
+    switchover,
     with_options,
 )
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.standbys import cluster_set, failover_node
+from pyswarm.manager.features.volumes.cluster.sync_nodes import check_sync_options
+from pyswarm.manager.features.volumes.cluster.takeovers import lossless_standby
 from pyswarm.manager.features.volumes.operations import start_changes
 from pyswarm.manager.features.volumes.sets import nodes_with_volume, services_using, tasks_using
 from pyswarm.manager.features.volumes.transitions import plan_takeover
@@ -42,7 +48,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Service, Task
-from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeSnapshot
+from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationPhase, VolumeSnapshot
 
 _LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.:-]{0,63}")
 _POLICY_OPTIONS: Final = {"target": "backup", "schedule": "backup-schedule", "keep": "backup-keep"}
@@ -78,6 +84,7 @@ def create(
             remedy="Choose another name. To convert that volume, change its driver to `cluster` in its services.",
         )
     check_has_backup_target(name, options, stored={})
+    check_sync_options(snapshot, with_cluster(volume, options={}), options)
     if volume.policy.target:
         lookup.one_target(snapshot, volume.policy.target)
     return Plan((Create(volume),), why=f"cluster volume {name} was created")
@@ -98,6 +105,9 @@ def update(
     if shared := {key: value for key, value in options.items() if key in GROUP_OPTIONS}:
         others = cluster_set(snapshot, volume)[1:]
         changed += [with_options(vol, {**cluster_of(vol).options, **shared}, now) for vol in others]
+    for new in changed:
+        check_sync_options(snapshot, one_cluster_volume(snapshot, new.name), cluster_of(new).options)
+    changed = [with_cluster(new, conversion_error="") for new in changed]
     return Plan(tuple(map(Update, changed)), why=f"the options of volume {volume.name} were set")
 
 
@@ -184,13 +194,25 @@ def _fail_over(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, no
             f"volume {volume.name} needs no failover: its node {volume.node_name} is up and has the data",
             remedy=f"`pyswarm volume move {volume.name}` changes its node without losing writes.",
         )
+    why = f"a failover of volume {volume.name} was requested"
+    if lossless_standby(snapshot, volumes, pools):
+        return Plan(start_changes(snapshot, switchover(OperationKind.FAILOVER, volumes, now, new_id), volumes), why=why)
     node_id = failover_node(snapshot, volumes, pools, now=now)
     if not node_id:
         raise _no_replica_error(snapshot, volumes, pools)
     if not cluster_of(volume).conflict:
         _check_no_newer_copy(snapshot, volume, pools.replica_age_seconds(volume, node_id, now=now), now)
     operation = replacing_operation(OperationKind.FAILOVER, volumes, node_id, now, new_id)
-    return Plan(start_changes(snapshot, operation, volumes), why=f"a failover of volume {volume.name} was requested")
+    if any(part.new_device for part in operation.volumes):
+        # The data continues in a new device, so that the old one's writes are kept instead of being overwritten.
+        parts = tuple(
+            replace(part, source_device_id=pools.device(vol, node_id).id)
+            for part, vol in zip(operation.volumes, volumes, strict=True)
+        )
+        if not all(part.new_device and part.source_device_id for part in parts):
+            raise _no_replica_error(snapshot, volumes, pools)
+        operation = replace(operation, phase=OperationPhase.STOPPING, volumes=parts)
+    return Plan(start_changes(snapshot, operation, volumes), why=why)
 
 
 def _check_no_newer_copy(snapshot: Snapshot, volume: ManagedVolume, age_seconds: float | None, now: float) -> None:
@@ -215,6 +237,8 @@ def _no_replica_error(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pool
         message = f"volume {volume.name} has no standby"
     elif is_lost(snapshot.node(node_id)):
         message = f"{subject} is down"
+    elif cluster_of(volume).device is not None and node_id in pools.by_node:
+        message = f"{subject} was still catching up, and has no usable copy"
     elif node_id not in pools.by_node:
         return FailedPrecondition(f"{subject} has not reported its snapshots yet", remedy="Try again in a few seconds.")
     else:

@@ -37,6 +37,7 @@ from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, is_created,
 from pyswarm.manager.core.volumes.data_sources import recovery_remedy
 from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list
 from pyswarm.manager.core.volumes.records import record_for
+from pyswarm.manager.features.volumes.cluster.sync_nodes import check_sync_options
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -193,6 +194,9 @@ class _Deployment:
         options = _three_way_merge(cluster.options, declared_options(previous), declared_options(mount))
         raise_if_any(f"cluster volume {volume.name}", cluster_option_problems(options))
         check_has_backup_target(volume.name, options, stored=cluster.options)
+        if options != cluster.options:
+            check_sync_options(self._before, volume, options)
+            volume = with_cluster(volume, conversion_error="")
         target = cluster_options(options).backup.target
         if target and target != cluster.options.get("backup") and self._before.get("target", target) is None:
             raise FailedPrecondition(

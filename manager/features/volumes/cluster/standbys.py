@@ -23,6 +23,7 @@ from pyswarm.manager.core.volumes.cluster_state import (
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.features.volumes.cluster.jobs import standby_interval
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.sync_nodes import needs_device, sync_refusal
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
 from pyswarm.manager.features.volumes.schedule import RECORDS_PER_PLAN_MAX
 from pyswarm.manager.store.changes import Plan, Update
@@ -45,7 +46,7 @@ def plan_standbys(snapshot: Snapshot, pools: PoolReports, *, now: float, isolate
         with isolate("volume", volumes[0].id, step="standby"):
             if not all(is_settled(snapshot, vol) for vol in volumes):
                 continue
-            node_id = chooser.choose(volumes) if standby_interval(volumes) else ""
+            node_id = chooser.choose(volumes) if standby_interval(volumes) or any(map(needs_device, volumes)) else ""
             group = min(vol.id for vol in volumes) if node_id else ""
             changed = [with_cluster(with_standby(vol, node_id, now=now), standby_group=group) for vol in volumes]
             changes += [Update(new) for old, new in zip(volumes, changed, strict=True) if new != old]
@@ -61,6 +62,12 @@ def failover_node(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: P
         return -pools.replica_epoch(volume, node_id), math.inf if age_seconds is None else age_seconds
 
     node_ids = [id for id in (cluster.standby_node_id, *cluster.replica_node_ids) if not is_lost(snapshot.node(id))]
+    if cluster.device is not None:
+        # A primary that has restarted waits for its standby, and can be told to continue without it.
+        has_standby_in_sync = cluster.device.is_in_sync and cluster.standby_node_id in node_ids
+        if not has_standby_in_sync and not is_lost(snapshot.node(volume.node_id)):
+            node_ids.insert(0, volume.node_id)
+        node_ids = [id for id in node_ids if all(pools.device(vol, id).is_consistent for vol in volumes)]
     return min((id for id in node_ids if all(pools.replica_epoch(vol, id) for vol in volumes)), key=rank, default="")
 
 
@@ -81,7 +88,11 @@ def _replicated_sets(snapshot: Snapshot, users: ClusterUsers) -> Iterator[list[M
     covered_ids: set[str] = set()
     for volume in snapshot.all(ManagedVolume):
         cluster = volume.cluster
-        if cluster and volume.id not in covered_ids and (cluster.standby_node_id or "standby" in cluster.options):
+        if (
+            cluster
+            and volume.id not in covered_ids
+            and (cluster.standby_node_id or cluster.device or "standby" in cluster.options)
+        ):
             volumes = cluster_set(snapshot, volume, users)
             covered_ids.update(vol.id for vol in volumes)
             yield volumes
@@ -133,12 +144,16 @@ class _StandbyChooser:
             node.id != primary_id
             and CLUSTER_VOLUMES in node.description.features
             and (pool is None or not pool.error)
+            and not any(self._pools.device(vol, node.id).error for vol in volumes)
+            and not (any(map(needs_device, volumes)) and sync_refusal(self._snapshot, node))
             and all(is_spread(self._snapshot, vol, node.id) for vol in volumes)
             and node.spec.availability is not Availability.DRAIN
             and all(satisfies(node, spec.task_template.placement.constraints) for spec in specs)
         )
 
     def _size_bytes(self, volume: ManagedVolume) -> int:
+        if (device := cluster_of(volume).device) is not None:
+            return device.size_bytes
         entry = self._pools.entry(volume, volume.node_id)
         used_bytes = 0 if entry is None else entry.used_bytes + entry.snapshot_bytes
         return max(used_bytes, cluster_options(cluster_of(volume).options).required_bytes)

@@ -20,6 +20,13 @@ from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolRe
 from pyswarm.manager.features.volumes.cluster.snapshots import next_snapshot_at
 from pyswarm.manager.features.volumes.cluster.space import largest_volumes, pool_status
 from pyswarm.manager.features.volumes.cluster.standbys import cluster_set, failover_node, is_spread
+from pyswarm.manager.features.volumes.cluster.sync_status import sync_problem, sync_state
+from pyswarm.manager.features.volumes.cluster.takeovers import (
+    awaits_conversion,
+    lossless_standby,
+    why_not_automatic,
+    why_not_converted,
+)
 from pyswarm.manager.features.volumes.results import TEXT_LENGTH_MAX
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, OperationKind, PoolAction
@@ -76,7 +83,10 @@ def cluster_status(
         standby_id = failover_node(snapshot, volumes, pools, now=now) or standby_id
     if has_failed_primary(snapshot, volume):
         status.newer_than_standby = newer_than_standby(snapshot, volume)
+        status.is_failover_lossless = bool(lossless_standby(snapshot, volumes, pools))
     status.standby_node_name = name_of_node(snapshot, standby_id)
+    status.sync_state = sync_state(snapshot, volume, pools)
+    status.behind_bytes = pools.device(volume, standby_id).behind_bytes
     if (age_seconds := pools.replica_age_seconds(volume, standby_id, now=now)) is not None:
         node = snapshot.node(volume.node_id)
         down_seconds = max(0.0, now - node.status.changed_at) if node is not None and is_lost(node) else 0.0
@@ -91,7 +101,7 @@ def _state(snapshot: Snapshot, volume: ManagedVolume, users: ClusterUsers) -> st
     if cluster.is_removing:
         return "removing"
     if operation is not None and operation.kind in _ACTIVITIES:
-        return _ACTIVITIES[operation.kind]
+        return "converting" if operation.is_conversion else _ACTIVITIES[operation.kind]
     if (problem := primary_problem(snapshot, volume)) is not None:
         return "unavailable" if problem.kind == "pool" else problem.kind
     if not cluster.epoch:
@@ -106,7 +116,10 @@ def volume_problems(
     if cluster_of(volume).is_removing:
         return
     if (problem := primary_problem(snapshot, volume)) is not None:
-        yield problem
+        yield _with_failover_obstacle(snapshot, volume, pools, problem)
+    if awaits_conversion(volume) and (cause := why_not_converted(snapshot, volume)):
+        command = f"pyswarm volume update -o standby={cluster_of(volume).options.get('standby', 'off')} {volume.name}"
+        yield VolumeProblem("standby", "it could not be converted", f"Fix the cause, then run `{command}`.", cause)
     if is_healthy(snapshot, volume) and (problem := _standby_problem(snapshot, volume, pools, now)) is not None:
         yield problem
     if is_healthy(snapshot, volume) and (problem := _snapshot_problem(volume, now)) is not None:
@@ -165,13 +178,27 @@ def primary_problem(snapshot: Snapshot, volume: ManagedVolume) -> VolumeProblem 
     return VolumeProblem("pool", f"{subject} cannot open it", recovery, cluster.pool_error or volume.unseal_retry.error)
 
 
+def _with_failover_obstacle(
+    snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, problem: VolumeProblem
+) -> VolumeProblem:
+    if cluster_of(volume).device is None or problem.kind == "conflict":
+        return problem
+    reason = why_not_automatic(snapshot, cluster_set(snapshot, volume), pools)
+    return problem._replace(message=f"{problem.message}, and it does not fail over: {reason}") if reason else problem
+
+
 def _standby_problem(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, now: float) -> VolumeProblem | None:
     cluster = cluster_of(volume)
     options, node_id = cluster_options(cluster.options), cluster.standby_node_id
-    if not options.standby_seconds or (not node_id and now < cluster.standby_since + GRACE_SECONDS):
+    if (
+        not options.has_standby
+        or awaits_conversion(volume)
+        or (not node_id and now < cluster.standby_since + GRACE_SECONDS)
+    ):
         return None
     spread = f", and that differs in the label {options.standby_spread}" if options.standby_spread else ""
-    add_node = f"Add an active node with btrfs and enough space that can run the volume's services{spread}."
+    needs = "drbd-utils" if options.is_sync else "btrfs"
+    add_node = f"Add an active node with {needs} and enough space that can run the volume's services{spread}."
     if not node_id:
         return VolumeProblem("standby", "no node can be its standby", add_node)
     subject = f"its standby on node {name_of_node(snapshot, node_id)}"
@@ -179,6 +206,10 @@ def _standby_problem(snapshot: Snapshot, volume: ManagedVolume, pools: PoolRepor
         return VolumeProblem("standby", f"{subject} is down", "Bring the node back, or add one that can replace it.")
     if node_id != volume.node_id and not is_spread(snapshot, volume, node_id):
         return VolumeProblem("standby", f"{subject} does not satisfy standby-spread", add_node)
+    if options.is_sync:
+        is_starting = now < max(cluster.standby_since, pools.since) + GRACE_SECONDS
+        problem = None if is_starting else sync_problem(snapshot, volume, pools)
+        return None if problem is None else VolumeProblem("standby", *problem)
     if volume.verify_error and not volume.policy.target:
         remedy = f"Fix the cause, then run `pyswarm volume verify {volume.name}` again."
         return VolumeProblem("standby", "its last verification failed", remedy, volume.verify_error)
@@ -207,7 +238,7 @@ def _snapshot_problem(volume: ManagedVolume, now: float) -> VolumeProblem | None
 def _space_problems(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> Iterator[VolumeProblem]:
     cluster = cluster_of(volume)
     low_percent = SPACE_CLEARED_PERCENT if "space" in cluster.alerts else LOW_PERCENT
-    for node_id in dict.fromkeys((volume.node_id, cluster.standby_node_id)):
+    for node_id in dict.fromkeys((volume.node_id, cluster.standby_node_id)) if cluster.device is None else ():
         pool = pools.by_node.get(node_id)
         if pool is None or is_lost(snapshot.node(node_id)) or not (shortage := pool.usage.shortage(low_percent)):
             continue

@@ -1,0 +1,64 @@
+"""Where a volume with `standby: sync` can be, and when that option is refused (pure)."""
+
+from collections.abc import Mapping
+from typing import Final
+
+from pyswarm.common.rules.agent_features import SYNC_VOLUMES
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.common.values.units import format_bytes
+from pyswarm.manager.core.volumes.cluster_state import cluster_of
+from pyswarm.manager.core.volumes.locations import NAMES_MAX
+from pyswarm.manager.store.formats import NotUpgradedYet, can_store
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.states import Role
+from pyswarm.proto.model.volumes import ManagedVolume
+
+NODES_REMEDY: Final = (
+    "It needs two nodes with drbd-utils, and the managers' quorum must survive the loss of either: three managers, or "
+    "one manager and two workers. Restart pyswarmd after installing. Otherwise use an interval, as in `standby: 10s`."
+)
+_MANAGERS_MIN: Final = 3
+
+
+def needs_device(volume: ManagedVolume) -> bool:
+    cluster = cluster_of(volume)
+    return cluster.device is not None or cluster_options(cluster.options).is_sync
+
+
+def sync_refusal(snapshot: Snapshot, node: Node) -> str:
+    """Return why a node cannot have a device, as the rest of a sentence about it, or ""."""
+    if SYNC_VOLUMES not in node.description.features or not node.number:
+        return "cannot have `standby: sync`: it needs drbd-utils, and DRBD 8.4 and WireGuard in its kernel"
+    if node.role is Role.MANAGER and sum(other.role is Role.MANAGER for other in snapshot.nodes()) < _MANAGERS_MIN:
+        return "cannot have `standby: sync`: the managers would lose their quorum with it"
+    return ""
+
+
+def check_sync_options(snapshot: Snapshot, volume: ManagedVolume, options: Mapping[str, str]) -> None:
+    """Raise FailedPrecondition if a volume cannot change to these valid options. `volume` has those before."""
+    cluster, parsed = cluster_of(volume), cluster_options(options)
+    if not parsed.is_sync:
+        return
+    if not can_store(snapshot, "SyncDevice"):
+        raise NotUpgradedYet("`standby: sync` is not available until all managers are upgraded")
+    if cluster.device is not None and parsed.limit_bytes < cluster.device.size_bytes:
+        raise FailedPrecondition(
+            f"limit-bytes of volume {volume.name} cannot fall below {format_bytes(cluster.device.size_bytes)}: with "
+            "`standby: sync` it is the size of a device",
+            remedy="To shrink it, set `standby: off`, wait for the conversion, and set `sync` with the lower limit.",
+        )
+    if needs_device(volume):
+        return
+    refusals = {node.id: f"node {node_name(node)} {sync_refusal(snapshot, node)}" for node in snapshot.nodes()}
+    refused_ids = [node.id for node in snapshot.nodes() if sync_refusal(snapshot, node)]
+    if len(refusals) - len(refused_ids) < 2:
+        reasons = "".join(f"; {refusals[id]}" for id in refused_ids[:NAMES_MAX])
+        raise FailedPrecondition(f"volume {volume.name} has no two nodes to be on{reasons}", remedy=NODES_REMEDY)
+    if volume.node_id in refused_ids:
+        raise FailedPrecondition(
+            f"volume {volume.name} cannot be converted: its {refusals[volume.node_id]}",
+            remedy=f"Move it first: `pyswarm volume move {volume.name} --to NODE`.",
+        )
