@@ -374,7 +374,7 @@ _RULES: Final = (
         "critical",
         "pyswarm_volume_available == 0",
         "2m",
-        "Cluster volume {volume} on {node} cannot be used. It does not fail over automatically.",
+        "Cluster volume {volume} on {node} cannot be used, and has not failed over.",
         _CLUSTER_VOLUMES,
         hold_seconds=60,
         resolution="Cluster volume {name} is no longer unavailable.",

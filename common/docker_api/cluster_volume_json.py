@@ -104,6 +104,7 @@ def _status_json(info: ClusterVolumeInfo) -> Json:
         "NextSnapshotAt": rfc3339_micros(status.next_snapshot_at) if status.next_snapshot_at else None,
         "StandbyNode": status.standby_node_name,
         "StandbyAgeSeconds": None if age is None else round(age, 1),
+        **({"StandbyState": status.sync_state, "StandbyBehindBytes": status.behind_bytes} if status.sync_state else {}),
         "Pool": _pool_json(status.pool) if status.HasField("pool") else None,
         "RetainedCopies": [_copy_json(copy) for copy in info.volume.copies if copy.state is not CopyState.DISCARDING],
         "Services": list(status.services),

@@ -131,9 +131,11 @@ def usage_summary(info: ClusterVolumeInfo) -> str:
 
 
 def standby_summary(info: ClusterVolumeInfo) -> str:
-    """Return `w2, 41s old`, `OVERDUE, w2, 12m old`, and so on; "" if no standby is configured."""
+    """Return `w2, 41s old`, `OVERDUE, w2, 12m old`, `w2, in sync`, and so on; "" if no standby is configured."""
     node, age = info.status.standby_node_name, info.standby_age_seconds
     is_overdue = any(problem.kind == "standby" for problem in info.status.problems)
+    if state := info.status.sync_state:
+        return f"{node}, {state}" if node else state
     if not node:
         return "MISSING" if is_overdue else "pending" if info.wants_standby else ""
     return f"{'OVERDUE, ' * is_overdue}{node}, {'age unknown' if age is None else f'{_duration(age)} old'}"
@@ -152,7 +154,11 @@ def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> st
         remedies = (item.remedy for item in status.problems if item.kind in (*UNUSABLE_STATES, "pool"))
         history = f"`pyswarm volume history {name}` lists its backups and retained copies."
         raise FailedPrecondition(f"volume {name} has no standby", remedy=next(remedies, history))
-    if status.HasField("standby_loss_seconds"):
+    if status.is_failover_lossless:
+        return escape_line(f"This fails over {', '.join(status.set or [name])} to {standby}, which was in sync.")
+    if status.sync_state:
+        loss = f"All writes that {standby} has missed will be lost. The other node's data is kept as a diverged copy."
+    elif status.HasField("standby_loss_seconds"):
         loss = f"Writes from up to {_duration(status.standby_loss_seconds)} before {node} failed will be lost."
     else:
         loss = "All writes since the standby's last snapshot will be lost. The age of that snapshot is unknown."

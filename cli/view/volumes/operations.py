@@ -43,6 +43,10 @@ _PHASES_BY_KIND: Final = {
     (OperationKind.SNAPSHOT, OperationPhase.RUNNING): "taking a snapshot on {source}",
     (OperationKind.FAILOVER, OperationPhase.FETCHING): "making a writable copy of the standby on {destination}",
 }
+_SWITCHOVER_PHASES: Final = {
+    OperationPhase.FETCHING: "waiting until the standby on {destination} is in sync",
+    OperationPhase.ACTIVATING: "promoting the standby on {destination}",
+}
 
 
 def describe_operation(operation: VolumeOperation) -> str:
@@ -53,6 +57,8 @@ def describe_operation(operation: VolumeOperation) -> str:
 def phase_line(operation: VolumeOperation, node_names: Mapping[str, str]) -> str:
     """Describe the phase of an unfinished operation."""
     template = _PHASES_BY_KIND.get((operation.kind, operation.phase)) or _PHASES.get(operation.phase, "working")
+    if operation.is_switchover:
+        template = _SWITCHOVER_PHASES.get(operation.phase, template)
     text = template.format(
         source=node_names.get(operation.source_node_id, operation.source_node_id),
         destination=node_names.get(operation.destination_node_id, operation.destination_node_id),
