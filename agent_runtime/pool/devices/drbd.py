@@ -128,12 +128,12 @@ class Drbd:
                 pass  # finding a file's loop device updates its size
 
     def resize(self) -> None:
-        """Grow the primary's device to the smaller disk, or to its own if it is not connected.
-
-        Fails during a resynchronization. A peer with a smaller disk cannot connect until it has been extended.
-        """
-        # The new space is zeros on both disks. Copying it would make the standby Inconsistent for a while.
-        _run("drbdsetup", "resize", self._minor, "--assume-peer-has-space=yes", "--assume-clean=yes")
+        """Grow the primary to the smaller disk, or to its own if it is alone. Fails during a resynchronization."""
+        # The new space is zeros on both disks, and copying it would make the standby Inconsistent for a while.
+        # The kernel accepts --assume-clean only with a peer.
+        is_connected = (self.state() or DrbdState()).connection is Connection.CONNECTED
+        option = "--assume-clean=yes" if is_connected else "--assume-peer-has-space=yes"
+        _run("drbdsetup", "resize", self._minor, option)
 
     def down(self) -> None:
         """Remove the resource, if it exists. The standby of a connected primary marks itself Outdated."""

@@ -235,7 +235,7 @@ class DrbdModel:
         names = [name, node.peer] if node.is_connected else [name]
         size = min(self.storages[each].capacity for each in names)
         for each in names if self.is_link_working(name) else [name]:
-            self._set_size(each, max(size, node.size), is_clean=True)
+            self._set_size(each, max(size, node.size), is_clean=node.is_connected)
 
     def down(self, name: str) -> None:
         if name in self.resources:
