@@ -140,6 +140,8 @@ def recorded(order: Order, view: DeviceView) -> DeviceRecord:
     if order.role == pb.DeviceOrder.ROLE_NONE:
         return replace(record, active_copy_id="")
     is_primary = order.role == pb.DeviceOrder.PRIMARY
+    # A primary whose disk has failed accepts only a peer that has its data.
+    is_only_disk = drbd.is_peer_primary and drbd.peer_disk is Disk.DISKLESS and drbd.disk is Disk.UP_TO_DATE
     return replace(
         record,
         number=order.device.number,
@@ -149,7 +151,7 @@ def recorded(order: Order, view: DeviceView) -> DeviceRecord:
         active_copy_id=order.copy_id if is_primary else "",
         is_new=record.is_new and not drbd.is_primary,
         was_primary=is_primary or (record.was_primary and not drbd.is_in_sync),
-        is_verified=record.is_verified or drbd.is_primary or view.seconds_in_sync >= VERIFY_SECONDS,
+        is_verified=record.is_verified or drbd.is_primary or is_only_disk or view.seconds_in_sync >= VERIFY_SECONDS,
         is_superseded=record.is_superseded and order.epoch == record.epoch,
     )
 
@@ -195,7 +197,9 @@ def _as_primary(order: Order, view: DeviceView, record: DeviceRecord) -> Step | 
     if drbd.connection is Connection.STANDALONE and order.link[1] and view.may_retry:
         return Step.CONNECT
     if drbd.disk is not Disk.UP_TO_DATE:
-        return Step.WAIT  # with a failed disk it works through the standby, until the managers fail it over
+        # With a failed disk it works through the standby, which the managers promote once they know it to be in sync.
+        is_unreported = drbd.disk is Disk.DISKLESS and drbd.peer_disk is Disk.UP_TO_DATE and not order.device.is_in_sync
+        return _with_permit(view, pb.ArbitrationRequest.IN_SYNC, Step.WAIT) if is_unreported else Step.WAIT
     if drbd.is_suspended:
         return _with_permit(view, pb.ArbitrationRequest.CONTINUE_ALONE, Step.RESUME)
     if order.device.is_in_sync and not drbd.is_in_sync:
