@@ -1,0 +1,266 @@
+"""`standby: sync` loses no acknowledged write, and each rule of its protocol is needed for that.
+
+tests/lib/sync_sim/ is the simulator. Every script starts with a volume that is in sync, on n1 with the standby n2.
+"""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
+
+import pytest
+from lib.fakes.drbd import DrbdModel
+from lib.sync_sim import leader
+from lib.sync_sim.cluster import Cluster, Stuck, simulate
+from lib.sync_sim.machine import VOLUME_ID, LostWrite, Machine, TwoWriters
+from lib.sync_sim.walk import walk
+
+from pyswarm.agent_runtime.pool.devices import reconciler, steps
+from pyswarm.agent_runtime.pool.devices.drbd_state import Disk
+from pyswarm.manager.features.volumes import transitions
+from pyswarm.manager.features.volumes.cluster import takeovers
+from pyswarm.manager.features.volumes.cluster.arbitration import arbitrate
+from pyswarm.proto.model.volumes import ManagedVolume
+from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest
+
+Script = Callable[[Cluster], Awaitable[None]]
+Mutation = Callable[[pytest.MonkeyPatch], None]
+
+# -- scripts
+
+
+async def isolated_primary(cluster: Cluster) -> None:
+    """The old primary can then ask the managers for a while before it gets its new order."""
+    cluster.model.cut("n1", "n2")
+    cluster.network.isolated.add("n1")
+    await cluster.await_writes("n2")
+    cluster.network.isolated.clear()
+    cluster.network.held.add(("n1", "assignment"))
+    await cluster.run_for(4)
+
+
+async def hung_primary(cluster: Cluster) -> None:
+    """When its worker continues, it is slow to unmount after it has resumed I/O."""
+    cluster.on_step = lambda _node_id, event: 1.0 if event == "did ABANDON" else 0.01
+    cluster.set_hung("n1", True)
+    await cluster.await_writes("n2")
+
+
+async def late_report_of_being_in_sync(cluster: Cluster) -> None:
+    await _resynchronize_unreported(cluster)
+    await _continue_alone(cluster)
+    cluster.network.held.clear()
+    await cluster.run_for(0.4)
+    cluster.lose_power("n1")
+    await cluster.run_for(8)
+
+
+async def primary_dies_alone(cluster: Cluster) -> None:
+    await _continue_alone(cluster)
+    cluster.lose_power("n1")
+    await cluster.run_for(8)
+
+
+async def stale_primary_restarts_with_an_old_order(cluster: Cluster) -> None:
+    """The managers record the pair as in sync between the restarted primary's order and its request."""
+    await _resynchronize_unreported(cluster)
+    await _restart_stale_primary(cluster)
+    cluster.network.held.add(("n1", "RESTART_ALONE"))
+    await cluster.run_for(1)
+    cluster.network.held = {("n1", "assignment"), ("n1", "RESTART_ALONE")}
+    await cluster.until(lambda: cluster.leader.device.is_in_sync)
+    cluster.network.held.remove(("n1", "RESTART_ALONE"))
+    await cluster.run_for(4)
+
+
+async def standby_returns_with_a_stale_disk(cluster: Cluster) -> None:
+    for node_id in ("n1", "n2"):
+        cluster.set_hung(node_id, True)
+    cluster.model.fail_disk("n2")
+    await cluster.await_writes("n1")
+    cluster.lose_power("n1")
+    cluster.model.repair_disk("n2")
+    cluster.set_hung("n2", False)
+    await cluster.run_for(10)
+
+
+async def restarted_standby_thaws_the_primary(cluster: Cluster) -> None:
+    cluster.set_hung("n1", True)
+    cluster.lose_power("n2")
+    cluster.held_kernel_steps = {"notice"}
+    await cluster.until(cluster.machines["n1"].is_writing)
+    cluster.model.notice("n1")
+    cluster.start_daemons("n2")
+    await cluster.until(lambda: cluster.machines["n2"].state.disk is Disk.UP_TO_DATE)
+    cluster.lose_power("n1")
+    await cluster.run_for(8)
+
+
+async def standby_restarts_after_the_primary_lost_its_disk(cluster: Cluster) -> None:
+    cluster.model.fail_disk("n1")
+    cluster.lose_power("n2")
+    cluster.start_daemons("n2")
+    await cluster.await_writes("n2")
+
+
+async def primary_loses_its_disk_before_it_reports_being_in_sync(cluster: Cluster) -> None:
+    await _continue_alone(cluster)
+    cluster.model.heal("n1", "n2")
+    await cluster.until(lambda: cluster.machines["n1"].state.is_in_sync)
+    cluster.model.fail_disk("n1")
+    await cluster.await_writes("n2")
+
+
+async def _continue_alone(cluster: Cluster) -> None:
+    cluster.model.cut("n1", "n2")
+    await cluster.await_writes("n1")
+
+
+async def _resynchronize_unreported(cluster: Cluster) -> None:
+    cluster.network.held.add(("n1", "IN_SYNC"))
+    await _continue_alone(cluster)
+    cluster.model.heal("n1", "n2")
+    await cluster.until(lambda: cluster.machines["n1"].state.is_in_sync)
+    await cluster.run_for(2)
+
+
+async def _restart_stale_primary(cluster: Cluster) -> None:
+    cluster.model.fail_disk("n1")
+    await cluster.await_writes("n1")
+    for node_id in ("n1", "n2"):
+        cluster.lose_power(node_id)
+    cluster.model.repair_disk("n1")
+    cluster.start_daemons("n1")
+
+
+async def _with_recovery(script: Script, cluster: Cluster) -> None:
+    await script(cluster)
+    cluster.end_faults()
+    await cluster.recover()
+
+
+# -- mutations
+
+
+def without_the_counter(patch: pytest.MonkeyPatch) -> None:
+    def mutated(snapshot: Any, node_id: str, request: ArbitrationRequest, *, now: float) -> object:
+        request.counter = snapshot.find(ManagedVolume, VOLUME_ID).cluster.device.counter
+        return arbitrate(snapshot, node_id, request, now=now)
+
+    patch.setattr(leader, "arbitrate", mutated)
+
+
+def without_the_check_of_node_and_epoch(patch: pytest.MonkeyPatch) -> None:
+    def mutated(snapshot: Any, _node_id: str, request: ArbitrationRequest, *, now: float) -> object:
+        volume = snapshot.find(ManagedVolume, VOLUME_ID)
+        request.epoch = volume.cluster.epoch
+        return arbitrate(snapshot, volume.node_id, request, now=now)
+
+    patch.setattr(leader, "arbitrate", mutated)
+
+
+def without_refusing_a_restart_in_sync(patch: pytest.MonkeyPatch) -> None:
+    def mutated(snapshot: Any, node_id: str, request: ArbitrationRequest, *, now: float) -> object:
+        if request.kind == ArbitrationRequest.RESTART_ALONE:
+            request.kind = ArbitrationRequest.CONTINUE_ALONE
+        return arbitrate(snapshot, node_id, request, now=now)
+
+    patch.setattr(leader, "arbitrate", mutated)
+
+
+def without_forcing_the_disconnect(patch: pytest.MonkeyPatch) -> None:
+    disconnect = DrbdModel.disconnect
+    patch.setattr(DrbdModel, "disconnect", lambda model, name, **_options: disconnect(model, name, force=False))
+
+
+def without_killing_before_resuming(patch: pytest.MonkeyPatch) -> None:
+    kill = Machine.kill
+    patch.setattr(Machine, "kill", lambda machine, device: machine.state.is_suspended or kill(machine, device))
+
+
+def without_permission_to_resume(patch: pytest.MonkeyPatch) -> None:
+    check = steps._with_permit
+    patch.setattr(steps, "_with_permit", lambda *given: given[2] if given[2] is steps.Step.RESUME else check(*given))
+
+
+def with_permissions_that_last(patch: pytest.MonkeyPatch) -> None:
+    advance, permitted = reconciler.DeviceReconciler._advance, set()
+
+    async def mutated(self: Any, *arguments: Any) -> str:
+        *others, permit = arguments
+        if permit == ArbitrationRequest.CONTINUE_ALONE:
+            permitted.add(self)
+        elif not permit and self in permitted:
+            permit = ArbitrationRequest.CONTINUE_ALONE
+        return await advance(self, *others, permit)
+
+    patch.setattr(reconciler.DeviceReconciler, "_advance", mutated)
+
+
+def with_failovers_out_of_sync(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(takeovers, "lossless_standby", lambda _snapshot, volumes, _pools: volumes[0].cluster.standby_node_id)
+    patch.setattr(transitions, "_cluster_problem", lambda _snapshot, _operation: None)
+
+
+def without_the_check_of_being_up_to_date(patch: pytest.MonkeyPatch) -> None:
+    for module in (steps, reconciler):
+        patch.setattr(module, "is_up_to_date", lambda view: bool(view.drbd and view.drbd.is_consistent))
+
+
+def without_is_verified(patch: pytest.MonkeyPatch) -> None:
+    for module in (steps, reconciler):
+        patch.setattr(module, "is_up_to_date", lambda view: bool(view.drbd and view.drbd.disk is Disk.UP_TO_DATE))
+
+
+MUTATIONS: tuple[tuple[Mutation, Script, type[AssertionError]], ...] = (
+    (without_the_counter, late_report_of_being_in_sync, LostWrite),
+    (without_the_check_of_node_and_epoch, isolated_primary, TwoWriters),
+    (without_refusing_a_restart_in_sync, stale_primary_restarts_with_an_old_order, LostWrite),
+    (without_killing_before_resuming, hung_primary, TwoWriters),
+    (without_permission_to_resume, isolated_primary, LostWrite),
+    (with_permissions_that_last, isolated_primary, LostWrite),
+    (with_failovers_out_of_sync, primary_dies_alone, LostWrite),
+    (without_the_check_of_being_up_to_date, standby_returns_with_a_stale_disk, LostWrite),
+    (without_is_verified, restarted_standby_thaws_the_primary, LostWrite),
+    # No write is lost: DRBD marks the standby as outdated, so that it can never take over from a hung primary.
+    (without_forcing_the_disconnect, hung_primary, Stuck),
+)
+SCRIPTS: tuple[Script, ...] = (
+    *dict.fromkeys(script for _, script, _ in MUTATIONS),
+    standby_restarts_after_the_primary_lost_its_disk,
+    primary_loses_its_disk_before_it_reports_being_in_sync,
+)
+
+# -- tests
+
+
+@pytest.mark.parametrize("script", SCRIPTS)
+def test_no_write_is_lost_and_the_volume_recovers(script: Script) -> None:
+    simulate(partial(_with_recovery, script))
+
+
+@pytest.mark.parametrize(("mutation", "script", "failure"), MUTATIONS)
+def test_each_rule_is_needed(
+    mutation: Mutation, script: Script, failure: type[AssertionError], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mutation(monkeypatch)
+    with pytest.raises(failure):
+        simulate(partial(_with_recovery, script))
+
+
+def test_the_known_limit_is_a_failed_disk_that_works_again_while_the_pair_is_not_recorded_as_in_sync() -> None:
+    async def script(cluster: Cluster) -> None:
+        await _resynchronize_unreported(cluster)
+        await _restart_stale_primary(cluster)
+        await cluster.await_writes("n1")
+
+    with pytest.raises(LostWrite):
+        simulate(script)
+
+
+def test_a_seed_repeats_its_walk() -> None:
+    assert simulate(walk, 0).transcript == simulate(walk, 0).transcript
+
+
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 50))])
+def test_random_faults_lose_no_write(seed: int) -> None:
+    simulate(walk, seed)
