@@ -19,6 +19,8 @@ from pyswarm.agent_runtime.pool.devices.drbd_state import Disk
 from pyswarm.manager.features.volumes import transitions
 from pyswarm.manager.features.volumes.cluster import takeovers
 from pyswarm.manager.features.volumes.cluster.arbitration import arbitrate
+from pyswarm.manager.features.volumes.cluster.standbys import REPLACE_AFTER_SECONDS
+from pyswarm.proto.model.states import Availability
 from pyswarm.proto.model.volumes import ManagedVolume
 from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest
 
@@ -63,7 +65,8 @@ async def primary_dies_alone(cluster: Cluster) -> None:
 async def stale_primary_restarts_with_an_old_order(cluster: Cluster) -> None:
     """The managers record the pair as in sync between the restarted primary's order and its request."""
     await _resynchronize_unreported(cluster)
-    await _restart_stale_primary(cluster)
+    await _stop_both_with_a_stale_primary(cluster)
+    cluster.start_daemons("n1")
     cluster.network.held.add(("n1", "RESTART_ALONE"))
     await cluster.run_for(1)
     cluster.network.held = {("n1", "assignment"), ("n1", "RESTART_ALONE")}
@@ -110,6 +113,35 @@ async def primary_loses_its_disk_before_it_reports_being_in_sync(cluster: Cluste
     await cluster.await_writes("n2")
 
 
+async def stale_primary_restarts_long_after_its_standby_died(cluster: Cluster) -> None:
+    await _stop_both_with_a_stale_primary(cluster)
+    await cluster.run_for(4)
+    cluster.leader.skipped_seconds += REPLACE_AFTER_SECONDS
+    cluster.start_daemons("n1")
+    await cluster.run_for(8)
+
+
+async def standby_is_drained_after_the_primary_lost_its_disk(cluster: Cluster) -> None:
+    cluster.model.fail_disk("n1")
+    await cluster.run_for(1)
+    cluster.leader.set_availability("n2", Availability.DRAIN)
+    await cluster.run_for(2)
+    assert cluster.leader.device.standby_node_id == "n2"
+    cluster.leader.set_availability("n2", Availability.ACTIVE)
+
+
+async def failover_returns_to_a_stale_disk(cluster: Cluster) -> None:
+    """The new primary dies after it has got permission to continue alone, and before its activation is reported."""
+    cluster.network.held.add(("n2", "result"))
+    cluster.model.fail_disk("n1")
+    await cluster.until(lambda: cluster.leader.volume.node_id == "n2")
+    await cluster.until(lambda: not cluster.leader.device.is_in_sync)
+    cluster.lose_power("n2")
+    cluster.model.repair_disk("n1")
+    await cluster.until(lambda: cluster.leader.volume.node_id == "n1")
+    await cluster.run_for(8)
+
+
 async def _continue_alone(cluster: Cluster) -> None:
     cluster.model.cut("n1", "n2")
     await cluster.await_writes("n1")
@@ -123,13 +155,12 @@ async def _resynchronize_unreported(cluster: Cluster) -> None:
     await cluster.run_for(2)
 
 
-async def _restart_stale_primary(cluster: Cluster) -> None:
+async def _stop_both_with_a_stale_primary(cluster: Cluster) -> None:
     cluster.model.fail_disk("n1")
     await cluster.await_writes("n1")
     for node_id in ("n1", "n2"):
         cluster.lose_power(node_id)
     cluster.model.repair_disk("n1")
-    cluster.start_daemons("n1")
 
 
 async def _with_recovery(script: Script, cluster: Cluster) -> None:
@@ -228,6 +259,9 @@ SCRIPTS: tuple[Script, ...] = (
     *dict.fromkeys(script for _, script, _ in MUTATIONS),
     standby_restarts_after_the_primary_lost_its_disk,
     primary_loses_its_disk_before_it_reports_being_in_sync,
+    stale_primary_restarts_long_after_its_standby_died,
+    standby_is_drained_after_the_primary_lost_its_disk,
+    failover_returns_to_a_stale_disk,
 )
 
 # -- tests
@@ -250,7 +284,8 @@ def test_each_rule_is_needed(
 def test_the_known_limit_is_a_failed_disk_that_works_again_while_the_pair_is_not_recorded_as_in_sync() -> None:
     async def script(cluster: Cluster) -> None:
         await _resynchronize_unreported(cluster)
-        await _restart_stale_primary(cluster)
+        await _stop_both_with_a_stale_primary(cluster)
+        cluster.start_daemons("n1")
         await cluster.await_writes("n1")
 
     with pytest.raises(LostWrite):

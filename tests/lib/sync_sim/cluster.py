@@ -41,6 +41,7 @@ class Cluster:
         self.machines = {id: Machine(id, self.model, self.ledger) for id in NODE_IDS}
         self.machines["n1"].record = DeviceRecord(VOLUME_ID, "pg", is_new=True)
         self.on_step: Callable[[str, str], float] = lambda _node_id, _event: LATENCY_SECONDS
+        self.after_tick: Callable[[], None] = lambda: None
         self.held_kernel_steps: set[str] = set()
         self.daemons: dict[str, Daemons] = {}
         self._runs: dict[Daemons, asyncio.Task[NoReturn]] = {}
@@ -132,6 +133,7 @@ class Cluster:
             self.leader.decide()
             if self._ticks % 8 == 2:
                 self.leader.keep_house()
+        self.after_tick()
         for task in self._runs.values():
             if task.done():
                 task.result()

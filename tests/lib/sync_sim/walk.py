@@ -7,6 +7,7 @@ from typing import Final
 
 from lib.sync_sim.cluster import TICK_SECONDS, Cluster
 from lib.sync_sim.leader import NODE_IDS
+from lib.sync_sim.machine import LostWrite
 from lib.sync_sim.network import LATENCY_SECONDS
 
 from pyswarm.agent_runtime.pool.devices.drbd_state import Disk
@@ -16,13 +17,24 @@ from pyswarm.proto.model.states import Availability
 
 FAULT_SECONDS: Final = 40.0
 FAULTS: Final = (
-    *("reboot", "reboot", "blackout", "restart", "hang", "cut", "isolate", "partition", "disk error"),
+    *("reboot", "reboot", "blackout", "restart", "hang", "cut", "isolate", "partition"),
+    *("disk error", "disk error", "move"),
     *("election", "no quorum", "move", "drain", "long wait"),
 )
 
 
 async def walk(cluster: Cluster) -> None:
-    await _Walk(cluster).run()
+    """Accept a lost write only in the known limit of the protocol.
+
+    A primary whose disk has failed goes on with the standby's. If its own then works again while the managers do not
+    have the pair as in sync, it restarts alone with the old data.
+    """
+    faults = _Walk(cluster)
+    try:
+        await faults.run()
+    except* LostWrite:
+        if not faults.has_met_known_limit:
+            raise
 
 
 class _Walk:
@@ -32,12 +44,15 @@ class _Walk:
         self._cluster, self._random = cluster, cluster.random
         self._faults = self._random.sample(FAULTS, self._random.randint(2, 8))
         self._repairs: list[tuple[float, str, Callable[[], object]]] = []
+        self._stale_ids: set[str] = set()
+        self.has_met_known_limit = False
 
     async def run(self) -> None:
         cluster = self._cluster
+        cluster.after_tick = self._watch_failed_disks
         cluster.on_step, cluster.network.fault_rate = self._on_step, self._random.choice((0.0, 0.03, 0.15))
         for _ in range(round(FAULT_SECONDS / TICK_SECONDS)):
-            if self._random.random() < 0.04:
+            if self._random.random() < 0.06:
                 self._inject()
             await cluster.tick()
             self._repair(cluster.loop.time())
@@ -57,8 +72,18 @@ class _Walk:
             cluster.lose_power(node_id)
             cluster.start_daemons(node_id)
 
+    def _watch_failed_disks(self) -> None:
+        leader = self._cluster.leader
+        for node_id, machine in self._cluster.machines.items():
+            state = machine.state
+            if state.is_primary and (state.disk, state.peer_disk) == (Disk.DISKLESS, Disk.UP_TO_DATE):
+                self._stale_ids.add(node_id)
+            elif state.is_in_sync:
+                self._stale_ids.discard(node_id)
+        self.has_met_known_limit |= leader.volume.node_id in self._stale_ids and not leader.device.is_in_sync
+
     def _on_step(self, _node_id: str, _event: str) -> float:
-        if self._random.random() < 0.03:
+        if self._random.random() < 0.05:
             self._inject()
         return self._random.uniform(0, 4) if self._random.random() < 0.03 else LATENCY_SECONDS
 

@@ -132,6 +132,11 @@ class _StandbyChooser:
         is_held = is_held_for_reboot(self._snapshot, node) and node.status.state is NodeState.READY
         if is_held or node.id in rebooting_node_ids(self._snapshot):
             return True
+        for volume in volumes:
+            # Until the primary has continued alone or reported a good disk, the standby may have the only good one.
+            device, primary = cluster_of(volume).device, self._pools.device(volume, volume.node_id)
+            if device is not None and device.is_in_sync and (is_lost(node) or not primary.is_up_to_date):
+                return True
         if node.status.state is not NodeState.READY:
             return self._now < max(node.status.changed_at, self._pools.since) + REPLACE_AFTER_SECONDS
         return self._is_suitable(volumes, node)
