@@ -62,7 +62,8 @@ def test_a_standby_whose_disk_stalls_keeps_the_link(bed: GuestBed):
         a, b = start_pair(bed)
         b.shell(f"fsfreeze --freeze {directory}")
         a.write(2, 2)
-        time.sleep(15)
+        for _ in range(4):  # longer than the timeouts of pings and of the socket
+            bed.pause()
         state, outcome = a.state(), a.outcome(2)
         b.shell(f"fsfreeze --unfreeze {directory}")
         assert (state.is_in_sync, outcome) == (True, None)
