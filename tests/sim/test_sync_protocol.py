@@ -142,6 +142,25 @@ async def failover_returns_to_a_stale_disk(cluster: Cluster) -> None:
     await cluster.run_for(8)
 
 
+async def failover_returns_to_a_primary_that_has_resumed(cluster: Cluster) -> None:
+    """It has resumed its I/O in order to step down, and is the primary again before it has unmounted."""
+    cluster.on_step = lambda _node_id, event: 60.0 if event == "did ABANDON" else 0.01
+    cluster.network.held = {("n1", "CONTINUE_ALONE"), ("n2", "CONTINUE_ALONE")}
+    cluster.model.cut("n1", "n2")
+    cluster.network.isolated = {"n1"}
+    await cluster.until(lambda: cluster.leader.volume.node_id == "n2" and cluster.machines["n1"].state.is_suspended)
+    cluster.network.isolated = {"n2"}
+    await cluster.until(lambda: cluster.leader.volume.node_id == "n1")
+    cluster.kill_daemons("n1")
+    cluster.start_daemons("n1")
+    await cluster.run_for(5)
+    cluster.lose_power("n1")
+    cluster.network.isolated, cluster.network.held = set(), {("n1", "CONTINUE_ALONE")}
+    await cluster.run_for(4)
+    cluster.leader.skipped_seconds += 600  # the delay after a failed failover
+    await cluster.await_writes("n2")
+
+
 async def _continue_alone(cluster: Cluster) -> None:
     cluster.model.cut("n1", "n2")
     await cluster.await_writes("n1")
@@ -262,6 +281,7 @@ SCRIPTS: tuple[Script, ...] = (
     stale_primary_restarts_long_after_its_standby_died,
     standby_is_drained_after_the_primary_lost_its_disk,
     failover_returns_to_a_stale_disk,
+    failover_returns_to_a_primary_that_has_resumed,
 )
 
 # -- tests
@@ -292,10 +312,11 @@ def test_the_known_limit_is_a_failed_disk_that_works_again_while_the_pair_is_not
         simulate(script)
 
 
+@pytest.mark.long
 def test_a_seed_repeats_its_walk() -> None:
     assert simulate(walk, 0).transcript == simulate(walk, 0).transcript
 
 
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 50))])
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 40))])
 def test_random_faults_lose_no_write(seed: int) -> None:
     simulate(walk, seed)

@@ -24,6 +24,7 @@ from pyswarm.agent_runtime.pool.devices.steps import (
     Step,
     is_up_to_date,
     may_discard,
+    may_start_containers,
     next_step,
     obstacle,
     order_of,
@@ -190,7 +191,7 @@ class DeviceReconciler:
 
     def _guard_containers(self, device: Device, progress: _Progress, order: Order, drbd: DrbdState) -> None:
         is_mounting = progress.background is not None and not progress.file_system_bytes
-        device.is_blocked = drbd.is_suspended or is_mounting or order.role != pb.DeviceOrder.PRIMARY
+        device.is_blocked = is_mounting or not may_start_containers(order, drbd)
         with disk_errors("freeze or thaw the containers of a volume", device.path):
             if not drbd.is_suspended:
                 progress.suspended_since = None

@@ -161,6 +161,12 @@ def is_up_to_date(view: DeviceView) -> bool:
     return bool(view.record and view.record.is_verified and view.drbd and view.drbd.disk is Disk.UP_TO_DATE)
 
 
+def may_start_containers(order: Order, drbd: DrbdState) -> bool:
+    """A primary that resumed its I/O to step down, and was then reinstated, is alone without permission."""
+    lacks_permission = order.device.is_in_sync and drbd.connection is not Connection.CONNECTED
+    return order.role == pb.DeviceOrder.PRIMARY and not drbd.is_suspended and not lacks_permission
+
+
 def may_discard(order: Order, record: DeviceRecord) -> bool:
     """Whether this node's data gives way after a split brain, in which only its unacknowledged writes differ."""
     return order.role == pb.DeviceOrder.STANDBY and record.was_primary and not order.device.is_unconfirmed

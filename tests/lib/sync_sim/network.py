@@ -24,7 +24,10 @@ class Network:
     async def call(
         self, node_id: str, kind: str, handler: Callable[..., Any], *arguments: Any, timeout_seconds: float
     ) -> Any:
-        """A request can still arrive after its caller has given up or lost power."""
+        """A request can still arrive after its caller has given up or lost power.
+
+        A pool report does not, and is not repeated: the leader relies on one being sent at a time, with a deadline.
+        """
         loop = asyncio.get_running_loop()
         response: asyncio.Future[Any] = loop.create_future()
 
@@ -35,7 +38,7 @@ class Network:
         def arrive() -> None:
             if (node_id, kind) in self.held:
                 loop.call_later(0.2, arrive)
-            elif self.has_quorum:
+            elif self.has_quorum and not (kind == "report" and response.done()):
                 try:
                     outcome = handler(node_id, *arguments)
                 except SwarmError as error:
@@ -44,7 +47,7 @@ class Network:
 
         if node_id not in self.isolated:
             self._send(arrive)
-            if kind != "assignment" and self._random.random() < self.fault_rate:
+            if kind not in ("assignment", "report") and self._random.random() < self.fault_rate:
                 self._send(arrive)
         timer = loop.call_later(timeout_seconds, respond, Unavailable("the leader has not answered"))
         outcome = await response
