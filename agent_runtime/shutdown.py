@@ -14,7 +14,6 @@ from collections.abc import Callable
 
 from pyswarm.agent_runtime.components import RuntimeComponents, assemble
 from pyswarm.agent_runtime.image.store import ImageStore
-from pyswarm.agent_runtime.volume.servicer import VolumeDataService
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.node_record import read_node_record
@@ -49,7 +48,10 @@ async def stop_all_containers(
         seconds = max(_MIN_GRACE_SECONDS, deadline - now())
         stopping = tasks.create_task(_stop_running(parts, seconds=seconds))
         await asyncio.wait([stopping], timeout=seconds + _MIN_GRACE_SECONDS)
-        await VolumeDataService(parts, paths.runtime / "restic-cache").stop_devices()
+        if parts.pool_mounts.has_pool():
+            from pyswarm.agent_runtime.volume.servicer import VolumeDataService  # idle daemons do not load it
+
+            await VolumeDataService(parts, paths.runtime / "restic-cache").stop_devices()
         await stopping
         parts.close()
         if parts.pool_mounts.has_pool():

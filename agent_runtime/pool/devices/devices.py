@@ -45,7 +45,7 @@ class Devices:
     def all(self) -> dict[Device, DeviceRecord]:
         """Return the devices that exist, the one with the latest epoch last."""
         with disk_errors("list the volumes' devices", self.root):
-            ids = [path.name for path in self.root.iterdir() if path.is_dir()] if is_directory(self.root) else []
+            ids = [path.name for path in self.root.iterdir() if is_directory(path)] if is_directory(self.root) else []
         records = [(device, device.record) for device in map(self.get, ids) if device.record is not None]
         return dict(sorted(records, key=lambda item: item[1].epoch))
 

@@ -12,6 +12,7 @@ from pyswarm.agent_runtime.pool.devices.reconciler import DeviceReconciler
 from pyswarm.agent_runtime.pool.devices.steps import DeviceRecord
 from pyswarm.agent_runtime.pool.pool import Pool
 from pyswarm.common.atomic_file import sync_directory
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
@@ -94,7 +95,7 @@ def _is_consistent(device: Device) -> bool:
 
 def _rename(source: Device, device: Device, copy_id: str) -> None:
     source.mount_if_local()
-    if not (directory := source.directory).copy(copy_id).exists():
+    if not path_exists((directory := source.directory).copy(copy_id)):
         directory.active_copy().rename(directory.copy(copy_id))
     transitions.retire(directory)
     source.unmount()
