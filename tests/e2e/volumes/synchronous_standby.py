@@ -29,6 +29,7 @@ def databases(cluster: SyncCluster) -> Databases:
     databases = Databases(cluster, "m1", driver="cluster", volume_options=("standby=sync", "limit-bytes=512M"))
     with databases.writing():
         wait_for_state(cluster, "in sync")
+    cluster.pyswarm("volume", "snapshot", "pg")  # which syncs: the image runs `initdb --no-sync`
     return databases
 
 
@@ -75,8 +76,8 @@ def test_the_standby_takes_over_and_the_old_primary_catches_up(cluster, database
         elif fault == "network":
             cluster.isolate(old)
         elif fault == "worker":
-            worker = str(daemon_pid(cluster.lab.host(old), "worker"))
-            supervisor = str(daemon_pid(cluster.lab.host(old), "pyswarmd"))
+            worker = str(daemon_pid(cluster.lab.host(old), "pyswarm-worker"))
+            supervisor = cluster.lab.host(old).run("ps", "-o", "ppid=", "-p", worker).stdout.strip()
             cluster.lab.host(old).run("kill", "-STOP", supervisor, worker)
         else:
             cluster.fail_disk(old)
@@ -155,7 +156,7 @@ def test_a_volume_grows_and_its_snapshot_is_restored_on_the_other_node(cluster, 
     databases.restore_and_check("before", rows=rows)
 
     for database, kept in zip((databases.postgres, databases.sqlite), rows, strict=True):
-        database.acknowledged = type(database.acknowledged)(kept)
+        database.acknowledged = sorted(kept)
     cluster.pyswarm("volume", "restore", "pg", "before", "--as", "plain", timeout_seconds=120)
     assert not cluster_status(cluster, "plain").sync_state
     wait_for_state(cluster, "in sync")
