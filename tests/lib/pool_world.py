@@ -28,6 +28,7 @@ from pyswarm.manager.features.volumes.cluster.requests import one_cluster_volume
 from pyswarm.manager.features.volumes.cluster.snapshots import plan_snapshots
 from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
 from pyswarm.manager.features.volumes.cluster.status import cluster_status
+from pyswarm.manager.features.volumes.cluster.takeovers import plan_conversion, plan_failover
 from pyswarm.manager.features.volumes.jobs import jobs_on
 from pyswarm.manager.features.volumes.lookup import one_volume
 from pyswarm.manager.features.volumes.provisioning import plan_provisioning
@@ -127,8 +128,8 @@ class PoolWorld(World):
         for id in self.pools:
             (self.kill if id in self.dead else self.reconnect)(id)
 
-    def until(self, condition: Callable[[], object]) -> None:
-        for _ in range(100):
+    def until(self, condition: Callable[[], object], *, steps_max: int = 100) -> None:
+        for _ in range(steps_max):
             if condition():
                 return
             self.step()
@@ -160,10 +161,14 @@ class PoolWorld(World):
     def time_on(self, node_id: str) -> float:
         return self.now
 
-    def run_job(self, node_id: str, job: VolumeJob) -> VolumeJobResult:
+    def run_job(self, node_id: str, job: VolumeJob) -> VolumeJobResult | None:
+        """Return None if the job is still running."""
         if job.action in self.failing or self.is_faulty():
             return VolumeJobResult(job_id=job.id, error="no space left on device")
         return self.pools[node_id].run(job, self.time_on(node_id))
+
+    def report(self, node_id: str) -> PoolReport:
+        return self.pools[node_id].report(self.time_on(node_id))
 
     def _work(self, id: str) -> None:
         if id in self._woken and self.can_reach(LEADER, id) and not self.is_faulty():
@@ -171,15 +176,16 @@ class PoolWorld(World):
             self.jobs[id] = jobs_on(self.snapshot, id)
         earlier, self.results[id] = self.results[id], {}
         for job in self.jobs[id]:
-            if job.action == VolumeJob.REPLICATE:
+            if job.action in (VolumeJob.REPLICATE, VolumeJob.SYNC):
                 self.run_job(id, job)
             elif job.action != VolumeJob.SERVE and not self.is_faulty():
-                self.results[id][job.id] = earlier.get(job.id) or self.run_job(id, job)
+                result = earlier.get(job.id) or self.run_job(id, job)
+                self.results[id] |= {} if result is None else {job.id: result}
         if not self.can_reach(id, LEADER):
             return
         self._results_in_flight += [(id, result) for result in self.results[id].values() if not self.is_faulty()]
         if id not in self.without_reports:
-            self._reports_in_flight.setdefault(id, self.pools[id].report(self.time_on(id)))
+            self._reports_in_flight.setdefault(id, self.report(id))
 
     def _connect(self, node_id: str, job: VolumeJob) -> FakePool:
         """A real receiver waits for the peer's SERVE job, so one that is on its way counts."""
@@ -205,8 +211,8 @@ class PoolWorld(World):
                 self.apply(apply_report(self.snapshot, id, pool, now=now).changes)
         for operation in unfinished_operations(self.snapshot):
             self.apply(advance(self.snapshot, operation.id, leading_since=self.reports.since, now=now).changes)
-        provision = partial(plan_provisioning, pools=self.reports)
-        for planner in (provision, plan_automatic_moves, plan_schedule, plan_snapshots):
+        fail_over, provision = (partial(plan, pools=self.reports) for plan in (plan_failover, plan_provisioning))
+        for planner in (fail_over, provision, plan_conversion, plan_automatic_moves, plan_schedule, plan_snapshots):
             self.apply(planner(self.snapshot, now=now, new_id=self.new_id).changes)
         self.apply(plan_standbys(self.snapshot, self.reports, now=now).changes)
         for volume in list(self.snapshot.all(ManagedVolume)):
