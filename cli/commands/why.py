@@ -10,6 +10,7 @@ from pyswarm.cli.commands.shared import echo_formatted, format_option
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.why import explanation_text
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.proto.errors import NoLeader
 
 
 @click.command(
@@ -23,8 +24,11 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 @click.argument("name", metavar="TASK|SERVICE|NODE")
 @pass_settings
 def why(settings: Settings, format_: str, name: str) -> None:
-
-    explanation = query_with(connect(settings), lambda client: client.explain(name))
+    try:
+        explanation = query_with(connect(settings), lambda client: client.explain(name))
+    except NoLeader as error:
+        waits = "Until then, writes to a volume with `standby: sync` wait if it has lost its standby."
+        raise NoLeader(error.message, remedy=f"{error.remedy} {waits}") from error
     if format_:
         echo_formatted(format_, MessageToDict(explanation, preserving_proto_field_name=True))
     else:

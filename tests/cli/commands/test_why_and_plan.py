@@ -9,6 +9,8 @@ import pytest
 from lib.builders import a_node
 from lib.fakes.live_manager import LiveManager, live_manager
 
+from pyswarm.manager.api.control.servicer import ControlServicer
+from pyswarm.proto.errors import NoLeader
 from pyswarm.proto.model.objects import STACK_LABEL
 
 SHOP = """services:
@@ -51,6 +53,17 @@ def test_why_explains_a_task_a_service_and_a_node(pyswarm: Any, manager: LiveMan
     assert "no task, service or node is called missing" in pyswarm.fails("why", "missing")
     pyswarm.ok("service", "create", "-d", "--name", "shop_web", "--label", f"{STACK_LABEL}=shop", "r/web:1")
     assert "It is a stack: `pyswarm stack ps shop`" in pyswarm.fails("why", "shop")
+
+
+def test_why_without_a_quorum_says_that_writes_may_wait(pyswarm: Any, monkeypatch: pytest.MonkeyPatch):
+    async def explain(*_arguments: Any) -> None:
+        raise NoLeader("the cluster has no leader")
+
+    monkeypatch.setattr(ControlServicer, "Explain", explain)
+    with live_manager(pyswarm.paths.manager_socket):
+        error = pyswarm.fails("why", "db")
+    assert "`pyswarm raft status`" in error
+    assert "writes to a volume with `standby: sync` wait" in error
 
 
 def test_a_plan_shows_what_a_deploy_would_do_and_changes_nothing(pyswarm: Any, manager: LiveManager, tmp_path: Path):
