@@ -77,7 +77,7 @@ def _passed_findings(facts: Facts) -> Iterator[Finding]:
         scheduled = sum(bool(report.volume.policy.target) for report in reports)
         yield Finding("backups", "ok", f"no backup is overdue or has failed; volumes with a schedule: {scheduled}")
     if volumes := [info for report in reports if (info := report.cluster_info)]:
-        standbys = sum(info.standby_age_seconds is not None for info in volumes)
+        standbys = sum(info.standby_age_seconds is not None or bool(info.status.sync_state) for info in volumes)
         yield Finding("volumes", "ok", f"cluster volumes: {len(volumes)}, with a standby: {standbys}")
     if facts.routes:
         yield Finding("routes", "ok", f"the proxy runs and no certificate has a problem; routes: {len(facts.routes)}")

@@ -341,6 +341,11 @@ class VolumeOperation(Struct, frozen=True, omit_defaults=True, gc=False, tag="op
         return any(volume.is_switchover for volume in self.volumes)
 
     @property
+    def awaits_standby(self) -> bool:
+        """Whether it is a move of devices whose destination has yet to become their standby, and to catch up."""
+        return self.is_switchover and self.phase is OperationPhase.FETCHING
+
+    @property
     def is_conversion(self) -> bool:
         """Whether it copies existing cluster volumes between the pool and devices."""
         return self.kind is OperationKind.CREATE and any(volume.old_copy_id for volume in self.volumes)

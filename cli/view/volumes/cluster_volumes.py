@@ -135,7 +135,7 @@ def standby_summary(info: ClusterVolumeInfo) -> str:
     node, age = info.status.standby_node_name, info.standby_age_seconds
     is_overdue = any(problem.kind == "standby" for problem in info.status.problems)
     if state := info.status.sync_state:
-        return f"{node}, {state}" if node else state
+        return state if node in ("", info.volume.node_name) else f"{node}, {state}"
     if not node:
         return "MISSING" if is_overdue else "pending" if info.wants_standby else ""
     return f"{'OVERDUE, ' * is_overdue}{node}, {'age unknown' if age is None else f'{_duration(age)} old'}"
@@ -154,15 +154,21 @@ def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> st
         remedies = (item.remedy for item in status.problems if item.kind in (*UNUSABLE_STATES, "pool"))
         history = f"`pyswarm volume history {name}` lists its backups and retained copies."
         raise FailedPrecondition(f"volume {name} has no standby", remedy=next(remedies, history))
+    names, device = ", ".join(status.set or [name]), info.cluster.device
     if status.is_failover_lossless:
-        return escape_line(f"This fails over {', '.join(status.set or [name])} to {standby}, which was in sync.")
-    if status.sync_state:
+        return escape_line(f"This fails over {names} to {standby}, which was in sync.")
+    if device is not None and standby == node:
+        loss = f"If the disk of {node} had failed before it restarted, the writes since then will be lost."
+        return escape_line(f"This continues {names} on {node}, and deletes the copy of its standby. {loss}")
+    if device is not None and device.is_in_sync:
+        loss = f"{standby} was in sync, but cannot confirm that it has every write. The other node's data is kept."
+    elif device is not None:
         loss = f"All writes that {standby} has missed will be lost. The other node's data is kept as a diverged copy."
     elif status.HasField("standby_loss_seconds"):
         loss = f"Writes from up to {_duration(status.standby_loss_seconds)} before {node} failed will be lost."
     else:
         loss = "All writes since the standby's last snapshot will be lost. The age of that snapshot is unknown."
-    lines = [f"This fails over {', '.join(status.set or [name])} to the standby on {standby}.", loss]
+    lines = [f"This fails over {names} to the standby on {standby}.", loss]
     if status.newer_than_standby:
         lines.insert(0, f"There is newer data than the standby's: {status.newer_than_standby}.")
     if is_node_lost:  # otherwise only its pool has failed, and the managers stop the task

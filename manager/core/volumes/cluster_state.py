@@ -23,8 +23,6 @@ SNAPSHOTS_MAX: Final = 16
 
 SCHEDULE_REASON: Final = "schedule"
 """The `reason` of the operation that takes a scheduled snapshot."""
-AUTOMATIC_REASON: Final = "automatic"
-"""The `reason` of a failover that the leader has started."""
 
 
 def find_cluster_volume(snapshot: Snapshot, name: str) -> ManagedVolume | None:

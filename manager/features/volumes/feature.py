@@ -38,6 +38,6 @@ def volumes(parts: ManagerParts, pools: PoolReports) -> Feature:
         revert_service=with_conversions_kept,
         node_jobs=encoded_jobs_on,
         spec_warnings=lambda view, specs: limit_warnings(view, specs, pools) if view.count("volume") else (),
-        explain=with_cluster_volume_facts,
+        explain=partial(with_cluster_volume_facts, pools=pools),
         simulate=simulated_operations,
     )

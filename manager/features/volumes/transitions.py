@@ -11,7 +11,12 @@ from msgspec.structs import replace
 from pyswarm.manager.core.tasks.conditions import cannot_have_started
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.core.volumes.cluster_state import is_cluster_operation, may_fail_over
+from pyswarm.manager.core.volumes.cluster_state import (
+    cluster_of,
+    has_failed_primary,
+    is_cluster_operation,
+    may_fail_over,
+)
 from pyswarm.manager.core.volumes.copies import write_after_cleanup
 from pyswarm.manager.features.volumes.jobs import can_run_jobs, target_problem
 from pyswarm.manager.features.volumes.phases import commit, enter, fail, is_restore_as_new, records_of
@@ -186,12 +191,12 @@ def _cluster_problem(snapshot: Snapshot, operation: VolumeOperation) -> tuple[st
         if record.cluster is not None and record.cluster.conflict and not resolves_conflict:
             remedy = f"Choose the data to continue from with `pyswarm volume restore {record.name} ID`."
             return f"volume {record.name} is in conflict: {record.cluster.conflict}", remedy
-        device = record.cluster and record.cluster.device
-        if (
-            operation.is_switchover
-            and operation.phase is not OperationPhase.FETCHING
-            and not (device and device.is_in_sync)
-        ):
+        if not operation.is_switchover or (device := cluster_of(record).device) is None:
+            continue
+        if operation.kind is OperationKind.MOVE and has_failed_primary(snapshot, record):  # make way for a failover
+            return f"volume {record.name} has failed on node {record.node_name}", "See `pyswarm volume ls --cluster`."
+        is_in_sync = device.is_in_sync and device.standby_node_id == operation.destination_node_id
+        if not is_in_sync and not operation.awaits_standby:
             return f"the standby of volume {record.name} is no longer in sync", "Try again when it has caught up."
     if operation.kind is OperationKind.FAILOVER and not any(may_fail_over(snapshot, vol) for vol in records):
         return f"node {records[0].node_name} is back", "The volume continues there, and no writes are lost."
@@ -262,9 +267,11 @@ def _await_activation(snapshot: Snapshot, operation: VolumeOperation, now: float
     )
     if is_fatal:
         return fail(snapshot, operation, operation.error, operation.remedy, now=now)
-    # No task has written on the destination yet, so the source of a switchover still has every write.
+    # No task has written on the destination yet, unless the managers were restored: the source has every write.
+    devices = (record.cluster and record.cluster.device for _, record in records_of(snapshot, operation))
+    is_reversible = operation.is_switchover and not any(device and device.is_unconfirmed for device in devices)
     is_stranded = is_lost(snapshot.node(node_id)) or bool(operation.retry.error)
-    may_return = operation.is_switchover and is_stranded and not is_lost(snapshot.node(operation.source_node_id))
+    may_return = is_reversible and is_stranded and not is_lost(snapshot.node(operation.source_node_id))
     if may_return and operation.retry.error:
         return fail(snapshot, operation, operation.error, operation.remedy, now=now)
     if may_return or not can_run_jobs(snapshot, node_id):

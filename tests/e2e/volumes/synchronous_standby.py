@@ -124,6 +124,9 @@ def test_after_both_lose_power_the_standby_takes_over_only_on_request(cluster, d
     databases.check(databases.acknowledged())
     cluster.boot(primary)
     wait_for_state(cluster, "in sync")
+    for name in VOLUMES:  # the standby had restarted, so the old primary's data was kept
+        (problem,) = (each for each in cluster_status(cluster, name).problems if each.kind == "diverged")
+        cluster.pyswarm("volume", "discard", name, problem.message.split()[1])
 
 
 def test_a_move_and_a_drain_copy_nothing(cluster, databases):

@@ -11,6 +11,7 @@ from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadli
 from pyswarm.manager.core.scheduler.mounts.cluster_placement import place_on_cluster_volumes
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.features.volumes.cluster.explanation import explain_cluster_volumes, simulated_operations
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.service_writes import cluster_volume_steps
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.objects import Node, Service
@@ -57,7 +58,7 @@ def _(size: int) -> Work:
     service, count, places = _database(size)
     tasks, revision = replicas(service, count), a_revision(service)
     snapshot = snapshot_of([service, revision], places, tasks, _volumes(count, ""))
-    return partial(explain_cluster_volumes, snapshot, revision, tasks)
+    return partial(explain_cluster_volumes, snapshot, revision, tasks, PoolReports())
 
 
 @shape(eviction_deadline, "the node of all replicas is drained during an update")

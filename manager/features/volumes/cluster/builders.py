@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.common.specs.image_mounts import without_seeds
-from pyswarm.manager.core.volumes.cluster_state import cluster_of, with_cluster, with_device, with_job, with_standby
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, with_cluster, with_job
 from pyswarm.manager.features.volumes.operations import new_operation, start_changes
 from pyswarm.manager.features.volumes.policies import with_policy
 from pyswarm.manager.features.volumes.sets import services_using
@@ -45,8 +45,6 @@ def with_options(volume: ManagedVolume, options: Mapping[str, str], now: float) 
     requested_sizes = (cluster.ordered_limit_bytes, cluster.ordered_required_bytes)
     if cluster.epoch and requested_sizes != (parsed.limit_bytes, parsed.required_bytes):
         volume = with_job(volume, PoolAction.CONFIGURE)
-    if cluster.device is not None and parsed.is_sync:
-        volume = with_device(volume, size_bytes=max(cluster.device.size_bytes, parsed.limit_bytes))
     volume = with_cluster(
         volume,
         options=options,
@@ -97,9 +95,8 @@ def start_move(
     images = {image for service in services for image in images_of(without_seeds(service.spec.task_template))}
     if cluster_of(volumes[0]).device is None:
         operation = replacing_operation(OperationKind.MOVE, volumes, destination.id, now, new_id)
-    else:  # DRBD has two nodes, so any other destination first becomes the standby
-        volumes = [with_standby(volume, destination.id, now=now) for volume in volumes]
-        operation = switchover(OperationKind.MOVE, volumes, now, new_id)
+    else:  # DRBD has two nodes, so standbys.py first makes any other destination the standby
+        operation = replace(switchover(OperationKind.MOVE, volumes, now, new_id), destination_node_id=destination.id)
     operation = replace(operation, phase=OperationPhase.FETCHING, reason=reason, images=tuple(sorted(images)))
     return list(start_changes(snapshot, operation, volumes))
 

@@ -16,15 +16,19 @@ from pyswarm.manager.core.scheduler.mounts.cluster_placement import ClusterPlace
 from pyswarm.manager.core.scheduler.mounts.holds import hold_of
 from pyswarm.manager.core.scheduler.mounts.placement import VolumeNode
 from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume, has_failed_primary
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_of, failed_operations, is_created
 from pyswarm.manager.core.volumes.data_sources import is_unusable, recovery_steps
 from pyswarm.manager.core.volumes.locations import NAMES_MAX, reattach_command
 from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.features.volumes.automatic_moves import move_reason, plan_automatic_moves
-from pyswarm.manager.features.volumes.cluster.sync_status import CATCHING_UP, IN_SYNC, ONE_COPY
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.standbys import cluster_set
+from pyswarm.manager.features.volumes.cluster.sync_status import ONE_COPY, sync_state
+from pyswarm.manager.features.volumes.cluster.takeovers import why_not_automatic
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
 from pyswarm.manager.features.volumes.provisioning import plan_provisioning
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
@@ -42,21 +46,25 @@ class VolumeExplanation(NamedTuple):
     advice: tuple[str, ...]
 
 
-def with_cluster_volume_facts(snapshot: Snapshot, explanation: Explanation, _now: float) -> Explanation:
+def with_cluster_volume_facts(
+    snapshot: Snapshot, explanation: Explanation, _now: float, pools: PoolReports
+) -> Explanation:
     """The remedies come first, because they are ordered so that the first one loses no data."""
     revision, tasks = explained_tasks(snapshot, explanation)
     if revision is None or not has_cluster_mount(revision.task_template):
         return explanation
-    facts, groups, advice = explain_cluster_volumes(snapshot, revision, tasks)
+    facts, groups, advice = explain_cluster_volumes(snapshot, revision, tasks, pools)
     remedies = tuple(dict.fromkeys((*advice, *explanation.remedies)))
     return replace(explanation, facts=(*explanation.facts, *facts), groups=groups, remedies=remedies)
 
 
-def explain_cluster_volumes(snapshot: Snapshot, revision: Revision, tasks: Sequence[Task]) -> VolumeExplanation:
+def explain_cluster_volumes(
+    snapshot: Snapshot, revision: Revision, tasks: Sequence[Task], pools: PoolReports
+) -> VolumeExplanation:
     """Explain where the volumes of the live tasks are, and what the pending tasks are waiting for."""
     sample = sorted((task for task in tasks if task.is_live), key=lambda task: (task.state, task.slot))[:TASKS_MAX]
     nodes = ClusterNodes(snapshot)
-    facts = [fact for volume in _volumes_of(snapshot, sample) for fact in _facts(snapshot, nodes, volume)]
+    facts = [fact for volume in _volumes_of(snapshot, sample) for fact in _facts(snapshot, nodes, volume, pools)]
     waiting = [task for task in sample if task.state is TaskState.PENDING]
     if not waiting:
         return VolumeExplanation(facts, (), ())
@@ -117,18 +125,17 @@ def _volumes_of(snapshot: Snapshot, tasks: Sequence[Task]) -> list[ManagedVolume
     return list(filter(None, (find_cluster_volume(snapshot, name) for name in names)))
 
 
-def _facts(snapshot: Snapshot, nodes: ClusterNodes, volume: ManagedVolume) -> Iterator[str]:
+def _facts(snapshot: Snapshot, nodes: ClusterNodes, volume: ManagedVolume, pools: PoolReports) -> Iterator[str]:
     subject, node = f"cluster volume {volume.name}", snapshot.node(volume.node_id)
     operations = snapshot.found_by(VolumeOperation, "volume", volume.name)
     if is_created(volume):
         yield f"{subject} is on node {volume.node_name}"
-    if volume.cluster is not None and (device := volume.cluster.device) is not None:
-        standby = snapshot.node(device.standby_node_id)
-        if standby is None or is_lost(standby):
-            yield f"{subject} has {ONE_COPY}: its standby is down or missing"
-        else:
-            state = IN_SYNC if device.is_in_sync else f"{CATCHING_UP} or not connected, so it has {ONE_COPY}"
-            yield f"the standby of {subject} on node {node_name(standby)} is {state}"
+    if state := sync_state(snapshot, volume, pools):
+        standby = f"the standby of {subject} on node {name_of_node(snapshot, cluster_of(volume).standby_node_id)}"
+        yield f"{subject} has {ONE_COPY}" if state == ONE_COPY else f"{standby} is {state}"
+        obstacle = why_not_automatic(snapshot, cluster_set(snapshot, volume, nodes.users), pools)
+        if obstacle and not operations and has_failed_primary(snapshot, volume):
+            yield f"{subject} does not fail over: {obstacle}"
     for operation in operations:
         if operation.holds_tasks or operation.kind is OperationKind.MOVE:
             yield f"{subject} {hold_of(snapshot, operation, volume.name).activity}"

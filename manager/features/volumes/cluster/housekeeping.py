@@ -1,4 +1,4 @@
-"""The leader's periodic decisions about one cluster volume: retries, expiry, unneeded replicas and alerts (pure)."""
+"""The leader's periodic decisions about one cluster volume: retries, expiry, growth, replicas and alerts (pure)."""
 
 from msgspec.structs import replace
 
@@ -7,6 +7,7 @@ from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
     is_settled,
     with_cluster,
+    with_device,
     with_job,
     without_snapshot,
 )
@@ -16,6 +17,7 @@ from pyswarm.manager.features.volumes.cluster.jobs import standby_interval
 from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolReports
 from pyswarm.manager.features.volumes.cluster.snapshots import expired_snapshots
 from pyswarm.manager.features.volumes.cluster.status import volume_problems
+from pyswarm.manager.features.volumes.cluster.sync_status import node_without_room
 from pyswarm.manager.features.volumes.transitions import clear_elapsed_delay
 from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -39,6 +41,8 @@ def maintain_volume(snapshot: Snapshot, volume_id: str, pools: PoolReports, *, n
     volume = with_confirmation(snapshot, volume, pools)
     if is_settled(snapshot, volume) and _has_confirmed_primary(volume, pools, now):
         volume = _expire_copies(volume, now)
+        if cluster.device is not None and not node_without_room(snapshot, volume, pools):
+            volume = with_device(volume, size_bytes=max(cluster.device.size_bytes, cluster.ordered_limit_bytes))
         for expired in expired_snapshots(volume, pools.by_node[volume.node_id].volumes[volume.id].snapshot_ids):
             volume = without_snapshot(snapshot, volume, expired)
         if _is_standby_up_to_date(snapshot, volume, pools):

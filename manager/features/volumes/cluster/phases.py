@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.volumes.cluster_state import (
-    AUTOMATIC_REASON,
     SCHEDULE_REASON,
     cluster_of,
     is_healthy,
@@ -48,9 +47,7 @@ def after_commit(
     node_id, is_move = operation.destination_node_id, operation.kind is OperationKind.MOVE
     node_name = name_of_node(snapshot, node_id)
     if part.is_switchover:
-        volume = with_next_epoch(_with_roles_swapped(snapshot, volume, now), part.new_copy_id)
-        # On a user's request, a standby may start alone although it has restarted.
-        return with_device(volume, is_in_sync=False) if _is_manual_failover(operation) else volume
+        return with_next_epoch(_with_roles_swapped(snapshot, volume, now), part.new_copy_id)
     if part.old_copy_id:
         is_exact = is_move or operation.is_conversion
         reason = _CONVERTED if operation.is_conversion else replacement_reason(operation.kind, node_name)
@@ -113,16 +110,14 @@ def after_failure(
     if operation.kind is OperationKind.SNAPSHOT:
         if operation.reason == SCHEDULE_REASON:
             volume = with_cluster(volume, snapshot_error=operation.error)
-        return with_job(
-            volume, PoolAction.DISCARD, "" if cluster_of(volume).device else volume.node_id, part.new_copy_id
-        )
+        owner_id = "" if cluster_of(volume).device else volume.node_id  # a device's job follows its primary
+        return with_job(volume, PoolAction.DISCARD, owner_id, part.new_copy_id)
     if operation.is_conversion:
         volume = with_cluster(volume, conversion_error=f"{operation.error}. {operation.remedy}".strip())
     if part.is_switchover:
         if operation.phase is OperationPhase.ACTIVATING:
             # No task has written since the commit. If the source's disk had failed, it must not restart alone.
-            is_in_sync = not _is_manual_failover(operation)
-            volume = with_device(_with_roles_swapped(snapshot, volume, now), is_in_sync=is_in_sync)
+            volume = with_device(_with_roles_swapped(snapshot, volume, now), is_in_sync=True)
         return _reopen_source(operation, part, volume) if operation.phase >= OperationPhase.SEALING else volume
     if part.source_volume_id and operation.phase is not OperationPhase.ACTIVATING:
         return marked_for_removal(with_replicas(volume, node_id))
@@ -196,10 +191,6 @@ def _without_old_storage(operation: VolumeOperation, part: OperationVolume, volu
             volume, VolumeCopy(snap.id, source_id, source_name, CopyState.RETAINED, snap.created_at, reason)
         )
     return with_cluster(volume, snapshots=())
-
-
-def _is_manual_failover(operation: VolumeOperation) -> bool:
-    return operation.kind is OperationKind.FAILOVER and operation.reason != AUTOMATIC_REASON
 
 
 def _changes_storage(part: OperationVolume) -> bool:

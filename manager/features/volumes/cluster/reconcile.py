@@ -138,7 +138,7 @@ def _reconcile_volume(
     # Any other difference from the record may come from a job that has run since the report.
     operation = current_operation(snapshot, volume)
     is_changing = operation is not None and operation.kind not in (OperationKind.BACKUP, OperationKind.VERIFY)
-    if is_changing or not pool.is_newer_than(volume):
+    if (is_changing and not (operation and operation.awaits_standby)) or not pool.is_newer_than(volume):
         return volume
     if entry is not None and _has_rejoined(snapshot, volume, entry):
         volume = replace(volume, node_id=node_id, node_name=name_of_node(snapshot, node_id))
@@ -201,13 +201,8 @@ def _check_copies(
     if entry.standby_epoch and node_id not in (volume.node_id, cluster.standby_node_id, *cluster.replica_node_ids):
         volume = with_replicas(volume, node_id)
     reported_ids = {*entry.copy_ids, *entry.snapshot_ids}
-    for copy in volume.copies:
-        if (
-            copy.node_id == node_id
-            and copy.state is CopyState.RETAINED
-            and copy.id not in reported_ids
-            and not entry.is_incomplete
-        ):
+    for copy in () if entry.is_incomplete else volume.copies:
+        if copy.node_id == node_id and copy.state is CopyState.RETAINED and copy.id not in reported_ids:
             volume = without_copy(volume, copy.id)
     # A machine that was removed and has joined again has its copies under a new node id.
     on_current_nodes = {copy.id: copy for copy in volume.copies if snapshot.node(copy.node_id) is not None}

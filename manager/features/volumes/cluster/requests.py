@@ -237,10 +237,10 @@ def _no_replica_error(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pool
         message = f"volume {volume.name} has no standby"
     elif is_lost(snapshot.node(node_id)):
         message = f"{subject} is down"
-    elif cluster_of(volume).device is not None and node_id in pools.by_node:
-        message = f"{subject} was still catching up, and has no usable copy"
     elif node_id not in pools.by_node:
         return FailedPrecondition(f"{subject} has not reported its snapshots yet", remedy="Try again in a few seconds.")
+    elif cluster_of(volume).device is not None:
+        message = f"{subject} was still catching up, and has no usable copy"
     else:
         incomplete = ", ".join(vol.name for vol in volumes if not pools.replica_epoch(vol, node_id))
         message = f"{subject} has no complete snapshot of {incomplete}"

@@ -15,6 +15,7 @@ from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, rebootin
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
+    current_operation,
     find_cluster_volume,
     is_settled,
     with_cluster,
@@ -44,9 +45,13 @@ def plan_standbys(snapshot: Snapshot, pools: PoolReports, *, now: float, isolate
         if len(changes) >= RECORDS_PER_PLAN_MAX:
             break
         with isolate("volume", volumes[0].id, step="standby"):
-            if not all(is_settled(snapshot, vol) for vol in volumes):
+            operations = filter(None, (current_operation(snapshot, vol) for vol in volumes))
+            node_id = next((op.destination_node_id for op in operations if op.awaits_standby), "")
+            is_idle = all(is_settled(snapshot, vol) for vol in volumes)
+            if not (node_id or is_idle) or any(_depends_on_standby(snapshot, vol, pools) for vol in volumes):
                 continue
-            node_id = chooser.choose(volumes) if standby_interval(volumes) or any(map(needs_device, volumes)) else ""
+            if not node_id and (standby_interval(volumes) or any(map(needs_device, volumes))):
+                node_id = chooser.choose(volumes)
             group = min(vol.id for vol in volumes) if node_id else ""
             changed = [with_cluster(with_standby(vol, node_id, now=now), standby_group=group) for vol in volumes]
             changes += [Update(new) for old, new in zip(volumes, changed, strict=True) if new != old]
@@ -64,10 +69,13 @@ def failover_node(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: P
     node_ids = [id for id in (cluster.standby_node_id, *cluster.replica_node_ids) if not is_lost(snapshot.node(id))]
     if cluster.device is not None:
         # A primary that has restarted waits for its standby, and can be told to continue without it.
-        has_standby_in_sync = cluster.device.is_in_sync and cluster.standby_node_id in node_ids
-        if not has_standby_in_sync and not is_lost(snapshot.node(volume.node_id)):
-            node_ids.insert(0, volume.node_id)
+        standby_id, report = cluster.standby_node_id, pools.device(volume, cluster.standby_node_id)
+        may_have_data = standby_id in node_ids and (standby_id not in pools.by_node or (report.id and not report.error))
+        if not (cluster.device.is_in_sync and may_have_data) and not is_lost(snapshot.node(volume.node_id)):
+            node_ids.append(volume.node_id)
         node_ids = [id for id in node_ids if all(pools.device(vol, id).is_consistent for vol in volumes)]
+        # Both nodes of a pair have the same epoch, and restored managers may be wrong about which is the primary.
+        node_ids.sort(key=lambda id: not pools.by_node[id].volumes[volume.id].active_copy_id)
     return min((id for id in node_ids if all(pools.replica_epoch(vol, id) for vol in volumes)), key=rank, default="")
 
 
@@ -82,6 +90,15 @@ def is_spread(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> bool:
     label = cluster_options(cluster_of(volume).options).standby_spread.removeprefix("node.labels.")
     nodes = filter(None, map(snapshot.node, (volume.node_id, node_id)))
     return not label or len({node.spec.labels[label] for node in nodes if label in node.spec.labels}) == 2
+
+
+def _depends_on_standby(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> bool:
+    """Whether a synchronous standby may have writes that the primary lacks, whose disk may have failed."""
+    device = cluster_of(volume).device
+    if device is None or (node := snapshot.node(device.standby_node_id)) is None:
+        return False
+    has_good_disk = pools.device(volume, volume.node_id).is_up_to_date
+    return device.is_unconfirmed or not has_good_disk or (device.is_in_sync and is_lost(node))
 
 
 def _replicated_sets(snapshot: Snapshot, users: ClusterUsers) -> Iterator[list[ManagedVolume]]:
@@ -114,6 +131,8 @@ class _StandbyChooser:
         if current is not None and self._can_keep_standby(volumes, current):
             return current.id
         replica_ids, size_bytes = cluster_of(volumes[0]).replica_node_ids, sum(map(self._size_bytes, volumes))
+        if cluster_of(volumes[0]).device is not None:  # it needs its whole size beside a retained copy
+            replica_ids = tuple(id for id in replica_ids if self._pools.device(volumes[0], id).id)
 
         def rank(node: Node) -> tuple[bool, bool, int, str]:
             load = len(snapshot.ids_by(ManagedVolume, "node", node.id)) + self._added[node.id]
@@ -132,11 +151,6 @@ class _StandbyChooser:
         is_held = is_held_for_reboot(self._snapshot, node) and node.status.state is NodeState.READY
         if is_held or node.id in rebooting_node_ids(self._snapshot):
             return True
-        for volume in volumes:
-            # Until the primary has continued alone or reported a good disk, the standby may have the only good one.
-            device, primary = cluster_of(volume).device, self._pools.device(volume, volume.node_id)
-            if device is not None and device.is_in_sync and (is_lost(node) or not primary.is_up_to_date):
-                return True
         if node.status.state is not NodeState.READY:
             return self._now < max(node.status.changed_at, self._pools.since) + REPLACE_AFTER_SECONDS
         return self._is_suitable(volumes, node)

@@ -20,7 +20,7 @@ from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolRe
 from pyswarm.manager.features.volumes.cluster.snapshots import next_snapshot_at
 from pyswarm.manager.features.volumes.cluster.space import largest_volumes, pool_status
 from pyswarm.manager.features.volumes.cluster.standbys import cluster_set, failover_node, is_spread
-from pyswarm.manager.features.volumes.cluster.sync_status import sync_problem, sync_state
+from pyswarm.manager.features.volumes.cluster.sync_status import ONE_COPY, node_without_room, sync_problem, sync_state
 from pyswarm.manager.features.volumes.cluster.takeovers import (
     awaits_conversion,
     lossless_standby,
@@ -183,7 +183,12 @@ def _with_failover_obstacle(
 ) -> VolumeProblem:
     if cluster_of(volume).device is None or problem.kind == "conflict":
         return problem
-    reason = why_not_automatic(snapshot, cluster_set(snapshot, volume), pools)
+    volumes = cluster_set(snapshot, volume)
+    if failover_node(snapshot, volumes, pools, now=0) == volume.node_id:
+        remedy = "Bring its standby back, or repair what `pyswarm doctor` reports on its nodes: no write is lost then. "
+        remedy += f"Otherwise `pyswarm volume failover {volume.name}` continues on node {volume.node_name} alone."
+        problem = problem._replace(remedy=remedy)
+    reason = why_not_automatic(snapshot, volumes, pools)
     return problem._replace(message=f"{problem.message}, and it does not fail over: {reason}") if reason else problem
 
 
@@ -199,11 +204,14 @@ def _standby_problem(snapshot: Snapshot, volume: ManagedVolume, pools: PoolRepor
     spread = f", and that differs in the label {options.standby_spread}" if options.standby_spread else ""
     needs = "drbd-utils" if options.is_sync else "btrfs"
     add_node = f"Add an active node with {needs} and enough space that can run the volume's services{spread}."
+    prefix = f"it has {ONE_COPY}, because " if options.is_sync else ""
     if not node_id:
-        return VolumeProblem("standby", "no node can be its standby", add_node)
+        return VolumeProblem("standby", f"{prefix}no node can be its standby", add_node)
     subject = f"its standby on node {name_of_node(snapshot, node_id)}"
     if is_lost(snapshot.node(node_id)):
-        return VolumeProblem("standby", f"{subject} is down", "Bring the node back, or add one that can replace it.")
+        is_awaited = cluster.device is not None and cluster.device.is_unconfirmed
+        otherwise = "remove it with `pyswarm node rm`" if is_awaited else "add one that can replace it"
+        return VolumeProblem("standby", f"{prefix}{subject} is down", f"Bring the node back, or {otherwise}.")
     if node_id != volume.node_id and not is_spread(snapshot, volume, node_id):
         return VolumeProblem("standby", f"{subject} does not satisfy standby-spread", add_node)
     if options.is_sync:
@@ -237,6 +245,9 @@ def _snapshot_problem(volume: ManagedVolume, now: float) -> VolumeProblem | None
 
 def _space_problems(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> Iterator[VolumeProblem]:
     cluster = cluster_of(volume)
+    if node_id := node_without_room(snapshot, volume, pools):
+        message = f"it cannot grow to its limit: node {name_of_node(snapshot, node_id)} lacks the space"
+        yield VolumeProblem("space", message, "Free space on that node's disk, or lower limit-bytes again.")
     low_percent = SPACE_CLEARED_PERCENT if "space" in cluster.alerts else LOW_PERCENT
     for node_id in dict.fromkeys((volume.node_id, cluster.standby_node_id)) if cluster.device is None else ():
         pool = pools.by_node.get(node_id)

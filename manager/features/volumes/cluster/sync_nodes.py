@@ -5,7 +5,7 @@ from typing import Final
 
 from pyswarm.common.rules.agent_features import SYNC_VOLUMES
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.common.specs.cluster_volumes import SYNC, cluster_options
 from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.core.volumes.cluster_state import cluster_of
 from pyswarm.manager.core.volumes.locations import NAMES_MAX
@@ -24,14 +24,13 @@ _MANAGERS_MIN: Final = 3
 
 
 def needs_device(volume: ManagedVolume) -> bool:
-    cluster = cluster_of(volume)
-    return cluster.device is not None or cluster_options(cluster.options).is_sync
+    return cluster_of(volume).device is not None or cluster_of(volume).options.get("standby") == SYNC
 
 
 def sync_refusal(snapshot: Snapshot, node: Node) -> str:
     """Return why a node cannot have a device, as the rest of a sentence about it, or ""."""
     if SYNC_VOLUMES not in node.description.features or not node.number:
-        return "cannot have `standby: sync`: it needs drbd-utils, and DRBD 8.4 and WireGuard in its kernel"
+        return "cannot have `standby: sync`: it needs drbd-utils, DRBD 8.4, WireGuard and this version of pyswarm"
     if node.role is Role.MANAGER and sum(other.role is Role.MANAGER for other in snapshot.nodes()) < _MANAGERS_MIN:
         return "cannot have `standby: sync`: the managers would lose their quorum with it"
     return ""
@@ -52,12 +51,11 @@ def check_sync_options(snapshot: Snapshot, volume: ManagedVolume, options: Mappi
         )
     if needs_device(volume):
         return
-    refusals = {node.id: f"node {node_name(node)} {sync_refusal(snapshot, node)}" for node in snapshot.nodes()}
-    refused_ids = [node.id for node in snapshot.nodes() if sync_refusal(snapshot, node)]
-    if len(refusals) - len(refused_ids) < 2:
-        reasons = "".join(f"; {refusals[id]}" for id in refused_ids[:NAMES_MAX])
+    refusals = {n.id: f"node {node_name(n)} {why}" for n in snapshot.nodes() if (why := sync_refusal(snapshot, n))}
+    if snapshot.count("node") - len(refusals) < 2:
+        reasons = "".join(f"; {refusal}" for refusal in list(refusals.values())[:NAMES_MAX])
         raise FailedPrecondition(f"volume {volume.name} has no two nodes to be on{reasons}", remedy=NODES_REMEDY)
-    if volume.node_id in refused_ids:
+    if volume.node_id in refusals:
         raise FailedPrecondition(
             f"volume {volume.name} cannot be converted: its {refusals[volume.node_id]}",
             remedy=f"Move it first: `pyswarm volume move {volume.name} --to NODE`.",

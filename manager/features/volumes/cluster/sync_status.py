@@ -1,4 +1,4 @@
-"""Assess a synchronous standby, for status.py (pure)."""
+"""Assess a synchronous standby: its state, its problems, and whether its device can grow (pure)."""
 
 from typing import Final
 
@@ -24,7 +24,8 @@ def sync_state(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) ->
         return ONE_COPY
     if cluster.device.is_in_sync:
         return IN_SYNC
-    return CATCHING_UP if pools.device(volume, cluster.standby_node_id).is_connected else ONE_COPY
+    report = pools.device(volume, cluster.standby_node_id)
+    return CATCHING_UP if report.is_connected and not report.error else ONE_COPY
 
 
 def sync_problem(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> tuple[str, str, str] | None:
@@ -38,5 +39,16 @@ def sync_problem(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) 
         return message, "Keep the volume's node running: until then it has the only complete copy.", cause
     remedy = "Check that both nodes have disk space for limit-bytes, and reach each other on UDP port 7947."
     if state == ONE_COPY:
-        return f"it has {ONE_COPY}, because {subject} is not connected", remedy, cause
+        return f"it has {ONE_COPY}, because {subject} has failed or is not connected", remedy, cause
     return ("one of its nodes reports an error", remedy, cause) if cause else None
+
+
+def node_without_room(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> str:
+    """Return the id of a node that keeps the device from growing, or "". Until it grows, the limit can be lowered."""
+    cluster = cluster_of(volume)
+    growth_bytes = cluster.ordered_limit_bytes - cluster.device.size_bytes if cluster.device else 0
+    for node_id in (volume.node_id, cluster.standby_node_id):
+        pool = pools.by_node.get(node_id)
+        if (pool.available_bytes if pool else 0) < growth_bytes and not is_lost(snapshot.node(node_id)):
+            return node_id
+    return ""

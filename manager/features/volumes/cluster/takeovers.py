@@ -5,24 +5,18 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.common.specs.cluster_volumes import SYNC
 from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.core.volumes.cluster_state import (
-    AUTOMATIC_REASON,
-    cluster_of,
-    current_operation,
-    has_failed_primary,
-    is_healthy,
-    restore_reading_from,
-)
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, has_failed_primary, is_healthy
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, failed_operations
 from pyswarm.manager.features.volumes.cluster.builders import replacing_operation, switchover
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.standbys import cluster_set
 from pyswarm.manager.features.volumes.cluster.sync_nodes import sync_refusal
+from pyswarm.manager.features.volumes.cluster.sync_status import IN_SYNC, sync_state
 from pyswarm.manager.features.volumes.cluster_nodes import retry_at
-from pyswarm.manager.features.volumes.operations import start_changes
+from pyswarm.manager.features.volumes.operations import operation_on, start_changes
 from pyswarm.manager.features.volumes.transitions import plan_takeover
 from pyswarm.manager.store.changes import NewId, Plan
 from pyswarm.manager.store.snapshot import Snapshot
@@ -49,32 +43,32 @@ def plan_failover(
 
 def why_not_automatic(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: PoolReports) -> str:
     """Return why the standby of a set does not take over by itself, or ""."""
-    if not (node_id := lossless_standby(snapshot, volumes, pools)):
+    if not lossless_standby(snapshot, volumes, pools):
+        if all(sync_state(snapshot, volume, pools) == IN_SYNC for volume in volumes):
+            return "its standby has restarted or failed, and cannot confirm that it has every write"
         return "its standby is down, or may lack writes"
-    if not all(pools.device(volume, node_id).is_up_to_date for volume in volumes):
-        return "its standby has restarted, and cannot confirm that it has every write"
     if any(cluster_of(volume).options.get("failover") == "manual" for volume in volumes):
         return "it has the option `failover: manual`"
     return ""
 
 
 def lossless_standby(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: PoolReports) -> str:
-    """Return the id of the set's standby, if it is up, and was in sync as far as the managers know."""
+    """Return the id of the set's standby, if it is up, and both it and the managers know that it is in sync."""
     node_id = cluster_of(volumes[0]).standby_node_id
     for volume in volumes:
         cluster, report = cluster_of(volume), pools.device(volume, node_id)
         device = cluster.device
         if device is None or not device.is_in_sync or cluster.conflict or cluster.standby_node_id != node_id:
             return ""
-        if report.id != device.id or not report.is_consistent or report.error:
+        if report.id != device.id or not report.is_up_to_date or report.error:
             return ""
     return "" if is_lost(snapshot.node(node_id)) else node_id
 
 
 def _start_failover(snapshot: Snapshot, *, volumes: Sequence[ManagedVolume], now: float, new_id: NewId) -> Plan:
-    if not all(_is_idle(snapshot, volume) for volume in volumes):
+    if any(operation_on(snapshot, volume.name, volume.node_id) for volume in volumes):
         return Plan()
-    operation = replace(switchover(OperationKind.FAILOVER, volumes, now, new_id), reason=AUTOMATIC_REASON)
+    operation = replace(switchover(OperationKind.FAILOVER, volumes, now, new_id), reason="automatic")
     return Plan(start_changes(snapshot, operation, volumes), why=f"the primary of volume {volumes[0].name} has failed")
 
 
@@ -86,7 +80,9 @@ def plan_conversion(snapshot: Snapshot, *, now: float, new_id: NewId, isolate: I
             if not awaits_conversion(volume) or why_not_converted(snapshot, volume):
                 continue
             whole_set = cluster_set(snapshot, volume, users)
-            if all(is_healthy(snapshot, vol) and _is_idle(snapshot, vol) for vol in whole_set):
+            if all(
+                is_healthy(snapshot, vol) and not operation_on(snapshot, vol.name, vol.node_id) for vol in whole_set
+            ):
                 volumes = list(filter(awaits_conversion, whole_set))
                 operation = replacing_operation(OperationKind.CREATE, volumes, volume.node_id, now, new_id)
                 return Plan(start_changes(snapshot, operation, volumes), why=f"volume {volume.name} is converted")
@@ -95,7 +91,7 @@ def plan_conversion(snapshot: Snapshot, *, now: float, new_id: NewId, isolate: I
 
 def awaits_conversion(volume: ManagedVolume) -> bool:
     cluster = cluster_of(volume)
-    return cluster.epoch > 0 and cluster_options(cluster.options).is_sync != (cluster.device is not None)
+    return cluster.epoch > 0 and (cluster.options.get("standby") == SYNC) != (cluster.device is not None)
 
 
 def why_not_converted(snapshot: Snapshot, volume: ManagedVolume) -> str:
@@ -110,7 +106,3 @@ def why_not_converted(snapshot: Snapshot, volume: ManagedVolume) -> str:
 
 def _cluster_volumes(snapshot: Snapshot) -> Iterator[ManagedVolume]:
     return (volume for volume in snapshot.all(ManagedVolume) if volume.cluster and not volume.cluster.is_removing)
-
-
-def _is_idle(snapshot: Snapshot, volume: ManagedVolume) -> bool:
-    return current_operation(snapshot, volume) is None and restore_reading_from(snapshot, volume) is None

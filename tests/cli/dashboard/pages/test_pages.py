@@ -10,7 +10,7 @@ import pytest
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 from lib import dashboard_samples as samples
-from lib.backup_samples import ALL_VOLUMES, TROUBLED_BACKUPS
+from lib.backup_samples import ALL_VOLUMES, TROUBLED_BACKUPS, cluster_report
 from lib.dashboard_samples import SampleCluster
 from lib.route_samples import sample_routes
 from msgspec import Struct
@@ -31,6 +31,7 @@ from pyswarm.cli.dashboard.records import (
     Viewer,
     WhyQuery,
 )
+from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.proto.model.objects import STACK_LABEL, TaskStatus
 from pyswarm.proto.model.spec import EndpointSpec
 from pyswarm.proto.model.states import TaskState
@@ -247,6 +248,13 @@ def test_cluster_volumes_show_their_usage_standby_and_worst_problem() -> None:
     assert "orders w1 In use 12GiB / 50GiB w2, 41s old" in show(cluster, "/volumes").text
     problems = show(cluster, "/volumes?show=problems").text
     assert ("mail w1 Unavailable" in problems, "orders" in problems) == (True, False)
+
+
+@pytest.mark.parametrize("state", ["in sync", "catching up", "one copy only"])
+def test_a_synchronous_standby_shows_its_state(state: str) -> None:
+    report = cluster_report("pg", "in use", standby_node_name="w2", sync_state=state)
+    cluster = replace(samples.healthy_cluster(), backups=BackupOverview((report,)))
+    assert f"w2, {state}" in show(cluster, "/volumes").text
 
 
 def test_a_failed_task_shows_its_exit_code_and_offers_no_shell() -> None:

@@ -4,11 +4,16 @@ import pytest
 from lib.builders import a_service_spec
 from lib.cluster_volume_world import cluster
 from lib.reboot_world import RebootWorld
+from lib.sync_world import SyncWorld, in_sync
+from lib.world import World
 from msgspec.structs import replace
 
-from pyswarm.manager.features.reboots.checks import cluster_health
-from pyswarm.manager.features.reboots.planner import WAIT_SECONDS
+from pyswarm.common.rules.agent_features import REBOOTS
+from pyswarm.manager.core.tasks.node_reboots import reboot_request
+from pyswarm.manager.features.reboots.checks import ClusterHealth, cluster_health
+from pyswarm.manager.features.reboots.planner import WAIT_SECONDS, plan_reboots
 from pyswarm.manager.features.reboots.preview import outages
+from pyswarm.manager.features.reboots.requests import new_operation, start
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
 from pyswarm.manager.raft.port import Member
@@ -18,7 +23,8 @@ from pyswarm.proto.model.networks import FloatingStatus
 from pyswarm.proto.model.reboots import REBOOT_TIMEOUT_SECONDS, RebootPhase, RebootState
 from pyswarm.proto.model.spec import Mount, ServiceSpec
 from pyswarm.proto.model.states import Availability, MountType
-from pyswarm.proto.model.volumes import OperationKind
+from pyswarm.proto.model.volumes import OperationKind, VolumeOperation
+from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest
 
 LOCAL = Mount(MountType.VOLUME, "data", "/data")
 HOST_PATH = Mount(MountType.BIND, "/srv/data", "/data")
@@ -39,6 +45,43 @@ def world_with(spec: ServiceSpec) -> tuple[RebootWorld, str]:
 
 def dry_run(world: RebootWorld, node_id: str) -> list[str]:
     return outages(world.snapshot, world.new_operation(), world.node(node_id), world.health, now=world.clock.now())
+
+
+def stale_standbys(world: World) -> tuple[str, ...]:
+    indexes = dict.fromkeys(("commit_index", "applied_index", "last_index", "durable_index", "snapshot_index"), 1)
+    report = MemberReport(
+        member=Member("a", "n1", "", ""), role=RaftRole.LEADER, is_voter=True, term=1, leader_raft_id="a",
+        in_reach=("a",), has_quorum=True, journal_bytes=0, peers=(), **indexes,
+    )  # fmt: skip
+    return cluster_health(world.snapshot, report, {"a": "n1"}, PoolReports(), now=world.clock.now()).stale_standbys
+
+
+class RebootingSyncWorld(SyncWorld):
+    """Its nodes are workers, and each is down for two steps of its reboot."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.rebooted: list[str] = []
+        self._boots_at = 0.0
+        for node in list(self.snapshot.nodes()):
+            self.describe(node.id, features=(*node.description.features, REBOOTS), instance_id="first")
+
+    @property
+    def health(self) -> ClusterHealth:
+        return ClusterHealth("m1", frozenset({"m1"}), frozenset({"m1"}), stale_standbys(self))
+
+    def step(self, seconds: float = 5.0) -> None:
+        super().step(seconds)
+        plan, _ = plan_reboots(self.snapshot, self.health, now=self.now, leader_since=0, new_id=self.new_id)
+        self.apply(plan.changes)
+        for node_id in self.pools:
+            if node_id in self.dead and self.now >= self._boots_at:
+                self.describe(node_id, instance_id="second")
+                self.boot(node_id)
+            elif reboot_request(self.snapshot, node_id) and node_id not in self.rebooted:
+                self.rebooted.append(node_id)
+                self._boots_at = self.now + 2 * seconds
+                self.kill(node_id)
 
 
 @pytest.mark.parametrize(
@@ -105,18 +148,29 @@ def test_a_cluster_volume_switches_to_its_standby():
 def test_a_standby_on_a_node_that_is_down_is_not_waited_for():
     world, _ = world_with(database(cluster(standby="30s")))
     world.change_volume(standby_node_id="n3")
-    indexes = dict.fromkeys(("commit_index", "applied_index", "last_index", "durable_index", "snapshot_index"), 1)
-    report = MemberReport(
-        member=Member("a", "n1", "", ""), role=RaftRole.LEADER, is_voter=True, term=1, leader_raft_id="a",
-        in_reach=("a",), has_quorum=True, journal_bytes=0, peers=(), **indexes,
-    )  # fmt: skip
-
-    def stale_standbys() -> tuple[str, ...]:
-        return cluster_health(world.snapshot, report, {"a": "n1"}, PoolReports(), now=world.clock.now()).stale_standbys
-
-    assert stale_standbys() == ("pg",)
+    assert stale_standbys(world) == ("pg",)
     world.kill("n3")
-    assert stale_standbys() == ()
+    assert stale_standbys(world) == ()
+
+
+def test_a_synchronous_standby_is_waited_for_until_it_is_in_sync():
+    world = in_sync()
+    assert stale_standbys(world) == ()
+    world.ask("n1", ArbitrationRequest.CONTINUE_ALONE)
+    assert stale_standbys(world) == ("pg",)
+
+
+def test_a_rolling_reboot_swaps_the_nodes_of_a_device_and_keeps_the_pair():
+    world = RebootingSyncWorld()
+    world.create(database(cluster(standby="sync", limit_bytes="1G")))
+    world.until(lambda: world.running("db") and world.device.is_in_sync)
+    world.data().append(1)
+    operation = new_operation(world.snapshot, world.health, None, id="reboot", if_required=False, now=world.now)
+    world.apply(start(world.snapshot, operation).changes)
+    world.until(lambda: sorted(world.rebooted) == ["n1", "n2", "n3"] and world.device.is_in_sync, steps_max=400)
+    assert (world.data(), sorted(world.pair), world.resyncs) == ([1], ["n1", "n2"], 1)
+    kinds = {operation.kind for operation in world.snapshot.all(VolumeOperation)}
+    assert kinds == {OperationKind.CREATE, OperationKind.MOVE}
 
 
 def test_a_standby_is_not_replaced_for_its_reboot():

@@ -8,6 +8,7 @@ from lib.volume_world import mounting
 
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.features.volumes.cluster.explanation import with_cluster_volume_facts
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.lookup import one_volume
 from pyswarm.manager.features.volumes.restore_request import restore
 from pyswarm.manager.store.changes import Create
@@ -77,7 +78,9 @@ def test_why_names_the_lost_folder_that_a_restored_cluster_volume_waits_for() ->
     world.apply(restore(world.snapshot, volume, now=world.clock.now(), new_id=world.new_id).changes)
     world.settle()
     assert f"settings on {volume.node_id}" in world.wait_reason("web")
-    explanation = with_cluster_volume_facts(world.snapshot, explain(world.snapshot, "web", []), world.clock.now())
+    explanation = with_cluster_volume_facts(
+        world.snapshot, explain(world.snapshot, "web", []), world.clock.now(), PoolReports()
+    )
     bring_back, no_backup, start_empty = explanation.remedies
     assert bring_back.startswith(f"Bring node {volume.node_id} back")
     assert no_backup.startswith("Volume settings has no backup")

@@ -1,0 +1,248 @@
+"""`standby: sync`: moves, replaced standbys, growth, conversions and restores."""
+
+import pytest
+from lib.fakes.pool import CAPACITY_BYTES
+from lib.pool_world import database
+from lib.sync_world import SYNC, SyncWorld, in_sync
+
+from pyswarm.manager.features.volumes.cluster.requests import fail_over, take_snapshot
+from pyswarm.manager.features.volumes.cluster.standbys import REPLACE_AFTER_SECONDS
+from pyswarm.manager.features.volumes.requests import back_up, move
+from pyswarm.manager.features.volumes.restore_request import restore
+from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.volumes import OperationPhase
+from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest, VolumeJob
+
+GIB = 2**30
+
+
+def plain(*others: str, **options: str) -> SyncWorld:
+    world = SyncWorld()
+    world.create(database("pg", *others, limit_bytes="1G", **options))
+    world.until(lambda: world.running("db"))
+    world.write(1)
+    return world
+
+
+# -- moves
+
+
+def test_a_move_swaps_the_roles_of_a_set_and_copies_nothing():
+    world = in_sync("wal")
+    device_id, resyncs = world.device.id, world.resyncs
+    assert world.perform(move, to_node="").phase is OperationPhase.SUCCEEDED
+    assert (world.data(), world.task_nodes(), world.pair) == ([1], ["n2"], ("n2", "n1"))
+    assert (world.device.id, world.device.is_in_sync, world.resyncs) == (device_id, True, resyncs)
+    assert (world.volume().copies, world.volume("wal").node_id) == ((), "n2")
+
+
+def test_a_drain_uses_the_standby_and_then_replaces_the_drained_node():
+    world = in_sync()
+    world.drain("n1")
+    world.until(lambda: world.pair == ("n2", "n1"))
+    assert world.resyncs == 1
+    world.until(lambda: world.pair == ("n2", "n3") and world.device.is_in_sync and not world.devices["n1"])
+    assert (world.data(), world.task_nodes()) == ([1], ["n2"])
+
+
+def test_a_move_to_a_third_node_keeps_the_task_and_the_old_standbys_files_until_that_has_caught_up():
+    world = in_sync()
+    world.is_resync_slow = True
+    id = world.start(move, to_node="n3")
+    world.steps()
+    assert (world.pair, world.task_nodes(), len(world.devices["n2"])) == (("n1", "n3"), ["n1"], 1)
+    world.is_resync_slow = False
+    world.until(lambda: world.operation(id).is_finished and not world.devices["n2"])
+    assert (world.data(), world.pair) == ([1], ("n3", "n1"))
+
+
+def test_a_move_fails_if_the_standby_falls_behind_before_the_commit():
+    world = in_sync()
+    id = world.start(move, to_node="n2")
+    world.until(lambda: world.operation(id).phase is OperationPhase.STOPPING)
+    world.is_resync_slow = True
+    world.ask("n1", ArbitrationRequest.CONTINUE_ALONE)
+    world.until(lambda: world.operation(id).is_finished and world.task_nodes() == ["n1"])
+    assert "no longer in sync" in world.operation(id).error
+
+
+def test_a_move_whose_activation_fails_returns_with_every_write():
+    world = in_sync()
+    id = world.start(move, to_node="n2")
+    world.failing = {VolumeJob.ACTIVATE}
+    world.until(lambda: world.operation(id).phase is OperationPhase.REVERTING)
+    world.failing = set()
+    world.until(lambda: world.operation(id).is_finished and world.task_nodes())
+    assert (world.data(), world.pair, world.task_nodes()) == ([1], ("n1", "n2"), ["n1"])
+
+
+# -- replacing the standby
+
+
+@pytest.mark.parametrize("cause", ["move", "drained standby", "both drained"])
+@pytest.mark.parametrize("is_recorded_in_sync", [True, False])
+def test_the_standby_of_a_primary_whose_disk_has_failed_is_kept(cause: str, is_recorded_in_sync: bool):
+    world = in_sync("wal")
+    if not is_recorded_in_sync:
+        world.ask("n1", ArbitrationRequest.CONTINUE_ALONE, name="wal")
+    disk = world.fail_disk("n1", "wal")
+    world.step()
+    if cause == "move":
+        world.start(move, to_node="n3")
+    for node_id in {"drained standby": ["n2"], "both drained": ["n1", "n2"]}.get(cause, []):
+        world.drain(node_id)
+    world.steps()
+    assert world.pair == ("n1", "n2")
+    world.ask("n1", ArbitrationRequest.IN_SYNC, name="wal")
+    disk.error = "its disk has failed"
+    world.until(lambda: world.volume().node_id == "n2")
+
+
+def test_a_standby_that_stays_away_is_replaced_and_its_files_are_deleted_when_it_returns():
+    world = in_sync()
+    world.kill("n2")
+    world.steps()
+    world.steps(after_seconds=REPLACE_AFTER_SECONDS - 20)
+    assert (world.pair, world.task_nodes()) == (("n1", "n2"), ["n1"])
+    world.steps(after_seconds=20)
+    assert (world.pair, world.device.is_in_sync) == (("n1", "n3"), True)
+    world.boot("n2")
+    world.until(lambda: not world.devices["n2"] and not world.cluster.replica_node_ids)
+
+
+def test_a_standby_whose_disk_has_failed_is_replaced():
+    world = in_sync()
+    world.fail_disk("n2").error = "its disk has failed"
+    world.until(lambda: world.pair == ("n1", "n3") and world.device.is_in_sync)
+
+
+def test_a_node_without_room_for_the_device_is_no_standby():
+    world = SyncWorld()
+    world.pools["n2"].used_bytes = CAPACITY_BYTES - GIB // 2
+    world.steps()
+    world.create(database("pg", **SYNC))
+    world.until(lambda: world.cluster.standby_node_id)
+    assert world.pair == ("n1", "n3")
+
+
+def test_nor_is_a_former_primary_whose_retained_copy_leaves_no_room():
+    world = in_sync()
+    world.pools["n1"].used_bytes = CAPACITY_BYTES - GIB // 2
+    world.drain("n3")
+    world.kill("n1")
+    world.boot("n2")
+    world.steps()
+    world.perform(fail_over, pools=world.reports)
+    world.boot("n1")
+    world.steps()
+    assert world.pair == ("n2", "")
+
+
+# -- size
+
+
+def test_a_device_grows_with_its_limit_and_cannot_shrink():
+    world = in_sync()
+    world.update(database("pg", standby="sync", limit_bytes="2G"))
+    world.steps()
+    assert [job.order.device.size_bytes for id in world.pair for job in world.jobs[id]] == [2 * GIB] * 2
+    with pytest.raises(FailedPrecondition, match="cannot fall below 2G"):
+        world.set_options(limit_bytes="1G")
+    with pytest.raises(FailedPrecondition, match="cannot fall below 2G"):
+        world.update(database("pg", **SYNC))
+
+
+@pytest.mark.parametrize("node_id", ["n1", "n2"])
+def test_a_limit_for_which_a_node_has_no_room_is_reported_and_can_be_corrected(node_id: str):
+    world = in_sync()
+    world.pools[node_id].used_bytes = CAPACITY_BYTES - 2 * GIB
+    world.steps()
+    world.set_options(limit_bytes="4G")
+    world.steps()
+    assert (world.device.size_bytes, world.pair) == (GIB, ("n1", "n2"))
+    assert f"it cannot grow to its limit: node {node_id} lacks the space" in world.problems()
+    world.set_options(limit_bytes="3G")
+    world.steps()
+    assert (world.device.size_bytes, world.problems()) == (3 * GIB, "")
+
+
+def test_a_device_grows_while_its_standby_is_down():
+    world = in_sync()
+    world.kill("n2")
+    world.elect()
+    world.set_options(limit_bytes="2G")
+    world.until(lambda: world.device.size_bytes == 2 * GIB)
+
+
+# -- conversions
+
+
+@pytest.mark.parametrize("standby", ["off", "10s"])
+def test_a_set_is_converted_and_converted_back(standby: str):
+    world = plain("wal", standby=standby)
+    world.set_options(standby="sync")
+    world.until(lambda: world.status().sync_state == "in sync" and world.task_nodes())
+    assert {world.device.number, world.volume("wal").cluster.device.number} == {0, 1}
+    assert [(copy.is_diverged, copy.expires_at > 0) for copy in world.volume().copies] == [(False, True)]
+    world.write(2)
+    world.set_options(standby=standby)
+    world.until(lambda: not any(world.devices.values()) and world.task_nodes())
+    world.steps()
+    assert (world.data(), world.cluster.device, world.problems()) == ([1, 2], None, "")
+    assert bool(world.cluster.standby_node_id) == (standby == "10s")
+
+
+def test_a_failed_conversion_is_repeated_only_when_the_option_is_set_again():
+    world = plain()
+    world.failing = {VolumeJob.CREATE}
+    world.set_options(standby="sync")
+    world.until(lambda: world.cluster.conversion_error and world.task_nodes())
+    world.failing = set()
+    world.steps(after_seconds=600)
+    assert (world.data(), world.cluster.device, world.snapshot.count("operation")) == ([1], None, 2)
+    assert "could not be converted: node n1: no space" in world.problems()
+    world.set_options(standby="sync")
+    world.until(lambda: world.status().sync_state == "in sync")
+
+
+def test_a_volume_whose_node_is_down_is_not_converted():
+    world = in_sync(failover="manual")
+    world.kill("n1")
+    world.set_options(standby="off")
+    world.steps()
+    assert (world.pair, len(world.devices["n2"]), world.snapshot.count("operation")) == (("n1", "n2"), 1, 1)
+
+
+# -- restores
+
+
+def test_a_snapshot_is_restored_in_the_same_device_and_the_replaced_data_follows_a_swap():
+    world = in_sync()
+    device_id = world.device.id
+    world.perform(take_snapshot, label="before")
+    world.write(2)
+    world.perform(restore, id="before")
+    world.perform(move, to_node="n2")
+    (copy,) = world.volume().copies
+    assert (world.data(), world.device.id, world.resyncs) == ([1], device_id, 1)
+    assert (copy.node_id, world.on("n2").copies[copy.id]) == ("n2", [1, 2])
+
+
+def test_a_restore_under_a_new_name_has_no_device():
+    world = in_sync()
+    world.perform(take_snapshot, label="before")
+    world.perform(restore, id="before", new_name="old")
+    assert (world.data("old"), world.volume("old").cluster.device) == ([1], None)
+
+
+def test_a_backup_is_restored_into_a_new_device_and_the_lost_nodes_data_is_kept():
+    world = in_sync(backup="offsite", failover="manual")
+    world.perform(back_up, target="", is_live=False)
+    world.write(2)
+    world.kill("n1")
+    with pytest.raises(FailedPrecondition, match="has a standby, which may have newer data"):
+        world.start(restore)
+    world.perform(restore, id=world.volume().backups[-1].id, to_node="n3")
+    world.boot("n1")
+    world.until(lambda: world.device.is_in_sync)
+    assert (world.data(), world.on("n1").copies[world.volume().copies[-1].id]) == ([1], [1, 2])
