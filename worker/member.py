@@ -221,8 +221,7 @@ class NativeMember:
         """Leave the cluster: notify the managers if they are reachable, and clean up locally in any case."""
         self._floating.leave()
         await self._member.announce_leave(self._leave_raft)
-        self._volume_jobs.assigned.keep_only({})
-        await self._volume_jobs.remove_tunnel()
+        await self._volume_jobs.leave()
         await self._agent.remove_everything()
 
     async def end_tasks(self) -> None:

@@ -15,10 +15,12 @@ from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.v1.volume_jobs_pb2_grpc import VolumeDataStub
 from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.runtime.client import RuntimeClient
 from pyswarm.worker.runtime.port import RuntimePort
 from pyswarm.worker.secrets.files import SecretFiles
+from pyswarm.worker.volumes.sync.jobs import leave_devices
 from pyswarm.worker.volumes.sync.tunnel import SyncTunnel
 from pyswarm.worker.volumes.task_volumes import TaskVolumes
 
@@ -43,7 +45,7 @@ async def _remove(paths: NodePaths) -> dict[str, Any]:
     settings = load_startup_settings(paths, component="remains")
     runtime, network = RuntimeClient(paths.runtime_socket), Networks(paths, settings, DataPath())
     try:
-        await SyncTunnel(paths, 0).keep_only(())
+        await leave_devices(paths, VolumeDataStub(runtime.channel), SyncTunnel(paths, 0))
         secrets, volumes = SecretFiles(paths.run / "secrets"), TaskVolumes(paths.task_volumes)
         return {"containers": await remove_task_leftovers(runtime, network, secrets, volumes)}
     finally:

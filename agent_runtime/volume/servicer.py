@@ -67,8 +67,12 @@ class VolumeDataService(volume_jobs_pb2_grpc.VolumeDataServicer):
     async def ReconcileDevice(self, request: pb.ReconcileDeviceRequest, _context: Any) -> pb.ReconcileDeviceResponse:
         return await self._reconciler.reconcile(request)
 
+    async def StopDevices(self, _request: pb.StopDevicesRequest, _context: Any) -> pb.StopDevicesResponse:
+        await self.stop_devices()
+        return pb.StopDevicesResponse()
+
     async def stop_devices(self) -> None:
-        """Stop all devices for a shutdown. That kills the containers of a suspended one, which cannot exit."""
+        """Stop all devices. That kills the containers of a suspended one, which cannot exit."""
         for device in self.pool.devices.all() if self._has_devices() else ():
             try:
                 await self._reconciler.stop(device)

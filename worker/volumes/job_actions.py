@@ -19,7 +19,7 @@ from pyswarm.worker.volumes.replication.pipes import SnapshotPipes
 from pyswarm.worker.volumes.replication.puller import SnapshotPuller, pull_images
 from pyswarm.worker.volumes.replication.reporter import SEND_SECONDS_MAX, PoolReporter
 from pyswarm.worker.volumes.replication.source import SnapshotSource
-from pyswarm.worker.volumes.sync.jobs import ARBITRATION_SECONDS, SyncJobs
+from pyswarm.worker.volumes.sync.jobs import ARBITRATION_SECONDS, SyncJobs, leave_devices
 from pyswarm.worker.volumes.sync.tunnel import SyncTunnel
 
 log = get_logger(__name__)
@@ -47,18 +47,18 @@ class JobActions:
     ) -> None:
         self._runtime: pb_grpc.VolumeDataAsyncStub = pb_grpc.VolumeDataStub(runtime)
         self._listener = listener
-        self._certificates = paths.certificates
+        self._paths = paths
         self._managers = managers
         self._pull_image = pull_image
         self._served_jobs: dict[str, pb.VolumeJob] = {}
         pipes = SnapshotPipes(self._runtime, paths.run)
         self.reporter = PoolReporter(self._runtime, self._send_pool_report)
-        self.tunnel = SyncTunnel(paths, listener.port)
+        self._tunnel = SyncTunnel(paths, listener.port)
         self.sync = SyncJobs(
             self._runtime,
             lambda request: self.reports().ArbitrateDevice(request, timeout=ARBITRATION_SECONDS),
             self.reporter,
-            self.tunnel,
+            self._tunnel,
         )
         self.source = SnapshotSource(self._runtime, pipes, listener)
         self._puller = SnapshotPuller(
@@ -93,13 +93,16 @@ class JobActions:
         if job.action == pb.VolumeJob.SERVE:
             await self._serve(job)
         if job.action == pb.VolumeJob.RECEIVE:
-            receiver = VolumeReceiver(self._runtime, self._certificates, latest, port=self._listener.port)
+            receiver = VolumeReceiver(self._runtime, self._paths.certificates, latest, port=self._listener.port)
             results = [await with_runtime_retries(partial(receiver.receive, volume)) for volume in job.volumes]
             return pb.VolumeJobResult(volumes=results)
         result = await with_runtime_retries(lambda: self._runtime.RunVolumeJob(latest(), timeout=JOB_SECONDS))
         if job.action == pb.VolumeJob.DROP_REPLICA:
             self.reporter.report_soon()
         return result
+
+    async def leave(self) -> None:
+        await leave_devices(self._paths, self._runtime, self._tunnel)
 
     async def _send_pool_report(self, report: pb.PoolReport) -> None:
         await self.sync.close_unused_links(report)

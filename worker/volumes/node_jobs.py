@@ -52,9 +52,10 @@ class NodeVolumeJobs:
         if self._uses_pool.is_set():
             self._actions.sync.is_shutting_down = True
 
-    async def remove_tunnel(self) -> None:
+    async def leave(self) -> None:
+        self.assigned.keep_only({})
         if self._uses_pool.is_set():
-            await self._actions.tunnel.keep_only(())
+            await self._actions.leave()
 
     async def serve_last_rounds(self) -> None:
         if self._uses_pool.is_set():

@@ -36,8 +36,8 @@ class Device:
         self.id, self.path = path.name, path
         self.root, self.data, self.metadata = path / "mount", path / "data.img", path / "metadata.img"
         self.record = _read_record(path / _RECORD)
-        self.is_blocked = False
-        """I/O is suspended, or the device is being taken out of use."""
+        self.is_blocked = True
+        """I/O is suspended, the device is being taken out of use, or this daemon has had no order for it yet."""
         self._mount_lock = threading.Lock()
 
     def drbd(self, number: int = 0) -> Drbd:

@@ -47,7 +47,7 @@ class Daemons:
         this: Any = self
         users: Any = self._machine
         HOST.set(this)
-        self._machine.is_blocked = False
+        self._machine.is_blocked = True
         self._machine.thaw(self._machine)
         async with asyncio.TaskGroup() as tasks:
             self._reconciler = DeviceReconciler(this, users, tasks)

@@ -116,7 +116,7 @@ class Machine:
         self.node_id, self._model, self._ledger = node_id, model, ledger
         self.record: DeviceRecord | None = None
         self.container: Container | None = None
-        self.is_blocked = False
+        self.is_blocked = True
         model.erase(node_id)
 
     @property

@@ -5,7 +5,9 @@ from collections.abc import Awaitable, Callable
 from typing import Final, NoReturn
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.paths import DEVICES_DIRECTORY, NodePaths
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 from pyswarm.worker.volumes.jobs import LatestJob
@@ -84,3 +86,16 @@ class SyncJobs:
             return b""
         await self._arbitrate(response.request)
         return response.token
+
+
+async def leave_devices(paths: NodePaths, runtime: "pb_grpc.VolumeDataAsyncStub", tunnel: SyncTunnel) -> None:
+    """Stop the devices of a node that leaves, and only then the tunnel: a primary elsewhere continues without a pause.
+
+    Call it before removing the tasks, which cannot exit while their device is suspended.
+    """
+    try:
+        if path_exists(paths.runtime / DEVICES_DIRECTORY):
+            await runtime.StopDevices(pb.StopDevicesRequest(), timeout=_RECONCILE_SECONDS)
+    except SwarmError as error:
+        log.error("failed to stop the volumes' devices; DRBD holds them until a reboot", reason=error.message)
+    await tunnel.keep_only(())
