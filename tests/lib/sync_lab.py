@@ -41,6 +41,14 @@ class SyncCluster(Cluster):
         for host in hosts:
             self.lab.kill(host)
 
+    def shut_down(self, name: str) -> None:
+        """Run the ExecStop of pyswarm-containers.service, which must stop every container and device."""
+        host = self.lab.host(name)
+        host.run("pyswarm-runtime", "--root", str(host.state), "--end-containers", "60", timeout_seconds=90)
+        assert not self.containers(host)
+        assert "/devices/" not in host.run("cat", "/proc/mounts").stdout
+        self.cut_power(name)
+
     def boot(self, host: str) -> None:
         self.lab.boot(host)
 
