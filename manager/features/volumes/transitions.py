@@ -267,18 +267,30 @@ def _await_activation(snapshot: Snapshot, operation: VolumeOperation, now: float
     )
     if is_fatal:
         return fail(snapshot, operation, operation.error, operation.remedy, now=now)
-    # No task has written on the destination yet, unless the managers were restored: the source has every write.
-    devices = (record.cluster and record.cluster.device for _, record in records_of(snapshot, operation))
-    is_reversible = operation.is_switchover and not any(device and device.is_unconfirmed for device in devices)
-    is_stranded = is_lost(snapshot.node(node_id)) or bool(operation.retry.error)
-    may_return = is_reversible and is_stranded and not is_lost(snapshot.node(operation.source_node_id))
-    if may_return and operation.retry.error:
-        return fail(snapshot, operation, operation.error, operation.remedy, now=now)
-    if may_return or not can_run_jobs(snapshot, node_id):
+    if operation.is_switchover and (problem := _reason_to_swap_back(snapshot, operation)):
+        return fail(snapshot, operation, *problem, now=now)
+    if not can_run_jobs(snapshot, node_id):
         return fail(snapshot, operation, *_node_problem(snapshot, node_id), now=now)
     if (retry := clear_elapsed_delay(operation.retry, now)) != operation.retry:
         return Plan((Update(replace(operation, retry=retry)),), why="retrying the activation of a volume")
     return Plan(recheck_at=retry.not_before or None)
+
+
+def _reason_to_swap_back(snapshot: Snapshot, operation: VolumeOperation) -> tuple[str, str] | None:
+    """Return the error and the remedy if a committed switchover cannot finish, and its source is no worse.
+
+    No task has written on the destination yet, unless the managers were restored, so the source has every write.
+    A destination that has the permission to write alone finishes by itself when it is back, even after a restart.
+    """
+    devices = [device for _, record in records_of(snapshot, operation) if (device := cluster_of(record).device)]
+    if any(device.is_unconfirmed for device in devices):
+        return None
+    if is_lost(snapshot.node(operation.source_node_id)) and not any(device.is_in_sync for device in devices):
+        return None
+    if operation.retry.error:
+        return operation.error, operation.remedy
+    node_id = operation.destination_node_id
+    return _node_problem(snapshot, node_id) if is_lost(snapshot.node(node_id)) else None
 
 
 def _finish_revert(snapshot: Snapshot, operation: VolumeOperation, now: float) -> Plan:

@@ -153,6 +153,9 @@ class _StandbyChooser:
             return True
         if node.status.state is not NodeState.READY:
             return self._now < max(node.status.changed_at, self._pools.since) + REPLACE_AFTER_SECONDS
+        if node.spec.availability is Availability.DRAIN and cluster_of(volumes[0]).device is not None:
+            # Its replacement would leave one copy until everything has been transferred.
+            return 0 <= self._now - node.availability_since < REPLACE_AFTER_SECONDS
         return self._is_suitable(volumes, node)
 
     def _is_suitable(self, volumes: Sequence[ManagedVolume], node: Node) -> bool:

@@ -35,6 +35,8 @@ def plan_failover(
             failures = failed_operations(snapshot, OperationKind.FAILOVER).get(volume.id, [])
             if why_not_automatic(snapshot, volumes, pools) or retry_at(failures, now=now) > now:
                 continue
+            if _has_returned_since_report(snapshot, cluster_of(volume).standby_node_id, pools, now):
+                continue
             decide = partial(_start_failover, volumes=volumes, now=now, new_id=new_id)
             if (plan := plan_takeover(snapshot, volume.node_id, decide, now=now)).why:
                 return plan
@@ -63,6 +65,12 @@ def lossless_standby(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools
         if report.id != device.id or not report.is_up_to_date or report.error:
             return ""
     return "" if is_lost(snapshot.node(node_id)) else node_id
+
+
+def _has_returned_since_report(snapshot: Snapshot, node_id: str, pools: PoolReports, now: float) -> bool:
+    """The node may have restarted meanwhile, and would then refuse to take over."""
+    node = snapshot.node(node_id)
+    return node is not None and pools.by_node[node_id].received_at < node.status.changed_at <= now
 
 
 def _start_failover(snapshot: Snapshot, *, volumes: Sequence[ManagedVolume], now: float, new_id: NewId) -> Plan:

@@ -142,6 +142,22 @@ def test_a_failover_whose_standby_dies_returns_to_the_old_primary_when_that_is_b
     assert (world.data(), world.task_nodes()) == ([1], ["n1"])
 
 
+def test_a_failover_to_a_standby_that_died_with_the_primary_is_reverted_so_that_a_user_can_decide():
+    world = in_sync()
+    world.kill("n1")
+    world.until(lambda: world.pair == ("n2", "n1"))
+    world.kill("n2")
+    world.steps(after_seconds=60)
+    world.without_reports.add("n2")
+    world.boot("n2")
+    world.steps()
+    assert len(failovers(world)) == 1
+    world.without_reports.clear()
+    world.until(lambda: world.pair == ("n1", "n2") and "has restarted" in world.problems())
+    assert world.perform(fail_over, pools=world.reports).phase is OperationPhase.SUCCEEDED
+    assert world.data() == [1]
+
+
 def test_a_backup_does_not_delay_a_failover():
     world = in_sync(backup="offsite")
     world.steps()

@@ -36,11 +36,13 @@ def test_a_move_swaps_the_roles_of_a_set_and_copies_nothing():
     assert (world.volume().copies, world.volume("wal").node_id) == ((), "n2")
 
 
-def test_a_drain_uses_the_standby_and_then_replaces_the_drained_node():
+def test_a_drain_uses_the_standby_and_replaces_the_drained_node_only_if_it_stays_drained():
     world = in_sync()
     world.drain("n1")
     world.until(lambda: world.pair == ("n2", "n1"))
-    assert world.resyncs == 1
+    world.steps(after_seconds=REPLACE_AFTER_SECONDS / 2)
+    assert (world.pair, world.resyncs) == (("n2", "n1"), 1)
+    world.steps(after_seconds=REPLACE_AFTER_SECONDS / 2)
     world.until(lambda: world.pair == ("n2", "n3") and world.device.is_in_sync and not world.devices["n1"])
     assert (world.data(), world.task_nodes()) == ([1], ["n2"])
 
