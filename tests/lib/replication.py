@@ -18,6 +18,7 @@ from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rpc.server import serve_unix
 from pyswarm.proto.model.states import Role
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import add_VolumeDataServicer_to_server
 from pyswarm.worker.peer_listener import PeerListener
@@ -28,14 +29,15 @@ class PoolRuntime(VolumeDataService):
     """`transfers` lists each attempt to receive a snapshot as "full" or "incremental"."""
 
     def __init__(self, disk: PoolNode) -> None:
-        self.disk = disk
+        self.disk, self.paths = disk, NodePaths(disk.directory)
         self.transfers: list[str] = []
         self.restart()
 
     def restart(self) -> None:
         self.disk.restart()
         vars(self).pop("replication", None)
-        parts = SimpleNamespace(pool_mounts=SimpleNamespace(pool=self.disk.pool, has_pool=lambda: True))
+        mounts = SimpleNamespace(pool=self.disk.pool, has_pool=lambda: True)
+        parts = SimpleNamespace(pool_mounts=mounts, paths=self.paths)
         vars(self).update(_parts=parts, snapshotter=self.disk.snapshotter, _pool_jobs=self.disk.jobs)
 
     async def ReceiveSnapshot(self, request: pb.SnapshotTransfer, _context: Any) -> AsyncIterator[pb.VolumeChunk]:
@@ -51,17 +53,13 @@ class ReplicationNode:
         self.report = pb.PoolReport()
         self._results: dict[str, pb.VolumeJobResult] = {}
         self._job_count = 0
-        self.certificates = maker.issue(self.disk.directory / "pki", self.id, role=Role.WORKER, cluster_id="cluster")
+        runtime.paths.run.mkdir(parents=True)
+        self.certificates = maker.issue(runtime.paths.certificates, self.id, role=Role.WORKER, cluster_id="cluster")
         record = NodeRecord(node_id=self.id, cluster_id="cluster", role=Role.WORKER, listen_addr=self.address)
         self.listener = PeerListener(self.certificates, record, port=port)
         managers: Any = SimpleNamespace(channel=lambda: SimpleNamespace(unary_unary=lambda *_, **__: self._record))
         self.jobs = NodeVolumeJobs(
-            runtime=channel,
-            listener=self.listener,
-            certificates=self.certificates,
-            managers=managers,
-            run_directory=self.disk.directory,
-            pull_image=self.images.put,
+            runtime=channel, listener=self.listener, paths=runtime.paths, managers=managers, pull_image=self.images.put
         )
 
     def assign(self, action: Any, *volumes: pb.JobVolume, peer: Any = None, **fields: Any) -> pb.VolumeJob:

@@ -19,6 +19,7 @@ from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rpc.server import serve_unix
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.model.states import Role
+from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 from pyswarm.worker.peer_listener import PeerListener
@@ -68,16 +69,12 @@ class Nodes:
         maker, managers = CertificateMaker(), SimpleNamespace(unary_unary=lambda *_, **__: self.reports.put)
         pool: Any = SimpleNamespace(channel=lambda: managers)
         for id in "abc":
-            certificates = maker.issue(root / id, id, role=Role.WORKER, cluster_id=CLUSTER)
+            paths = NodePaths(root / id)
+            certificates = maker.issue(paths.certificates, id, role=Role.WORKER, cluster_id=CLUSTER)
             record = NodeRecord(node_id=id, cluster_id=CLUSTER, role=Role.WORKER, listen_addr="127.0.0.1")
             listener = self.listeners[id] = PeerListener(certificates, record, port=self.port)
             self.jobs[id] = NodeVolumeJobs(
-                runtime=channel,
-                listener=listener,
-                certificates=certificates,
-                managers=pool,
-                run_directory=root,
-                pull_image=pytest.fail,
+                runtime=channel, listener=listener, paths=paths, managers=pool, pull_image=pytest.fail
             ).assigned
             self.tasks.append(group.create_task(self.jobs[id].run()))
 

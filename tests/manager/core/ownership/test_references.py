@@ -66,7 +66,7 @@ Cluster: blacklist floating_address
 ClusterImage: name digest keepers holders architecture stack inputs_digest built_on
 ClusterSpec: default_address_pools mesh_nodes labels without_effect
 ClusterVolume: options labels copy_id standby_node_id conflict pool_error standby_group replica_node_ids alerts
-ClusterVolume: awaited_node_id set_id snapshot_error
+ClusterVolume: awaited_node_id set_id snapshot_error conversion_error
 Companion: name
 ConfigSpec: name labels template_driver
 Confinement: device_rules pid_namespace ipc_namespace uts_namespace cgroup_namespace seccomp apparmor masked_paths
@@ -114,7 +114,7 @@ NodeSpec: name labels
 NodeStatus: message addr
 NodeTrust: agent_bundle_digest agent_issuer_digest manager_bundle_digest manager_issuer_digest
 OneOff: service
-OperationVolume: repository backup_id new_copy_id old_copy_id displaced_copy_id
+OperationVolume: repository backup_id new_copy_id old_copy_id displaced_copy_id source_device_id
 PendingJob: node_id snapshot_id
 Placement: constraints preferences affinities
 Platform: architecture os
@@ -141,6 +141,7 @@ Service: pulled_images
 ServiceSpec: name labels
 StoredLogin: registry repository
 Subnet: subnet ip_range gateway aux_addresses
+SyncDevice: standby_node_id
 Task: service_id node_id why stop_why addresses
 TaskSpec: main_container fs_group
 StateReason: code args
@@ -153,7 +154,7 @@ WrittenFiles: paths error
 UserKey: label
 UserSpec: name stacks domains
 VirtualAddress: address
-VolumeCopy: node_id node_name reason
+VolumeCopy: node_id node_name reason device_id
 VolumeHome: node_id hostname writer_id host_paths
 VolumeOperation: source_node_id destination_node_id target error remedy reason label images
 VolumeOwner: stack service_id guests
