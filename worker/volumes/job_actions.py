@@ -19,7 +19,7 @@ from pyswarm.worker.volumes.replication.pipes import SnapshotPipes
 from pyswarm.worker.volumes.replication.puller import SnapshotPuller, pull_images
 from pyswarm.worker.volumes.replication.reporter import SEND_SECONDS_MAX, PoolReporter
 from pyswarm.worker.volumes.replication.source import SnapshotSource
-from pyswarm.worker.volumes.sync.jobs import ARBITRATION_SECONDS, SyncJobs, leave_devices
+from pyswarm.worker.volumes.sync.jobs import ARBITRATION_SECONDS, SyncJobs, keep_images_pulled, leave_devices
 from pyswarm.worker.volumes.sync.tunnel import SyncTunnel
 
 log = get_logger(__name__)
@@ -79,7 +79,9 @@ class JobActions:
                 case pb.VolumeJob.REPLICATE:
                     await self._puller.replicate(latest)
                 case pb.VolumeJob.SYNC:
-                    await self.sync.follow(latest)
+                    async with asyncio.TaskGroup() as tasks:
+                        tasks.create_task(keep_images_pulled(latest, self._pull_image))
+                        await self.sync.follow(latest)
                 case pb.VolumeJob.PRECOPY if job.volumes[0].pool.device_id:
                     await pull_images(latest, self._pull_image)
                     await self.sync.wait_until_in_sync(job)

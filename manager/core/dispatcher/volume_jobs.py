@@ -2,7 +2,10 @@
 
 from collections.abc import Iterator
 
-from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
+from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.common.specs.image_mounts import without_seeds
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, named_mounts
 from pyswarm.manager.store.kinds import YES, nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -19,7 +22,8 @@ def relocated_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[str]:
 
 
 def arriving_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, Service]]:
-    """Yield the images that a node pulls while cluster volumes move to it, each with a service that runs it."""
+    """Yield the images that a node pulls before cluster volumes move or fail over to it, each with its service."""
+    yield from ((image, service) for _, image, service in standby_images(snapshot, node_id))
     for operation in snapshot.found_by(VolumeOperation, "node", node_id):
         if operation.images and operation.destination_node_id == node_id:
             for service in ClusterUsers(snapshot).services([part.name for part in operation.volumes]):
@@ -28,9 +32,22 @@ def arriving_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, Ser
                         yield image, service
 
 
+def standby_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, str, Service]]:
+    """Yield volume id, image and service for the node's synchronous standbys, whose failover must not need a pull."""
+    users = ClusterUsers(snapshot)
+    for volume in snapshot.found_by(ManagedVolume, "node", node_id):
+        if _sync_standby_id(volume) == node_id:
+            for service in users.services([volume.name]):
+                for image in images_of(without_seeds(service.spec.task_template)):
+                    yield volume.id, image, service
+
+
 def nodes_with_changed_jobs(event: Event, snapshot: Snapshot) -> set[str]:
     """Return the nodes whose jobs or relocated volumes an event may change. `snapshot` includes the event."""
     node_ids: set[str] = set()
+    if isinstance(service := event.object, Service) and has_cluster_mount(service.spec.task_template):
+        volumes = (find_cluster_volume(snapshot, name) for name, _ in named_mounts(snapshot, service))
+        return {_sync_standby_id(volume) for volume in volumes if volume is not None} - {""}
     if event.kind not in ("operation", "volume", "node", "target", "secret"):
         return node_ids  # the dispatcher asks about every event
     for record in (event.old, event.object):
@@ -48,6 +65,10 @@ def nodes_with_changed_jobs(event: Event, snapshot: Snapshot) -> set[str]:
         for operation in snapshot.found_by(VolumeOperation, "running", YES):
             node_ids.update((operation.source_node_id, operation.destination_node_id))
     return node_ids - {""}
+
+
+def _sync_standby_id(volume: ManagedVolume) -> str:
+    return volume.cluster.standby_node_id if volume.cluster and volume.cluster.device else ""
 
 
 def _changes_peer(event: Event) -> bool:

@@ -35,6 +35,11 @@ def test_a_manager_that_is_the_quorum_takes_no_part(cluster, databases):
     assert databases.node() == primary
 
 
+def test_the_standby_has_the_image_before_it_is_needed(cluster, databases):
+    _, standby = databases.roles()
+    cluster.until(lambda: "databases" in cluster.pyswarm("image", "ls", on=standby), "the standby to pull", 120)
+
+
 def test_a_move_a_drain_and_reboots_copy_only_what_changed(cluster, databases):
     first, second = databases.roles()
     copied_bytes = sum(map(cluster.resynchronized_bytes, WORKERS))

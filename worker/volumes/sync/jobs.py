@@ -20,6 +20,7 @@ POLL_SECONDS: Final = 0.5
 ARBITRATION_SECONDS: Final = 1.0
 """The timeout of a request. It is short, because the runtime acts only between two, and must freeze the containers."""
 _RECONCILE_SECONDS: Final = 120.0
+_PULL_RETRY_SECONDS: Final = 30.0
 
 
 class SyncJobs:
@@ -86,6 +87,20 @@ class SyncJobs:
             return b""
         await self._arbitrate(response.request)
         return response.token
+
+
+async def keep_images_pulled(latest: LatestJob, pull_image: Callable[[str], Awaitable[object]]) -> NoReturn:
+    """Pull each image that the job gains, until cancelled."""
+    pulled: set[str] = set()
+    while True:
+        pulled.intersection_update(images := latest().images)
+        for image in sorted(set(images) - pulled):
+            try:
+                await pull_image(image)
+                pulled.add(image)
+            except (SwarmError, OSError) as error:
+                log.warning("failed to pull an image for a standby; retrying", image=image, reason=str(error))
+        await asyncio.sleep(POLL_SECONDS if pulled.issuperset(images) else _PULL_RETRY_SECONDS)
 
 
 async def leave_devices(paths: NodePaths, runtime: "pb_grpc.VolumeDataAsyncStub", tunnel: SyncTunnel) -> None:

@@ -4,6 +4,7 @@ The record says `is_in_sync` only while the primary lacks the permission to writ
 takeovers.py promote the standby. The nodes' half of the protocol is in agent_runtime/pool/devices/steps.py.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 from typing import Final
@@ -11,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import SYNC_VOLUMES
+from pyswarm.manager.core.dispatcher.volume_jobs import standby_images
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, with_cluster, with_device
 from pyswarm.manager.features.volumes.cluster.jobs import pool_volume
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
@@ -65,7 +67,9 @@ def with_confirmation(snapshot: Snapshot, volume: ManagedVolume, pools: PoolRepo
 
 def sync_jobs(snapshot: Snapshot, node_id: str) -> Iterator[pb.VolumeJob]:
     """Yield a SYNC job for each device that the node has, or may still have."""
-    node = snapshot.node(node_id)
+    node, images = snapshot.node(node_id), defaultdict[str, set[str]](set)
+    for volume_id, image, _ in standby_images(snapshot, node_id):
+        images[volume_id].add(image)
     for volume in snapshot.found_by(ManagedVolume, "node", node_id):
         cluster = volume.cluster
         if node is None or cluster is None or cluster.device is None or cluster.is_removing:
@@ -73,7 +77,9 @@ def sync_jobs(snapshot: Snapshot, node_id: str) -> Iterator[pb.VolumeJob]:
         if node_id == volume.node_id:
             yield _job(volume, cluster.device, pb.DeviceOrder.PRIMARY, node, snapshot.node(cluster.standby_node_id))
         elif node_id == cluster.standby_node_id:
-            yield _job(volume, cluster.device, pb.DeviceOrder.STANDBY, node, snapshot.node(volume.node_id))
+            job = _job(volume, cluster.device, pb.DeviceOrder.STANDBY, node, snapshot.node(volume.node_id))
+            job.images.extend(sorted(images[volume.id]))
+            yield job
         elif node_id in cluster.replica_node_ids and SYNC_VOLUMES in node.description.features:
             yield _job(volume, cluster.device, pb.DeviceOrder.ROLE_NONE, node, None)
 

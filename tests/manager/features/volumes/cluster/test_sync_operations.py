@@ -4,7 +4,9 @@ import pytest
 from lib.fakes.pool import CAPACITY_BYTES
 from lib.pool_world import database
 from lib.sync_world import SYNC, SyncWorld, in_sync
+from msgspec.structs import replace
 
+from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images
 from pyswarm.manager.features.volumes.cluster.requests import fail_over, take_snapshot
 from pyswarm.manager.features.volumes.cluster.standbys import REPLACE_AFTER_SECONDS
 from pyswarm.manager.features.volumes.requests import back_up, move
@@ -45,6 +47,20 @@ def test_a_drain_uses_the_standby_and_replaces_the_drained_node_only_if_it_stays
     world.steps(after_seconds=REPLACE_AFTER_SECONDS / 2)
     world.until(lambda: world.pair == ("n2", "n3") and world.device.is_in_sync and not world.devices["n1"])
     assert (world.data(), world.task_nodes()) == ([1], ["n2"])
+
+
+def test_only_the_standby_is_told_to_pull_the_services_image_also_after_an_update():
+    def images() -> dict[str, list[str]]:
+        return {id: list(job.images) for id, jobs in world.jobs.items() for job in jobs if job.action == VolumeJob.SYNC}
+
+    world = in_sync()
+    spec = world.service("db").spec
+    container = spec.task_template.container
+    assert images() == {"n1": [], "n2": [container.image]}
+    world.update(replace(spec, task_template=replace(spec.task_template, container=replace(container, image="db:2"))))
+    world.step()
+    assert images() == {"n1": [], "n2": ["db:2"]}
+    assert [image for image, _ in arriving_images(world.snapshot, "n2")] == ["db:2"]
 
 
 def test_a_move_to_a_third_node_keeps_the_task_and_the_old_standbys_files_until_that_has_caught_up():
