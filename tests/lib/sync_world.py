@@ -142,7 +142,7 @@ class SyncWorld(PoolWorld):
         if job.action == VolumeJob.ACTIVATE and pool.source_device_id in devices:
             self._promote(node_id, devices.pop(pool.source_device_id))
             stored.copies[entry.copy_id], stored.active = stored.copies.pop(stored.active), ""
-            devices[pool.device_id] = FakeDevice(pool.volume_id, is_primary=True, is_up_to_date=True)
+            devices[pool.device_id] = FakeDevice(pool.volume_id, is_primary=True)
             devices[pool.device_id].copy_ids.add(entry.copy_id)
         for id, device in list(devices.items()):
             is_retired = job.action == VolumeJob.RETIRE and entry.copy_id in device.copy_ids and id != pool.device_id
@@ -150,8 +150,9 @@ class SyncWorld(PoolWorld):
             is_erased = is_dropped or (job.action == VolumeJob.DISCARD and entry.copy_id == id)
             if device.volume_id == pool.volume_id and (is_retired if device.is_primary else is_erased):
                 del devices[id]
-        is_waiting = job.action == VolumeJob.ACTIVATE and pool.device_id and not devices[pool.device_id].is_primary
-        return not is_waiting
+        if job.action != VolumeJob.ACTIVATE or not pool.device_id:
+            return True
+        return devices[pool.device_id].is_primary and devices[pool.device_id].is_up_to_date
 
     def _follow(self, node_id: str, job: VolumeJob) -> None:
         order, pool, devices = job.order, job.volumes[0].pool, self.devices[node_id]

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.agent_runtime.pool import transitions
 from pyswarm.agent_runtime.pool.devices.device import Device
-from pyswarm.agent_runtime.pool.devices.drbd_state import DrbdState
+from pyswarm.agent_runtime.pool.devices.drbd_state import Disk, DrbdState
 from pyswarm.agent_runtime.pool.devices.reconciler import DeviceReconciler
 from pyswarm.agent_runtime.pool.devices.steps import DeviceRecord
 from pyswarm.agent_runtime.pool.pool import Pool
@@ -28,14 +28,10 @@ class DeviceJobs:
                 await self._promote(volume)
             for device in self._devices.of_volume(volume.pool.volume_id):
                 assert device.record is not None, "it is listed"
-                active_id = device.record.active_copy_id
-                is_standby = not device.is_local() and not active_id
-                if (
-                    job.action == pb.VolumeJob.RETIRE
-                    and active_id == volume.copy_id
-                    and device.id != volume.pool.device_id
-                ):
-                    await self._make_local(device, replace(device.record, active_copy_id="", is_new=False))
+                is_standby = not device.is_local() and not device.record.active_copy_id
+                is_replaced = device.record.copy_id == volume.copy_id and device.id != volume.pool.device_id
+                if job.action == pb.VolumeJob.RETIRE and is_replaced:
+                    await self._retire(device, device.record)
                 elif (
                     job.action == pb.VolumeJob.DESTROY
                     or (job.action == pb.VolumeJob.DISCARD and is_standby and device.id == volume.copy_id)
@@ -50,13 +46,22 @@ class DeviceJobs:
                 if await self._pool.on_disk(f"read volume {volume.name}", _is_empty, device):
                     await self._erase(device)
 
+    async def _retire(self, device: Device, record: DeviceRecord) -> None:
+        """Keep its data as a retained copy. It is a standby's if the managers were wrong about the primary."""
+        if not record.active_copy_id:
+            state = await self._pool.on_disk(f"retire volume {record.name}", _final_state, device)
+            if state.disk is Disk.INCONSISTENT:
+                await self._erase(device)
+                return
+        await self._make_local(device, replace(record, active_copy_id="", is_new=False))
+
     async def _promote(self, volume: pb.JobVolume) -> None:
         """Turn a device that may be behind into the job's new one. Renaming its directory is the last step."""
         action = f"promote the standby of volume {volume.name}"
         source, device = map(self._devices.get, (volume.pool.source_device_id, volume.pool.device_id))
         if device.record is not None:
             return
-        if source.record is None or not await self._pool.on_disk(action, _is_consistent, source):
+        if source.record is None or not (await self._pool.on_disk(action, _final_state, source)).is_consistent:
             raise FailedPrecondition(
                 f"this node has no complete copy of volume {volume.name}",
                 remedy=f"Run `pyswarm volume cancel {volume.name}`, then bring its node back or restore a backup.",
@@ -82,15 +87,15 @@ def _is_empty(device: Device) -> bool:
     return not device.directory.copy_ids() and not device.directory.snapshot_ids()
 
 
-def _is_consistent(device: Device) -> bool:
+def _final_state(device: Device) -> DrbdState:
     """Disconnect first, so that no resynchronization begins after the answer."""
     if device.is_local():
-        return True
+        return DrbdState(disk=Disk.UP_TO_DATE)
     drbd = device.drbd()
     if drbd.state() is None:
         drbd.attach(device.data, device.metadata)
     drbd.disconnect()
-    return (drbd.state() or DrbdState()).is_consistent
+    return drbd.state() or DrbdState()
 
 
 def _rename(source: Device, device: Device, copy_id: str) -> None:

@@ -29,12 +29,13 @@ _BLOCK_BYTES: Final = 1 << 20
 
 
 class DeviceRecord(Struct, frozen=True):
-    """What a node stores beside a device's files. `epoch` and `link` are from the last order that it accepted."""
+    """What a node stores beside a device's files. `epoch`, `copy_id` and `link` are from its last order."""
 
     volume_id: str
     name: str
     number: int = 0
     epoch: int = 0
+    copy_id: str = ""
     link: tuple[str, str] = ("", "")
     paired_at: float = 0.0
     active_copy_id: str = ""
@@ -146,6 +147,7 @@ def recorded(order: Order, view: DeviceView) -> DeviceRecord:
         record,
         number=order.device.number,
         epoch=order.epoch,
+        copy_id=order.copy_id,
         link=order.link,
         paired_at=order.device.paired_at,
         active_copy_id=order.copy_id if is_primary else "",

@@ -118,13 +118,15 @@ def test_managers_that_are_restored_from_before_a_move_overwrite_nothing(cluster
         assert databases.roles() == (new, old)
 
     cluster.pyswarm("leave", "--force", on="m1")
-    print(cluster.pyswarm("restore", *backup, on="m1", timeout_seconds=120))
-    databases.wait_for_problem("conflict")
-    print(databases.status().problems)
-    print(cluster.pyswarm("volume", "failover", "--yes", "pg", timeout_seconds=120))
+    cluster.pyswarm("restore", *backup, on="m1", timeout_seconds=120)
+    databases.wait_for_problem("Run `pyswarm volume failover pg`")
+    cluster.pyswarm("volume", "failover", "--yes", "pg", timeout_seconds=120)
 
     assert databases.roles()[0] == new
     databases.check_every_row()
+    cluster.until(lambda: len(_device_files(cluster, old, "metadata.img")) <= len(VOLUMES), "the old device to stop")
+    cluster.until(lambda: "has yet" not in cluster.pyswarm("volume", "history", "pg"), "its copy to be retained")
+    databases.discard_diverged_copies()
 
 
 def test_a_standby_that_stays_away_is_replaced(cluster, databases):

@@ -9,8 +9,6 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address
 from typing import Final
 
-from msgspec.structs import replace
-
 from pyswarm.common.rules.agent_features import SYNC_VOLUMES
 from pyswarm.manager.core.dispatcher.volume_jobs import standby_images
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, with_cluster, with_device
@@ -36,7 +34,7 @@ def arbitrate(snapshot: Snapshot, node_id: str, request: pb.ArbitrationRequest, 
         raise FailedPrecondition("the volume has no synchronous standby")
     if (node_id, request.epoch) != (volume.node_id, volume.cluster.epoch):
         raise FailedPrecondition(f"this node is not the primary of volume {volume.name} in epoch {request.epoch}")
-    if device.is_unconfirmed or volume.cluster.conflict:
+    if device.is_unconfirmed:
         raise FailedPrecondition(f"the managers cannot tell yet which node has the latest data of {volume.name}")
     match request.kind:
         case pb.ArbitrationRequest.START_CONNECTED:
@@ -88,7 +86,6 @@ def _job(
     volume: ManagedVolume, device: SyncDevice, role: "pb.DeviceOrder.Role.ValueType", node: Node, peer: Node | None
 ) -> pb.VolumeJob:
     cluster = cluster_of(volume)
-    device = replace(device, is_unconfirmed=device.is_unconfirmed or bool(cluster.conflict))
     job = pb.VolumeJob(
         id=f"{device.id}.sync",
         action=pb.VolumeJob.SYNC,

@@ -21,6 +21,7 @@ from pyswarm.manager.core.volumes.cluster_state import (
     find_cluster_volume,
     is_new,
     with_cluster,
+    with_device,
     with_replicas,
     without_expiry,
 )
@@ -115,7 +116,11 @@ def _record_from_report(snapshot: Snapshot, node_id: str, entry: pb.PoolVolumeRe
         cluster = ClusterVolume(copy_id=entry.active_copy_id, epoch=entry.epoch, conflict=cause)
         if _ID.fullmatch((report := entry.device).id) and report.size_bytes >= DEVICE_MIN_BYTES:
             options = {"standby": SYNC, "limit-bytes": str(report.size_bytes)}
-            cluster = replace(cluster, options=options, device=SyncDevice(report.id, report.number, report.size_bytes))
+            cluster = replace(
+                cluster,
+                options=options,
+                device=SyncDevice(report.id, report.number, report.size_bytes, is_unconfirmed=True),
+            )
         return replace(volume, node_id=node_id, node_name=node_name, cluster=cluster)
     epoch = max(entry.epoch, entry.standby_epoch)
     return replace(volume, cluster=ClusterVolume(conflict=cause, highest_epoch=epoch, replica_node_ids=(node_id,)))
@@ -225,4 +230,7 @@ def _check_copies(
 
 
 def _with_conflict(volume: ManagedVolume, cause: str) -> ManagedVolume:
+    """The device stays unconfirmed until the user's choice replaces it."""
+    if cluster_of(volume).device is not None:
+        volume = with_device(volume, is_unconfirmed=True)
     return with_cluster(without_expiry(volume), conflict=cluster_of(volume).conflict or cause)

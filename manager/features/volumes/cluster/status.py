@@ -155,6 +155,9 @@ def volume_problems(
 def primary_problem(snapshot: Snapshot, volume: ManagedVolume) -> VolumeProblem | None:
     """Return why the volume's data cannot be used."""
     cluster, name = cluster_of(volume), volume.name
+    if cluster.conflict and cluster.device is not None:
+        remedy = f"Run `pyswarm volume failover {name}`. It continues on the node with the latest epoch."
+        return VolumeProblem("conflict", cluster.conflict, remedy)
     if cluster.conflict:
         remedy = f"Choose the data to continue from with `pyswarm volume restore {name} ID`. "
         remedy += f"`pyswarm volume history {name}` lists the IDs"

@@ -297,6 +297,7 @@ def test_after_a_failover_that_restored_managers_have_missed_the_real_primary_co
     world.restore_managers(backup)
     world.steps()
     assert (world.status().state, failovers(world)) == ("conflict", [])
+    assert "Run `pyswarm volume failover pg`" in world.problems()
     world.perform(fail_over, pools=world.reports)
     assert (world.data(), world.task_nodes(), world.cluster.conflict) == ([1, 2], ["n2"], "")
 

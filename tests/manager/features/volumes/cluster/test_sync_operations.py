@@ -55,9 +55,11 @@ def test_only_the_standby_is_told_to_pull_the_services_image_also_after_an_updat
 
     world = in_sync()
     spec = world.service("db").spec
-    container = spec.task_template.container
+    container = spec.task_template.container_spec
     assert images() == {"n1": [], "n2": [container.image]}
-    world.update(replace(spec, task_template=replace(spec.task_template, container=replace(container, image="db:2"))))
+    world.update(
+        replace(spec, task_template=replace(spec.task_template, container_spec=replace(container, image="db:2")))
+    )
     world.step()
     assert images() == {"n1": [], "n2": ["db:2"]}
     assert [image for image, _ in arriving_images(world.snapshot, "n2")] == ["db:2"]
