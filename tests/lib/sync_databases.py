@@ -47,4 +47,4 @@ class SyncDatabases(Databases):
     def discard_diverged_copies(self) -> None:
         for name in VOLUMES:
             (problem,) = (each for each in cluster_status(self.cluster, name).problems if each.kind == "diverged")
-            self.cluster.pyswarm("volume", "discard", name, problem.message.split()[1])
+            self.cluster.pyswarm("volume", "discard", "--yes", name, problem.message.split()[1])

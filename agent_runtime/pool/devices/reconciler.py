@@ -73,7 +73,7 @@ class _Progress:
     step: Step = Step.WAIT
     failing_since: float | None = None
     problem: str = ""
-    reported: tuple[str, bool, bool] = ("", False, False)
+    reported: tuple[str, bool, bool, bool] = ("", False, False, False)
     report: pb.DeviceReport = field(default_factory=pb.DeviceReport)
 
 
@@ -258,7 +258,7 @@ class DeviceReconciler:
             log.error("failed to follow the order for a volume's device", reason=error)
         # A volume that cannot grow still works, and must not fail over.
         progress.problem, report.error = error, "" if progress.step in _GROWTH_STEPS and report.is_up_to_date else error
-        facts, previous = (error, report.is_up_to_date, report.is_connected), progress.reported
+        facts, previous = (error, report.is_up_to_date, report.is_consistent, report.is_connected), progress.reported
         progress.reported = facts
         return facts != previous
 

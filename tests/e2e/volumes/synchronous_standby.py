@@ -98,7 +98,8 @@ def test_after_both_lose_power_one_alone_continues_only_on_request(cluster, data
     databases.wait_for_problem("has restarted" if is_standby_first else "waits for its standby")
     assert not cluster.containers(cluster.lab.host(first))
 
-    print(cluster.pyswarm("volume", "failover", "--yes", "pg", timeout_seconds=120))
+    failover = ("volume", "failover", "--yes", "pg")
+    cluster.until(lambda: first in cluster.pyswarm(*failover), "a failover, which needs its disk to be attached")
     databases.check_every_row()
     cluster.boot(last)
     assert databases.roles() == (first, last)

@@ -239,6 +239,11 @@ def _no_replica_error(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pool
         message = f"{subject} is down"
     elif node_id not in pools.by_node:
         return FailedPrecondition(f"{subject} has not reported its snapshots yet", remedy="Try again in a few seconds.")
+    elif all((device := cluster_of(vol).device) and device.is_in_sync for vol in volumes):
+        cause = max(pools.device(vol, node_id).error for vol in volumes)
+        if not cause:
+            return FailedPrecondition(f"{subject} has not attached its disk yet", remedy="Try again in a few seconds.")
+        message = f"{subject} has failed: {cause}"
     elif cluster_of(volume).device is not None:
         message = f"{subject} was still catching up, and has no usable copy"
     else:

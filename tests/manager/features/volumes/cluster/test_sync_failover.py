@@ -158,6 +158,15 @@ def test_a_failover_to_a_standby_that_died_with_the_primary_is_reverted_so_that_
     assert world.data() == [1]
 
 
+def test_a_failover_to_a_standby_that_has_only_just_restarted_is_to_be_tried_again():
+    world = in_sync(failover="manual")
+    world.kill("n1")
+    world.steps()
+    world.reports.device(world.volume(), "n2").Clear()
+    with pytest.raises(FailedPrecondition, match="has not attached its disk yet"):
+        world.start(fail_over, pools=world.reports)
+
+
 def test_a_backup_does_not_delay_a_failover():
     world = in_sync(backup="offsite")
     world.steps()
