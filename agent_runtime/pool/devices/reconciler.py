@@ -47,6 +47,8 @@ FREEZE_SECONDS: Final = 1.0
 """How long a suspended primary waits for permission before it freezes its containers."""
 
 _RETRY_SECONDS: Final = 1.0
+_RETRY_SECONDS_MAX: Final = 8.0
+"""Two primaries refuse each other until the old one hears from the managers, and each attempt logs 20 kernel lines."""
 _STOP_SECONDS: Final = 20.0
 _BACKGROUND_WAIT_SECONDS: Final = 0.5
 _STEPS_PER_CALL: Final = 20
@@ -64,6 +66,7 @@ class _Progress:
     epoch: int = 0
     epoch_since: float = 0.0
     retry_at: float = 0.0
+    retry_seconds: float = _RETRY_SECONDS
     token: bytes = b""
     asked: "pb.ArbitrationRequest.Kind.ValueType" = _NO_PERMIT
     file_system_bytes: int = 0
@@ -99,6 +102,7 @@ class DeviceReconciler:
             permit = progress.asked if is_granted else _NO_PERMIT
             if order.epoch != progress.epoch:
                 progress.epoch, progress.epoch_since = order.epoch, self._now()
+                progress.retry_at, progress.retry_seconds = 0.0, _RETRY_SECONDS
             progress.token, progress.asked = os.urandom(16), _NO_PERMIT
             progress.is_stopping = request.is_shutting_down and (progress.is_stopping or self._is_stuck(progress))
             error = await self._advance(device, progress, order, volume, permit)
@@ -170,6 +174,8 @@ class DeviceReconciler:
         progress.in_sync_since = (progress.in_sync_since or now) if state.is_in_sync else None
         report.is_consistent = state.is_consistent
         report.is_connected, report.behind_bytes = state.connection is Connection.CONNECTED, state.out_of_sync_bytes
+        if report.is_connected:
+            progress.retry_seconds = _RETRY_SECONDS
         with disk_errors("read a volume's device", device.path):
             view = DeviceView(
                 record=device.record,
@@ -213,7 +219,8 @@ class DeviceReconciler:
         if step is Step.WAIT or not (may_unblock or await self._is_idle(progress)):
             return False
         if step in (Step.CONNECT, Step.RESIZE):
-            progress.retry_at = self._now() + _RETRY_SECONDS
+            progress.retry_at = self._now() + progress.retry_seconds
+            progress.retry_seconds = min(2 * progress.retry_seconds, _RETRY_SECONDS_MAX)
         elif step is not progress.step:
             log.info("changing a volume's device", device=device.id, step=step.value)
         progress.step, device.is_blocked = step, device.is_blocked or step is Step.MOUNT
