@@ -191,7 +191,8 @@ def _firewalls(facts: Facts) -> Iterator[Finding]:
             "note",
             f"this machine's packets are filtered by {', '.join(sorted(filters))}",
             f"Between nodes allow tcp {facts.layers_port}, udp {facts.data_path_port} and {facts.data_path_port + 1}, "
-            f"and to managers tcp {port}, {port + 1} and {facts.raft_port}. Run this on another node to test them.",
+            f"and to managers tcp {port}, {port + 1} and {facts.raft_port}. Run this on another node to test them. "
+            f"Volumes with `standby: sync` also need udp {facts.layers_port}, and all input from the link pswsync.",
         )
     if machine.default_drop_chains is None:
         yield Finding(

@@ -645,7 +645,7 @@ Resources:
   # No UpdatePolicy: an update never replaces machines. Hooks are deleted before their groups, so that deletion does not wait for drains.
   ManagerGroup:
     Type: AWS::AutoScaling::AutoScalingGroup
-    DependsOn: [WayOut, Routes1, Routes2, Routes3, Commands, Raft, Packets]
+    DependsOn: [WayOut, Routes1, Routes2, Routes3, Commands, Raft, Packets, Standbys]
     CreationPolicy:
       ResourceSignal: {Count: !Ref Managers, Timeout: PT25M}
     Properties:
@@ -678,7 +678,7 @@ Resources:
       DefaultResult: CONTINUE
   WorkerGroup:
     Type: AWS::AutoScaling::AutoScalingGroup
-    DependsOn: [WayOut, Routes1, Routes2, Routes3, Commands, Raft, Packets]
+    DependsOn: [WayOut, Routes1, Routes2, Routes3, Commands, Raft, Packets, Standbys]
     CreationPolicy:
       ResourceSignal: {Count: !Ref Workers, Timeout: PT25M}
     Properties:
