@@ -66,6 +66,13 @@ nemesis-gray: test-prerequisites
 nemesis-gray-short:
 	@$(MAKE) nemesis-gray OPTIONS='--rounds 6 --kinds stop-runtime,disk-full,sysctl-forwarding,link-bridge,route-overlay,clone'
 
+# PostgreSQL on real DRBD in two virtual machines, through FAULTS kills, partitions and power cuts that SEED chooses.
+FAULTS ?= 50
+.PHONY: test-sync-faults
+test-sync-faults: test-prerequisites
+	@deploy/install-prerequisites.sh mmdebstrap qemu-system-x86
+	@FAULTS=$(FAULTS) SEED=$(SEED) $(PYTEST) -q -s tests/vm/sync_faults.py $(OPTIONS)
+
 # The consensus code on a virtual clock, network and disk: SEEDS runs, starting at SEED.
 SEEDS ?= 2000
 SEED ?= 0

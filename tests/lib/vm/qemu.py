@@ -26,12 +26,17 @@ def start_qemu(
     agent_fd: int,
     device_fd: int,
     memory: str = MEMORY,
+    launcher: Sequence[str] = (),
+    kernel: Path | None = None,
+    kernel_arguments: str = KERNEL_ARGUMENTS,
 ) -> subprocess.Popen[bytes]:
-    kernel, initrd = vm_image.boot_files(image)
+    """`launcher` is a command that executes QEMU, such as `nsenter`."""
+    installed_kernel, initrd = vm_image.boot_files(image)
     command = [
-        "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-m", memory,
+        *launcher, "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-m", memory,
         "-accel", "tcg", "-cpu", "Westmere",
-        "-kernel", str(kernel), "-initrd", str(initrd), "-append", f"{KERNEL_ARGUMENTS} console=ttyS0",
+        "-kernel", str(kernel or installed_kernel), "-initrd", str(initrd),
+        "-append", f"console=ttyS0 {kernel_arguments}",
         "-device", "virtio-rng-pci",
         "-chardev", "file,id=console,path=/dev/stdout,append=on", "-serial", "chardev:console",
         "-chardev", f"socket,id=commands,fd={agent_fd}", "-serial", "chardev:commands",

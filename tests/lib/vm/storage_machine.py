@@ -1,14 +1,11 @@
-"""A QEMU machine for storage tests: its disk outlives a power cut, except for unflushed writes.
-
-One of its TCP ports is forwarded from this machine's loopback, so that a client outlives the power cut too. The guest
-itself can connect to nothing.
-"""
+"""QEMU machines for storage tests: the disk outlives a power cut, except for unflushed writes."""
 
 import os
 import socket
 import subprocess
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
@@ -21,14 +18,42 @@ _DISK_BYTES = 16 << 30
 _NEXT_FLUSH_SECONDS = 2.0
 
 
-class StorageMachine(Machine):
-    def __init__(self, image: Path, folder: Path, *, shown: Sequence[Path], guest_port: int) -> None:
+class VolatileMachine(Machine):
+    """It has its own copy of `image`, as a `VolatileDisk`. A subclass starts QEMU."""
+
+    def __init__(self, image: Path, folder: Path) -> None:
         super().__init__(image, folder)
-        self._shown, self._guest_port = shown, guest_port
         subprocess.run(["cp", "--sparse=always", image, folder / "disk"], check=True)
         os.truncate(folder / "disk", _DISK_BYTES)
         self.disk = VolatileDisk(folder / "disk")
         self._disk_server: threading.Thread | None = None
+
+    def cut_power(self) -> None:
+        """Cut it just before the next flush, when the disk has the most to lose."""
+        self.disk.stall_flushes().wait(_NEXT_FLUSH_SECONDS)
+        super().cut_power()
+        if self._disk_server is not None:
+            self._disk_server.join()
+
+    @contextmanager
+    def _served_disk(self) -> Iterator[tuple[int, list[str]]]:
+        """Yield the descriptor that QEMU must inherit, and its options for the disk."""
+        ours, theirs = socket.socketpair()
+        self._disk_server = threading.Thread(target=self.disk.serve, args=(ours,))
+        self._disk_server.start()
+        with theirs:
+            yield theirs.fileno(), ["-drive", f"driver=nbd,server.type=fd,server.str={theirs.fileno()},if=virtio"]
+
+
+class StorageMachine(VolatileMachine):
+    """One of its TCP ports is forwarded from this machine's loopback, so that a client outlives the power cut too.
+
+    The guest itself can connect to nothing.
+    """
+
+    def __init__(self, image: Path, folder: Path, *, shown: Sequence[Path], guest_port: int) -> None:
+        super().__init__(image, folder)
+        self._shown, self._guest_port = shown, guest_port
         with socket.create_server(("127.0.0.1", 0)) as listener:
             self.forwarded_port: int = listener.getsockname()[1]
 
@@ -51,22 +76,11 @@ class StorageMachine(Machine):
                 echo 9pnet_virtio > /etc/modules-load.d/9p.conf
                 systemctl --quiet enable --now "$unit"; sync""")
 
-    def cut_power(self) -> None:
-        """Cut it just before the next flush, when the disk has the most to lose."""
-        self.disk.stall_flushes().wait(_NEXT_FLUSH_SECONDS)
-        super().cut_power()
-        if self._disk_server is not None:
-            self._disk_server.join()
-
     def _start(self, line: int, console: BinaryIO) -> subprocess.Popen[bytes]:
-        ours, theirs = socket.socketpair()
-        self._disk_server = threading.Thread(target=self.disk.serve, args=(ours,))
-        self._disk_server.start()
         forward = f"tcp:127.0.0.1:{self.forwarded_port}-{ADDRESS}:{self._guest_port}"
-        with theirs:
-            fd = theirs.fileno()
+        with self._served_disk() as (fd, drive):
             devices = [
-                "-drive", f"driver=nbd,server.type=fd,server.str={fd},if=virtio",
+                *drive,
                 "-netdev", f"user,id=lan,restrict=on,ipv6=off,net={ADDRESS}/24,hostfwd={forward}",
                 "-device", "virtio-net-pci,netdev=lan,romfile=",
             ]  # fmt: skip

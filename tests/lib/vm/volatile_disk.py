@@ -28,6 +28,8 @@ class VolatileDisk:
         self._flushed_content: dict[int, bytes] = {}
         """By offset, for each block that was written since the last flush."""
         self._flush_stalled: threading.Event | None = None
+        self.writes = 0
+        self.written_bytes = 0
         self.flushes = 0
         self.lost_blocks = 0
 
@@ -77,3 +79,5 @@ class VolatileDisk:
             if block not in self._flushed_content:
                 self._flushed_content[block] = os.pread(fd, _BLOCK_BYTES, block)
         os.pwrite(fd, data, offset)
+        self.writes += 1
+        self.written_bytes += len(data)

@@ -1,0 +1,133 @@
+"""A QEMU machine on the bridge of a lab, with pyswarm installed, for tests that cut its power many times.
+
+Everything here serves a short boot on an emulated processor. The disk is prepared from outside. The clone is copied
+onto it, because 9p costs milliseconds for each file. systemd starts little else than journald, udevd and pyswarmd.
+"""
+
+import compileall
+import lzma
+import subprocess
+import sys
+from pathlib import Path
+from typing import BinaryIO
+
+from lib import vm_image
+from lib.vm.qemu import SHARE_OPTIONS, start_qemu
+from lib.vm.storage_machine import VolatileMachine
+from lib.vm_node import TREE
+
+from pyswarm.deploy.lab.switch import BRIDGE, Switch
+from pyswarm.deploy.lab.topology import GATEWAY, PREFIX_LENGTH, REGISTRY
+from pyswarm.worker.supervisor.pinned_code import PACKAGES
+
+_MEMORY = "1024M"
+_XZ_MAGIC = b"\xfd7zXZ\0"
+_MOUNT_ROOT = (
+    "modprobe -a virtio_pci virtio_blk crc32c_generic ext4; mkdir /mnt; mount -t devtmpfs dev /dev; "
+    "mount -t ext4 -o noatime /dev/vda /mnt; mount -o move /dev /mnt/dev; exec run-init /mnt /sbin/init"
+)
+"""Replaces the initrd's scripts, which start udev."""
+_KERNEL_ARGUMENTS = (
+    "loglevel=3 net.ifnames=0 mitigations=off cryptomgr.notests init_on_alloc=0 preempt=none audit=0 nowatchdog "
+    "rcutree.jiffies_till_first_fqs=10 rcutree.jiffies_till_next_fqs=10 "
+    f'rdinit=/bin/sh -- -c "{_MOUNT_ROOT}"'
+)
+_LONGER_INTERVALS = {
+    "worker/volumes/sync/jobs.py": "POLL_SECONDS = 1.5",
+    "worker/volumes/replication/reporter.py": "REPORT_SECONDS = 15.0",
+    "worker/conditions/monitor.py": "INTERVAL_SECONDS = 30.0",
+    "worker/supervisor/pinned_code.py": "CHECK_SECONDS = 3600.0",
+}
+"""Appended to the guest's copy of these files. With the product's intervals, an idle guest needs 60% of a core."""
+_KEPT_UNITS = "kmod-static-nodes|systemd-(journald|sysctl|tmpfiles-setup-dev|udevd)"
+_NETWORK_UNIT = """\
+[Unit]
+DefaultDependencies=no
+Before=sysinit.target
+[Service]
+Type=oneshot
+ExecStart=/bin/sh -ec 'modprobe virtio_net; ip address add {address} dev eth0; ip link set eth0 up'
+"""
+
+
+class BridgedMachine(VolatileMachine):
+    """It is `vmN` at 10.77.3.N."""
+
+    def __init__(self, image: Path, folder: Path, *, number: int, switch: Switch) -> None:
+        super().__init__(image, folder)
+        self.name, self.address, self._port = f"vm{number}", f"10.77.3.{number}", f"port-vm{number}"
+        self._number, self._switch = number, switch
+        self._shared = folder / "shared"
+        self._shared.mkdir()
+        switch.ip("tuntap", "add", self._port, "mode", "tap")
+        switch.ip("link", "set", self._port, "master", BRIDGE, "up")
+        packed = vm_image.boot_files(image)[0].read_bytes()
+        (folder / "vmlinux").write_bytes(lzma.LZMADecompressor().decompress(packed[packed.index(_XZ_MAGIC) :]))
+        self._prepare_disk()
+        self.copy_source()
+
+    def copy_source(self) -> None:
+        """Copy the clone's packages as they are now. A running machine uses them after a restart of pyswarmd."""
+        for package in PACKAGES:
+            compileall.compile_dir(TREE / package, quiet=1)
+        subprocess.run(["tar", "-cf", self._shared / "source.tar", "-C", TREE, *PACKAGES], check=True)
+        patches = "; ".join(f"echo '{line}' >> {file}" for file, line in _LONGER_INTERVALS.items())
+        if self._process is None:
+            self._on_disk(f"cd .{TREE}; tar -xf {self._shared}/source.tar; {patches}")
+        else:
+            self.shell(f"""
+                modprobe 9pnet_virtio; mount -t 9p -o {SHARE_OPTIONS} shown0 /mnt; trap 'umount /mnt' EXIT
+                cd {TREE}; rm {" ".join(_LONGER_INTERVALS)}
+                tar -xf /mnt/source.tar --keep-newer-files --warning=no-ignore-newer; {patches}; sync -f .""")
+
+    def copy_images(self, runtime_directory: Path) -> None:
+        """Give the machine, which must be off, the images of a lab host. It would need minutes to unpack them."""
+        self._on_disk(f"""
+            mkdir -p var/lib/pyswarm/runtime
+            cp -a {runtime_directory}/{{content,layers,recipes,images.json,origins.json}} var/lib/pyswarm/runtime""")
+
+    def _prepare_disk(self) -> None:
+        subprocess.run(["resize2fs", "-f", self._folder / "disk"], check=True, capture_output=True)
+        python = {sys.prefix, str(Path(sys.base_prefix).resolve())} - {"/usr"}
+        (self._shared / "card.service").write_text(_NETWORK_UNIT.format(address=f"{self.address}/{PREFIX_LENGTH}"))
+        self._on_disk(f"""
+            mkdir -p .{TREE} etc/pyswarm etc/systemd/system-generators var/lib/pyswarm
+            cp -a --parents {" ".join(python)} .
+            ln -s {sys.prefix}/bin/pyswarm* usr/local/bin/
+            echo 'insecure-registries = ["{REGISTRY}"]' > etc/pyswarm/config.toml
+            # With a file in the way, pyswarmd runs from the installation. Its copy would double a boot's time.
+            touch var/lib/pyswarm/code
+            echo {self.name} > etc/hostname; echo {GATEWAY} registry >> etc/hosts; : > etc/fstab
+            echo ReadKMsg=no >> etc/systemd/journald.conf
+            printf '%032d\\n' {self._number} > etc/machine-id
+            for generator in $(ls lib/systemd/system-generators); do
+                ln -s /dev/null etc/systemd/system-generators/$generator
+            done
+            cd etc/systemd/system
+            unused=$(find {{../../../lib/systemd/system,.}}/{{sysinit,multi-user}}.target.wants -type l |
+                sed 's|.*/||' | grep -Evx '({_KEPT_UNITS}|commands).service|remote-fs.target')
+            # qemu-ga logs each poll to /dev/log.
+            for unit in $unused timers.target dbus.socket systemd-journald-dev-log.socket systemd-networkd.socket \\
+                systemd-networkd-wait-online.service systemd-remount-fs.service; do ln -sf /dev/null $unit; done
+            install -m 644 {TREE}/deploy/systemd/*.service {self._shared}/card.service .
+            ln -s ../card.service sysinit.target.wants/
+            ln -s ../pyswarmd.service multi-user.target.wants/""")
+
+    def _on_disk(self, script: str) -> None:
+        """Run a script on this machine, in the root directory of the guest's disk."""
+        (root := self._folder / "root").mkdir(exist_ok=True)
+        script = f"mount -o loop {self._folder}/disk {root}; (cd {root}; {script}\n); umount {root}"
+        subprocess.run(["unshare", "--mount", "bash", "-euo", "pipefail", "-c", script], check=True)
+
+    def _start(self, line: int, console: BinaryIO) -> subprocess.Popen[bytes]:
+        with self._served_disk() as (fd, drive):
+            devices = [
+                *drive,
+                "-netdev", f"tap,id=lan,ifname={self._port},script=no,downscript=no",
+                "-device", f"virtio-net-pci,netdev=lan,mac=52:54:00:77:03:{self._number:02x},romfile=",
+            ]  # fmt: skip
+            return start_qemu(
+                self._disk, devices, shown=[self._shared], console=console, agent_fd=line, device_fd=fd,
+                memory=_MEMORY, launcher=self._switch.command(),
+                kernel=self._folder / "vmlinux", kernel_arguments=_KERNEL_ARGUMENTS,
+            )  # fmt: skip
