@@ -113,7 +113,9 @@ def test_without_managers_writes_wait_for_a_lost_standby_and_nothing_else_does(c
     host, image = cluster.lab.host(primary), cluster.running("db")[0].image
     (database_task,) = cluster.containers(host)
     other = ("--name", "other", "--constraint", f"node.hostname=={primary}", "--mount")
-    cluster.pyswarm("service", "create", *other, "type=cluster,source=other,target=/other", image, "sleep", "9999")
+    cluster.pyswarm(
+        "service", "create", *other, "source=other,target=/other,volume-driver=cluster", image, "sleep", "9999"
+    )
     (other_task,) = cluster.containers(host).keys() - {database_task}
     with databases.writing():
         with _suspended(cluster, "m1", "pyswarm-manager"):
