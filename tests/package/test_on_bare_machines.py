@@ -71,13 +71,15 @@ def test_a_node_is_installed_upgraded_with_running_containers_and_purged(
 
         machine.shell("mkdir -p /var/lib/pyswarm/runtime/volume-copies/old/_data")
         machine.shell("touch /var/lib/pyswarm/runtime/pool.img")
+        machine.shell("cd /var/lib/pyswarm/runtime; mkdir -p devices/db; touch devices/db/data.img devices/handler")
         purged = machine.run("sh", "-c", TO_PURGE[kind])
         assert purged.status == 0, purged.errors
         assert f"volumes stay in {VOLUMES}" in purged.errors
         assert "may " not in purged.errors
         assert machine.check("cat", f"{VOLUMES}/data/_data/file") == "kept\n"
         kept = machine.shell("cd /var/lib/pyswarm; echo * runtime/*")
-        assert kept == "runtime runtime/pool.img runtime/volume-copies runtime/volumes\n"
+        assert kept == "runtime runtime/devices runtime/pool.img runtime/volume-copies runtime/volumes\n"
+        assert machine.shell("cd /var/lib/pyswarm/runtime/devices; echo * */*") == "db db/data.img\n"
         assert set(files_of_ours(machine)) == before
         assert (processes(machine, "100000"), processes(machine, "/opt/pyswarm")) == ([], [])
         assert machine.network() == network

@@ -106,7 +106,8 @@ is_unmounted() {
 # Delete everything in a directory except the named entries, then the directory if it is empty and not a mount point.
 remove_all_except() {
   [ -d "$1" ] || return 0
-  find "$1/" -mindepth 1 -maxdepth 1 ! -name "$2" ! -name "${3:-}" ! -name "${4:-}" -exec rm -rf --one-file-system {} +
+  find "$1/" -mindepth 1 -maxdepth 1 ! -name "$2" ! -name "${3:-}" ! -name "${4:-}" ! -name "${5:-}" \
+    -exec rm -rf --one-file-system {} +
   rmdir "$1" 2> /dev/null || true
 }
 
@@ -139,8 +140,17 @@ purge() {
       rmdir "$data/volume-copies" 2> /dev/null || log "retained copies of volumes stay in $data/volume-copies"
     fi
     if [ -f "$data/pool.img" ]; then log "cluster volumes stay in $data/pool.img"; fi
-    case $data in "$stored"/*) remove_all_except "$data" volumes volume-copies pool.img ;; *) purge_data_root "$data" ;; esac
-    if [ -L "$stored/runtime" ] && [ ! -d "$volumes" ] && [ ! -f "$data/pool.img" ]; then rm "$stored/runtime"; fi
+    if [ -d "$data/devices" ]; then
+      rm -f "$data/devices/handler"
+      rmdir "$data/devices" 2> /dev/null || log "volumes with a synchronous standby stay in $data/devices"
+    fi
+    case $data in
+      "$stored"/*) remove_all_except "$data" volumes volume-copies pool.img devices ;;
+      *) purge_data_root "$data" ;;
+    esac
+    if [ -L "$stored/runtime" ] && [ ! -d "$volumes" ] && [ ! -f "$data/pool.img" ] && [ ! -d "$data/devices" ]; then
+      rm "$stored/runtime"
+    fi
     remove_all_except "$stored" runtime
   fi
   remove_all_except /var/log/pyswarm ''
