@@ -40,7 +40,7 @@ async def create_first_copy(pool: Pool, volume: pb.JobVolume, local: Volumes, ex
 
 async def copy_from_other_storage(pool: Pool, volume: pb.JobVolume, source: Path) -> None:
     async with pool.staging(volume) as staging:
-        await _copy_files(pool, volume, source, staging.data, subject="previous copy of volume")
+        await _copy_files(pool, volume, source, staging.data, subject="volume")
         await pool.on_disk(f"copy volume {volume.name}", _check_limit, staging.data, volume)
 
 
@@ -51,7 +51,7 @@ async def _copy_files(pool: Pool, volume: pb.JobVolume, source: Path, destinatio
     except tar.TarFailed as error:
         raise FailedPrecondition(
             f"failed to copy the {subject} {volume.name} into the pool: {error}",
-            remedy=f"Check {source} and its disk on that node. The {subject.removesuffix(' of volume')} is unchanged.",
+            remedy=f"Check {source} and its disk on that node. The {subject} is unchanged.",
         ) from error
 
 

@@ -25,7 +25,7 @@ from pyswarm.proto.model.states import MountType
 
 NODE_PORTS: Final = frozenset(
     [(number, "tcp") for number in (22, 2375, 2376, 2377, 2378, 7946, 7947)]
-    + [(number, "udp") for number in (DEFAULT_DATA_PATH_PORT, DEFAULT_DATA_PATH_PORT + 1, 7947)]
+    + [(number, "udp") for number in (DEFAULT_DATA_PATH_PORT, DEFAULT_DATA_PATH_PORT + 1)]
 )
 """ssh, Docker's API and pyswarm's ports (proto/paths.py). A service that published one would get their connections."""
 

@@ -43,7 +43,8 @@ from pyswarm.proto.model.spec import (
     secrets_of,
 )
 from pyswarm.proto.model.states import FailureAction
-from pyswarm.proto.model.volumes import BackupTarget
+from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume
+from pyswarm.proto.ports import LAYERS_PORT
 
 _RESTRICTED_REMEDY: Final = "You may scale and restart such a service; ask an admin for any other change."
 
@@ -223,11 +224,13 @@ class ServiceRules:
 
     @cached_property
     def _other_node_ports(self) -> set[tuple[int, str]]:
-        """Return the ports that this cluster uses instead of the default ones."""
+        """Return the ports that this cluster uses besides the default ones."""
         cluster, statuses = self._snapshot.cluster, (node.manager_status for node in self._snapshot.managers())
         ports = {(number, "tcp") for status in statuses if status is not None for number in status.ports}
         if cluster is not None and cluster.spec.data_path_port:
             ports |= {(cluster.spec.data_path_port + offset, "udp") for offset in (0, 1)}
+        if any(volume.cluster and volume.cluster.device for volume in self._snapshot.all(ManagedVolume)):
+            ports.add((LAYERS_PORT, "udp"))  # the tunnel of synchronous standbys
         return ports - NODE_PORTS
 
 

@@ -32,6 +32,7 @@ from pyswarm.proto.model.spec import (
 )
 from pyswarm.proto.model.states import Availability, FailureAction, Role, TaskState, UpdateState
 from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, SyncDevice
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2, types_pb2
 
@@ -212,6 +213,19 @@ async def test_the_ports_that_a_cluster_chose_for_itself_need_an_admin() -> None
         with pytest.raises(PermissionDenied, match="connections to the node itself"):
             await api.create(edit(in_stack("shop_web")))
     await api.create(port(7789)(in_stack("shop_web")))
+
+
+async def test_the_port_of_synchronous_standbys_needs_an_admin_only_in_a_cluster_that_has_one() -> None:
+    api = await AccessApi.start()
+    api.act_as(OPERATOR)
+    await api.create(port(7947, "udp")(in_stack("shop_web")))
+    await api.remove("shop_web")
+    api.act_as(None)
+    record = ManagedVolume("v1", name="db", cluster=ClusterVolume(device=SyncDevice("d1")))
+    await api.writer.write((Create(record),))
+    api.act_as(OPERATOR)
+    with pytest.raises(PermissionDenied, match="connections to the node itself"):
+        await api.create(port(7947, "udp")(in_stack("shop_web")))
 
 
 async def test_a_refused_write_in_a_stream_does_not_affect_the_others() -> None:
