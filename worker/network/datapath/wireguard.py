@@ -16,9 +16,9 @@ from pyswarm.worker.kernel import namespaces, netlink, netlink_socket, rtnetlink
 from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Link, Route, RtnetlinkSocket
 from pyswarm.worker.network.datapath import keys
 from pyswarm.worker.network.datapath import wireguard_messages as messages
-from pyswarm.worker.network.datapath.wireguard_messages import WireGuardPeer
 from pyswarm.worker.network.model.tunnel_addressing import tunnel_address
 from pyswarm.worker.network.model.views import Delta
+from pyswarm.worker.network.model.wireguard_peers import WireGuardPeer, to_wireguard_peer
 
 DEVICE = "pswwg"
 
@@ -119,9 +119,7 @@ class ControlSocket:
 
 
 def _wireguard_peers(peers: Iterable[Peer | None], place: LocalNodeInfo) -> dict[bytes, WireGuardPeer]:
-    candidates = (
-        messages.to_wireguard_peer(peer, place.port + 1) for peer in peers if peer and peer.number != place.number
-    )
+    candidates = (to_wireguard_peer(peer, place.port + 1) for peer in peers if peer and peer.number != place.number)
     return {wg_peer.key: wg_peer for wg_peer in candidates if wg_peer is not None}
 
 

@@ -10,10 +10,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Address, ip_address
 from typing import NamedTuple
 
-from pyswarm.proto.model.network_views import Peer
 from pyswarm.worker.kernel.netlink import aligned, attribute, attributes, nested, text
 from pyswarm.worker.kernel.rtnetlink import wire
-from pyswarm.worker.network.model.tunnel_addressing import tunnel_address
+from pyswarm.worker.network.model.wireguard_peers import WireGuardPeer
 
 CONTROLLER = 0x10
 """The generic netlink family that resolves the ids of the others."""
@@ -25,19 +24,8 @@ _NAME, _PRIVATE_KEY, _PUBLIC_KEY, _PORT, _PEERS = 2, 3, 4, 6, 8
 _PEER_KEY, _PEER_FLAGS, _PEER_ENDPOINT, _PEER_KEEPALIVE, _PEER_ALLOWED = 1, 3, 4, 5, 9
 _REMOVE, _REPLACE_ALLOWED = 1, 2
 _ALLOWED_FAMILY, _ALLOWED_ADDRESS, _ALLOWED_LENGTH = 1, 2, 3
-_KEY_BYTES = 32
 _PEERS_PER_MESSAGE = 256
 """An attribute holds 64 KiB, and a peer takes 120 bytes."""
-
-
-class WireGuardPeer(NamedTuple):
-    """A WireGuard peer: its endpoint, and the (address, prefix length) allowed for its inner packets."""
-
-    key: bytes
-    address: str
-    port: int
-    allowed: tuple[tuple[str, int], ...]
-    keepalive_seconds: int = 0
 
 
 class WireGuardDevice(NamedTuple):
@@ -46,20 +34,6 @@ class WireGuardDevice(NamedTuple):
     public_key: str
     port: int
     wg_peers: dict[bytes, WireGuardPeer]
-
-
-def to_wireguard_peer(peer: Peer, port: int) -> WireGuardPeer | None:
-    """Return None for a peer without a key or an address: no packets are exchanged with it."""
-    return parse_peer(public_key=peer.public_key, address=peer.address, port=port, inner=tunnel_address(peer.number))
-
-
-def parse_peer(*, public_key: str, address: str, port: int, inner: str) -> WireGuardPeer | None:
-    """Return the peer at `address` whose only allowed IP is `inner`; None if its key or address is invalid."""
-    try:
-        key, endpoint = base64.b64decode(public_key, validate=True), ip_address(ip_address(address).packed)
-    except ValueError:
-        return None
-    return WireGuardPeer(key, str(endpoint), port, ((inner, 32),)) if len(key) == _KEY_BYTES else None
 
 
 def get_family() -> bytes:

@@ -13,8 +13,8 @@ from pyswarm.common.specs.cluster_volumes import device_port
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.worker.kernel.scripts import Table, elements, table_definition
-from pyswarm.worker.network.datapath.wireguard_messages import WireGuardPeer, parse_peer
 from pyswarm.worker.network.host.plan import SYNC_TUNNEL
+from pyswarm.worker.network.model.wireguard_peers import WireGuardPeer, parse_peer
 
 TABLE = Table("inet", "pyswarm_sync")
 
