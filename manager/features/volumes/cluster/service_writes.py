@@ -13,6 +13,7 @@ from pyswarm.common.problems import raise_if_any
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.specs.cluster_volumes import (
     INSTALL_REMEDY,
+    SYNC,
     check_has_backup_target,
     cluster_mounts,
     cluster_option_problems,
@@ -44,6 +45,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import Mount, ServiceSpec, map_mounts, mounts_of
+from pyswarm.proto.model.states import UpdateState
 from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, VolumeOperation
 
 
@@ -192,6 +194,9 @@ class _Deployment:
                 previous = cluster_mounts(user.service.spec.task_template, service.spec.name, slot)[volume.name]
         check_options_storable(self._before, declared_options(mount))
         options = _three_way_merge(cluster.options, declared_options(previous), declared_options(mount))
+        is_rollback = service.update_status.state is UpdateState.ROLLBACK_STARTED
+        if is_rollback and cluster.device and options.get("standby") == cluster.options.get("standby") == SYNC:
+            options["limit-bytes"] = cluster.options["limit-bytes"]  # a device cannot shrink
         raise_if_any(f"cluster volume {volume.name}", cluster_option_problems(options))
         check_has_backup_target(volume.name, options, stored=cluster.options)
         if options != cluster.options:

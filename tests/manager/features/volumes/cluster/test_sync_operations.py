@@ -4,9 +4,11 @@ import pytest
 from lib.fakes.pool import CAPACITY_BYTES
 from lib.pool_world import database
 from lib.sync_world import SYNC, SyncWorld, in_sync
+from lib.world import FEATURES
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images
+from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.features.volumes.cluster.requests import fail_over, take_snapshot
 from pyswarm.manager.features.volumes.cluster.standbys import REPLACE_AFTER_SECONDS
 from pyswarm.manager.features.volumes.requests import back_up, move
@@ -170,6 +172,18 @@ def test_a_device_grows_with_its_limit_and_cannot_shrink():
         world.set_options(limit_bytes="1G")
     with pytest.raises(FailedPrecondition, match="cannot fall below 2G"):
         world.update(database("pg", **SYNC))
+
+
+def test_a_rollback_is_not_refused_because_the_update_has_enlarged_the_device():
+    world = in_sync()
+    first = world.service("db").spec
+    world.update(database("pg", standby="sync", limit_bytes="2G"))
+    world.steps()
+    service = world.service("db")
+    plan = update_service(world.snapshot, service.id, service.version, service.spec, hooks=FEATURES, rollback=True)
+    world.apply(plan.changes)
+    world.steps()
+    assert (world.service("db").spec, world.cluster.options["limit-bytes"], world.problems()) == (first, "2G", "")
 
 
 @pytest.mark.parametrize("node_id", ["n1", "n2"])
