@@ -246,7 +246,8 @@ def _value_problems(key: str, value: str) -> Iterator[Problem]:
         yield Problem(f"standby-spread is {value!r}", "Give only the name of a node label, such as zone.")
     elif key in _PARSERS or key in SNAPSHOT_OPTIONS:
         for problem in problems_from(_PARSERS[key], value) if key in _PARSERS else _snapshot_problems(key, value):
-            yield problem._replace(message=f"the option {key}: {problem.message}")
+            remedy = "Set it to sync, off, or an interval such as 1m30s." if key == "standby" else problem.remedy
+            yield problem._replace(message=f"the option {key}: {problem.message}", remedy=remedy)
 
 
 def _snapshot_problems(key: str, value: str) -> Iterator[Problem]:

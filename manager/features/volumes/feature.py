@@ -12,6 +12,7 @@ from pyswarm.manager.features.volumes.cluster.explanation import simulated_opera
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.service_writes import cluster_volume_steps, with_conversions_kept
 from pyswarm.manager.features.volumes.cluster.space import limit_warnings
+from pyswarm.manager.features.volumes.cluster.sync_nodes import sync_warnings
 from pyswarm.manager.features.volumes.jobs import encoded_jobs_on
 from pyswarm.manager.features.volumes.loop import VolumeLoop
 from pyswarm.manager.features.volumes.reports import VolumeReportsServicer
@@ -37,7 +38,7 @@ def volumes(parts: ManagerParts, pools: PoolReports) -> Feature:
         prepare_resources=cluster_volume_steps,
         revert_service=with_conversions_kept,
         node_jobs=encoded_jobs_on,
-        spec_warnings=lambda view, specs: limit_warnings(view, specs, pools) if view.count("volume") else (),
+        spec_warnings=lambda view, specs: [*limit_warnings(view, specs, pools), *sync_warnings(view, specs)],
         explain=partial(with_cluster_volume_facts, pools=pools),
         simulate=simulated_operations,
     )

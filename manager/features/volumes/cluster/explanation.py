@@ -27,6 +27,7 @@ from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.features.volumes.automatic_moves import move_reason, plan_automatic_moves
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.standbys import cluster_set
+from pyswarm.manager.features.volumes.cluster.sync_nodes import pair_refusal
 from pyswarm.manager.features.volumes.cluster.sync_status import ONE_COPY, sync_state
 from pyswarm.manager.features.volumes.cluster.takeovers import why_not_automatic
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
@@ -63,7 +64,7 @@ def explain_cluster_volumes(
 ) -> VolumeExplanation:
     """Explain where the volumes of the live tasks are, and what the pending tasks are waiting for."""
     sample = sorted((task for task in tasks if task.is_live), key=lambda task: (task.state, task.slot))[:TASKS_MAX]
-    nodes = ClusterNodes(snapshot)
+    nodes = ClusterNodes(snapshot, available_bytes=pools.available_bytes(), used_bytes=pools.used_bytes(snapshot))
     facts = [fact for volume in _volumes_of(snapshot, sample) for fact in _facts(snapshot, nodes, volume, pools)]
     waiting = [task for task in sample if task.state is TaskState.PENDING]
     if not waiting:
@@ -132,7 +133,10 @@ def _facts(snapshot: Snapshot, nodes: ClusterNodes, volume: ManagedVolume, pools
         yield f"{subject} is on node {volume.node_name}"
     if state := sync_state(snapshot, volume, pools):
         standby = f"the standby of {subject} on node {name_of_node(snapshot, cluster_of(volume).standby_node_id)}"
-        yield f"{subject} has {ONE_COPY}" if state == ONE_COPY else f"{standby} is {state}"
+        reasons = "" if cluster_of(volume).standby_node_id else _obstacles(snapshot, nodes, [volume])
+        yield f"{subject} has {ONE_COPY}{reasons}" if state == ONE_COPY else f"{standby} is {state}"
+        if refusal := pair_refusal(snapshot, volume):
+            yield f"{subject} may not survive the loss of a node, because {refusal}"
         obstacle = why_not_automatic(snapshot, cluster_set(snapshot, volume, nodes.users), pools)
         if obstacle and not operations and has_failed_primary(snapshot, volume):
             yield f"{subject} does not fail over: {obstacle}"

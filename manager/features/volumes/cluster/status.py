@@ -209,7 +209,8 @@ def _standby_problem(snapshot: Snapshot, volume: ManagedVolume, pools: PoolRepor
     add_node = f"Add an active node with {needs} and enough space that can run the volume's services{spread}."
     prefix = f"it has {ONE_COPY}, because " if options.is_sync else ""
     if not node_id:
-        return VolumeProblem("standby", f"{prefix}no node can be its standby", add_node)
+        hint = " `pyswarm why SERVICE` says what the present nodes lack." * options.is_sync
+        return VolumeProblem("standby", f"{prefix}no node can be its standby", add_node + hint)
     subject = f"its standby on node {name_of_node(snapshot, node_id)}"
     if is_lost(snapshot.node(node_id)):
         is_awaited = cluster.device is not None and cluster.device.is_unconfirmed

@@ -1,18 +1,20 @@
 """Where a volume with `standby: sync` can be, and when that option is refused (pure)."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from pyswarm.common.rules.agent_features import SYNC_VOLUMES
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.specs.cluster_volumes import SYNC, cluster_options
+from pyswarm.common.specs.cluster_volumes import SYNC, cluster_mounts, cluster_options, declared_options
 from pyswarm.common.values.units import format_bytes
+from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.volumes.cluster_state import cluster_of
 from pyswarm.manager.core.volumes.locations import NAMES_MAX
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.volumes import ManagedVolume
 
@@ -34,6 +36,25 @@ def sync_refusal(snapshot: Snapshot, node: Node) -> str:
     if node.role is Role.MANAGER and sum(other.role is Role.MANAGER for other in snapshot.nodes()) < _MANAGERS_MIN:
         return "cannot have `standby: sync`: the managers would lose their quorum with it"
     return ""
+
+
+def pair_refusal(snapshot: Snapshot, volume: ManagedVolume) -> str:
+    """Return why one of a device's nodes no longer qualifies, as after the demotion of a manager, or ""."""
+    nodes = filter(None, map(snapshot.node, (volume.node_id, cluster_of(volume).standby_node_id)))
+    return next((f"node {node_name(node)} {why}" for node in nodes if (why := sync_refusal(snapshot, node))), "")
+
+
+def sync_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> Iterator[str]:
+    """Yield a warning for each service that asks for `standby: sync`, and whose constraints leave it no standby."""
+    for spec in specs:
+        task = spec.task_template
+        if any(declared_options(mount).get("standby") == SYNC for mount in cluster_mounts(task, spec.name, 1).values()):
+            nodes = [node for node in snapshot.nodes() if not sync_refusal(snapshot, node)]
+            if sum(satisfies(node, task.placement.constraints) for node in nodes) < 2 <= len(nodes):
+                yield (
+                    f"service {spec.name}: its constraints leave fewer than two nodes for `standby: sync`, so its "
+                    "volume has one copy and cannot fail over. Relax them."
+                )
 
 
 def check_sync_options(snapshot: Snapshot, volume: ManagedVolume, options: Mapping[str, str]) -> None:

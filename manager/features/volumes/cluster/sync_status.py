@@ -7,12 +7,17 @@ from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import cluster_of
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.cluster.sync_nodes import pair_refusal
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import ManagedVolume
 
 IN_SYNC: Final = "in sync"
 CATCHING_UP: Final = "catching up"
 ONE_COPY: Final = "one copy only"
+_PAIR_REMEDY: Final = (
+    "Have three managers (`pyswarm node promote`), or the volume and its standby on workers (`pyswarm volume move`). "
+    "Both nodes need drbd-utils."
+)
 
 
 def sync_state(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) -> str:
@@ -40,6 +45,8 @@ def sync_problem(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) 
     remedy = "Check that both nodes have disk space for limit-bytes, and reach each other on UDP port 7947."
     if state == ONE_COPY:
         return f"it has {ONE_COPY}, because {subject} has failed or is not connected", remedy, cause
+    if refusal := pair_refusal(snapshot, volume):
+        return f"it may not survive the loss of a node, because {refusal}", _PAIR_REMEDY, ""
     return ("one of its nodes reports an error", remedy, cause) if cause else None
 
 

@@ -8,17 +8,20 @@ from msgspec.structs import replace
 from pyswarm.cli.view.volumes.cluster_volumes import failover_notice, standby_summary
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, VOLUME_JOBS
+from pyswarm.common.specs.cluster_volumes import cluster_option_problems
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
 from pyswarm.manager.features.volumes.cluster import takeovers
 from pyswarm.manager.features.volumes.cluster.explanation import with_cluster_volume_facts
 from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS
 from pyswarm.manager.features.volumes.cluster.requests import create
+from pyswarm.manager.features.volumes.cluster.sync_nodes import sync_warnings
 from pyswarm.manager.features.volumes.requests import move
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.alerts import Alert
+from pyswarm.proto.model.spec import Placement, ServiceSpec
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest, VolumeJob
 
@@ -42,8 +45,8 @@ def info(world: SyncWorld) -> ClusterVolumeInfo:
     return ClusterVolumeInfo(world.volume(), world.status())
 
 
-def why(world: SyncWorld) -> str:
-    explanation = explain(world.snapshot, "db", ())
+def why(world: SyncWorld, name: str = "db") -> str:
+    explanation = explain(world.snapshot, name, ())
     return " ".join(with_cluster_volume_facts(world.snapshot, explanation, world.now, world.reports).facts)
 
 
@@ -143,6 +146,48 @@ def test_the_list_why_and_the_alerts_name_the_same_state(fault: str, state: str)
     assert [each.rule for each in alerts] == ["PyswarmVolumeStandbyOverdue"] * bool(fault)
     for text in (standby_summary(info(world)), why(world), *(each.cause for each in alerts)):
         assert [each for each in ("in sync", "catching up", "one copy only") if each in text] == [state]
+
+
+@pytest.mark.parametrize(("demoted", "needed"), [("n3", "n1"), ("n1", "n2")])
+def test_a_demotion_after_which_the_quorum_depends_on_the_pair_is_a_problem(demoted: str, needed: str):
+    world = with_managers("n1", "n2", "n3")
+    world.drain("n3")
+    world.create(database("pg", **SYNC))
+    world.until(lambda: world.running("db"))
+    world.steps(after_seconds=GRACE_SECONDS)
+    assert (world.pair, world.problems()) == (("n1", "n2"), "")
+    world.apply([Update(replace(world.snapshot.node(demoted), role=Role.WORKER))])
+    world.steps()
+    for text in (world.problems(), why(world)):
+        assert f"node {needed} cannot have `standby: sync`: the managers would lose their quorum" in text
+
+
+def constrained(*constraints: str) -> ServiceSpec:
+    spec = database("pg", **SYNC)
+    return replace(spec, task_template=replace(spec.task_template, placement=Placement(constraints=constraints)))
+
+
+def test_constraints_that_leave_no_standby_are_named_before_and_after_the_deploy():
+    world, spec = SyncWorld(), constrained("node.id==n1")
+    assert not list(sync_warnings(world.snapshot, [constrained("node.id!=n1")]))
+    assert "constraints leave fewer than two nodes" in next(sync_warnings(world.snapshot, [spec]))
+    world.create(spec)
+    world.until(lambda: world.running("db"))
+    world.steps(after_seconds=GRACE_SECONDS)
+    assert "`pyswarm why SERVICE`" in world.problems()
+    assert "node n2 cannot run tasks of service db" in why(world)
+
+
+def test_why_says_that_no_node_has_room_for_the_limit():
+    world = in_sync()
+    world.create(replace(database("huge", standby="sync", limit_bytes="20T"), name="huge"))
+    world.steps()
+    assert "20TiB are needed" in why(world, "huge")
+
+
+def test_a_misspelt_standby_is_answered_with_all_its_values():
+    (problem,) = cluster_option_problems({"standby": "Sync"})
+    assert "sync, off, or an interval" in problem.remedy
 
 
 def test_why_says_what_prevents_a_failover():
