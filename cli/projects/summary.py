@@ -8,6 +8,7 @@ from msgspec import Struct
 from pyswarm.cli.projects.external_volumes import may_name
 from pyswarm.cli.projects.mounts import MountRow
 from pyswarm.cli.projects.selection import build_name_of
+from pyswarm.common.specs.volume_options import is_cluster_mount
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of, mounts_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -105,12 +106,15 @@ def summarize_mounts(
     volume_nodes: Mapping[str, Sequence[str]],
     *,
     stack: str,
+    others: Sequence[pb.StackChange] = (),
 ) -> Iterator[MountSummary]:
-    """`volume_nodes` names the nodes of the existing volumes. It lacks those without the stack's prefix."""
+    """`volume_nodes` names the nodes of the existing `local` volumes. It lacks those without the stack's prefix."""
     expected: dict[str, dict[str, None]] = {}
+    created = [change.name for change in others if (change.kind, change.action) == ("volume", "created")]
     for service in services:
         for mount in mounts_of(service.spec.task_template) if service.spec is not None else ():
-            if mount.type is MountType.VOLUME:
+            exists = is_cluster_mount(mount) and not any(may_name(mount.source, name) for name in created)
+            if mount.type is MountType.VOLUME and not exists:
                 expected.setdefault(mount.source, {}).update(dict.fromkeys(service.nodes))
     for row in rows:
         names = [name for name in volume_nodes if may_name(row.name, name)]

@@ -370,5 +370,6 @@ async def _with_details(
     specs = [service.spec for service in summary.services if service.spec is not None]
     for spec in specs:
         rows += (row for row in image_volume_rows(spec, origins) if row.name not in listed)
-    mounts = summarize_mounts(with_current_names(rows, specs), summary.services, volume_nodes, stack=summary.stack)
+    current = with_current_names(rows, specs)
+    mounts = summarize_mounts(current, summary.services, volume_nodes, stack=summary.stack, others=summary.others)
     return replace(summary, mounts=tuple(mounts)), unmet

@@ -16,7 +16,7 @@ from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.project_addresses import endpoints_of
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import PROJECT_LABEL, TaskStatus, UpdateStatus
-from pyswarm.proto.model.spec import ContainerSpec, Dependency, Mount, PortConfig, RestartPolicy
+from pyswarm.proto.model.spec import ContainerSpec, Dependency, Mount, PortConfig, RestartPolicy, VolumeSpec, map_mounts
 from pyswarm.proto.model.states import MountType, RestartCondition, StartCondition, TaskState, UpdateState
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -172,6 +172,16 @@ def test_the_plan_states_the_node_of_an_existing_volume_but_only_estimates_a_new
     assert "service shop_db  probably on w1" in text({})
     assert text({}).endswith("data in new volume shop_data, probably on w1")
     assert text({"shop_data": ["w2"]}).endswith("data in volume shop_data on w2")
+
+
+def test_the_plan_calls_a_cluster_volume_new_only_if_the_deploy_creates_it():
+    row = MountRow("db", "data", "/data", MountKind.VOLUME, "", "shop_data")
+    spec = map_mounts(database("shop_data"), lambda mount: replace(mount, volume=VolumeSpec("cluster")))
+    services = (ServiceSummary("shop_db", "update", nodes=("w1",), spec=spec),)
+    for action in ("created", "updated"):
+        change = pb.StackChange(kind="volume", name="shop_data", action=action)
+        (mount,) = summarize_mounts([row], services, {}, stack="shop", others=[change])
+        assert mount.is_new == (action == "created")
 
 
 def test_addresses_use_the_users_host_and_never_promise_a_loopback_port():
