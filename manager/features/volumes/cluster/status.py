@@ -131,7 +131,8 @@ def volume_problems(
         and limit_bytes
         and (percent := entry.used_bytes * 100 // limit_bytes) >= LIMIT_WARNING_PERCENT
     ):
-        remedy = f"Delete data, or raise the limit with `pyswarm volume update {name} --limit-bytes SIZE`."
+        command = f"pyswarm volume update {name} --limit-bytes SIZE"
+        remedy = f"Delete data, or raise the limit in the stack file or with `{command}`."
         yield VolumeProblem("limit", f"it uses {percent}% of its limit", remedy)
     yield from _space_problems(snapshot, volume, pools)
     for node_id, earlier in pools.earlier_volumes(snapshot, volume).items():

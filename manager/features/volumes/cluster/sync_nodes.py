@@ -8,7 +8,8 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import SYNC, cluster_mounts, cluster_options, declared_options
 from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.core.tasks.placement import satisfies
-from pyswarm.manager.core.volumes.cluster_state import cluster_of
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume
+from pyswarm.manager.core.volumes.cluster_users import is_created
 from pyswarm.manager.core.volumes.locations import NAMES_MAX
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -45,16 +46,27 @@ def pair_refusal(snapshot: Snapshot, volume: ManagedVolume) -> str:
 
 
 def sync_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> Iterator[str]:
-    """Yield a warning for each service that asks for `standby: sync`, and whose constraints leave it no standby."""
+    """Yield warnings about the conversions that these specs start, and about constraints that leave no standby."""
     for spec in specs:
-        task = spec.task_template
-        if any(declared_options(mount).get("standby") == SYNC for mount in cluster_mounts(task, spec.name, 1).values()):
+        task, deployed = spec.task_template, snapshot.service_by_name(spec.name)
+        names = _sync_volume_names(spec)
+        for name in sorted(names ^ _sync_volume_names(deployed.spec) if deployed else names):
+            volume = find_cluster_volume(snapshot, name) if name in cluster_mounts(task, spec.name, 1) else None
+            if volume is not None and is_created(volume) and needs_device(volume) != (name in names):
+                change = "gets" if name in names else "loses"
+                yield f"service {spec.name} is stopped while volume {name} is copied, which {change} `standby: sync`."
+        if names:
             nodes = [node for node in snapshot.nodes() if not sync_refusal(snapshot, node)]
             if sum(satisfies(node, task.placement.constraints) for node in nodes) < 2 <= len(nodes):
                 yield (
                     f"service {spec.name}: its constraints leave fewer than two nodes for `standby: sync`, so its "
                     "volume has one copy and cannot fail over. Relax them."
                 )
+
+
+def _sync_volume_names(spec: ServiceSpec) -> set[str]:
+    mounts = cluster_mounts(spec.task_template, spec.name, 1)
+    return {name for name, mount in mounts.items() if declared_options(mount).get("standby") == SYNC}
 
 
 def check_sync_options(snapshot: Snapshot, volume: ManagedVolume, options: Mapping[str, str]) -> None:

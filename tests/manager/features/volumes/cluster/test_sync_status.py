@@ -178,6 +178,16 @@ def test_constraints_that_leave_no_standby_are_named_before_and_after_the_deploy
     assert "node n2 cannot run tasks of service db" in why(world)
 
 
+def test_a_deploy_that_converts_a_volume_warns_that_its_task_is_stopped():
+    world, plain, sync = in_sync(), database("pg", limit_bytes="1G"), database("pg", **SYNC)
+    assert not list(sync_warnings(world.snapshot, [sync]))
+    assert "is copied, which loses `standby: sync`" in next(sync_warnings(world.snapshot, [plain]))
+    world.update(plain)
+    world.steps()
+    assert not list(sync_warnings(world.snapshot, [plain]))
+    assert "is copied, which gets `standby: sync`" in next(sync_warnings(world.snapshot, [sync]))
+
+
 def test_why_says_that_no_node_has_room_for_the_limit():
     world = in_sync()
     world.create(replace(database("huge", standby="sync", limit_bytes="20T"), name="huge"))
