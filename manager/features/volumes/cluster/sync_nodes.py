@@ -60,7 +60,7 @@ def sync_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> Iterator[
             if sum(satisfies(node, task.placement.constraints) for node in nodes) < 2 <= len(nodes):
                 yield (
                     f"service {spec.name}: its constraints leave fewer than two nodes for `standby: sync`, so its "
-                    "volume has one copy and cannot fail over. Relax them."
+                    "task cannot fail over. Relax them."
                 )
 
 
