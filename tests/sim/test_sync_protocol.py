@@ -312,6 +312,16 @@ def test_the_known_limit_is_a_failed_disk_that_works_again_while_the_pair_is_not
         simulate(script)
 
 
+def test_two_primaries_try_to_connect_less_and_less_often() -> None:
+    async def script(cluster: Cluster) -> None:
+        cluster.network.isolated.add("n1")
+        await cluster.await_writes("n2")
+        cluster.transcript.clear()
+        await cluster.run_for(30)
+
+    assert 2 <= sum("n2 did CONNECT" in line for line in simulate(script).transcript) <= 8
+
+
 @pytest.mark.long
 def test_a_seed_repeats_its_walk() -> None:
     assert simulate(walk, 0).transcript == simulate(walk, 0).transcript
