@@ -6,6 +6,7 @@
 import os
 import random
 import re
+import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -19,6 +20,8 @@ from lib.vm.sync_cluster import VmCluster, vm_cluster
 from lib.vm_node import until
 
 VOLUME = "db"
+LOAD_SECONDS = 4.0
+"""The client commits as fast as it can before each fault, and for this long after its beginning."""
 READY_MESSAGES = {"worker": "session open", "runtime": "serving socket"}
 
 
@@ -33,7 +36,7 @@ class Scene:
 
     def check_service_on(self, guest: BridgedMachine) -> None:
         """Wait until that node commits, and assert that it has every row that either node has acknowledged."""
-        self.client.nodes[guest.name].wait_for_rows(5)
+        self.client.nodes[guest.name].wait_for_rows(2)
         self.client.nodes[guest.name].check_rows(self.client.acknowledged())
 
     def wait_for_takeover(self) -> str:
@@ -84,6 +87,11 @@ def cut_primary_from_managers(scene: Scene) -> str:
     return report
 
 
+def suspend_primary(scene: Scene) -> str:
+    with scene.primary.suspended():
+        return scene.wait_for_takeover()
+
+
 def isolate_standby(scene: Scene) -> str:
     scene.cluster.partition((scene.standby.name, scene.primary.name), (scene.standby.name, "m1"))
     scene.wait_for_state("one copy only")
@@ -122,18 +130,19 @@ def cut_power_of_both(scene: Scene) -> str:
 
 
 FAULTS: dict[str, tuple[int, Fault]] = {
-    "kill the primary's worker": (4, partial(kill_daemon, "worker", "primary")),
+    "kill the primary's worker": (2, partial(kill_daemon, "worker", "primary")),
     "kill the standby's worker": (3, partial(kill_daemon, "worker", "standby")),
     "kill the primary's runtime": (4, partial(kill_daemon, "runtime", "primary")),
     "kill the standby's runtime": (3, partial(kill_daemon, "runtime", "standby")),
-    "kill the database": (6, kill_database),
-    "isolate the primary": (5, isolate_primary),
-    "cut the primary from the managers": (4, cut_primary_from_managers),
-    "isolate the standby": (5, isolate_standby),
-    "cut the link": (6, cut_link),
-    "cut the primary's power": (5, cut_power_of_primary),
-    "cut the standby's power": (2, cut_power_of_standby),
-    "cut the power of both": (3, cut_power_of_both),
+    "kill the database": (8, kill_database),
+    "isolate the primary": (3, isolate_primary),
+    "cut the primary from the managers": (2, cut_primary_from_managers),
+    "suspend the primary": (2, suspend_primary),
+    "isolate the standby": (7, isolate_standby),
+    "cut the link": (10, cut_link),
+    "cut the primary's power": (3, cut_power_of_primary),
+    "cut the standby's power": (1, cut_power_of_standby),
+    "cut the power of both": (2, cut_power_of_both),
 }
 """By name: how many of 50 faults are of this kind. A boot takes as long as several other faults."""
 
@@ -152,7 +161,9 @@ def run_faults(cluster: VmCluster, *, count: int, seed: int) -> None:
         scene = settle(cluster, client)
         cluster.on_each_guest(resynchronized)
         for number, name in enumerate(islice(shuffled_faults(entropy), count), start=1):
-            time.sleep(entropy.uniform(0, 2))
+            client.full_speed.set()
+            time.sleep(entropy.uniform(1, 3))
+            threading.Timer(LOAD_SECONDS, client.full_speed.clear).start()
             started_at, old_primary = time.monotonic(), scene.primary
             report = FAULTS[name][1](scene)
             scene = settle(cluster, client)
@@ -180,8 +191,8 @@ def shuffled_faults(entropy: random.Random) -> Iterator[str]:
 
 def settle(cluster: VmCluster, client: ClientOfAllNodes) -> Scene:
     """Wait until the database commits and the volume is in sync, and check the rows."""
-    goal = len(client.acknowledged()) + 10
-    until("10 more acknowledged rows", lambda: len(client.acknowledged()) >= goal)
+    goal = len(client.acknowledged()) + 2
+    until("2 more acknowledged rows", lambda: len(client.acknowledged()) >= goal)
     scene = Scene(cluster, client, *cluster.wait_until_in_sync(VOLUME))
     scene.check_service_on(scene.primary)
     return scene

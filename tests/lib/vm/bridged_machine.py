@@ -6,8 +6,11 @@ onto it, because 9p costs milliseconds for each file. systemd starts little else
 
 import compileall
 import lzma
+import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
@@ -32,13 +35,27 @@ _KERNEL_ARGUMENTS = (
     "rcutree.jiffies_till_first_fqs=10 rcutree.jiffies_till_next_fqs=10 "
     f'rdinit=/bin/sh -- -c "{_MOUNT_ROOT}"'
 )
-_LONGER_INTERVALS = {
+_OVERRIDES = {
     "worker/volumes/sync/jobs.py": "POLL_SECONDS = 1.5",
     "worker/volumes/replication/reporter.py": "REPORT_SECONDS = 15.0",
+    "worker/volumes/sync/tunnel.py": "REPAIR_SECONDS = 60.0",
+    "agent_runtime/container/spawner/client.py": "_HELLO_SECONDS = 60.0",
+    "common/daemon/free_memory.py": "CHECK_SECONDS = 60.0",
+    "worker/agent/credentials.py": "CLOCK_POLL_SECONDS = 30.0",
+    "worker/agent/dispatcher/network_reporter.py": "POLL_SECONDS = 30.0",
+    "worker/agent/dispatcher/session.py": "CONDITIONS_POLL_SECONDS = 30.0",
+    "worker/agent/tasks/resources.py": "LOST_VOLUME_POLL_SECONDS = 5.0",
+    "worker/network/datapath/guard.py": "RESYNC_SECONDS = 30.0",
+    "worker/network/node/host_network.py": "RESYNC_SECONDS = 60.0",
+    "worker/network/overlay/overlay.py": "REPAIR_SECONDS = 30.0",
     "worker/conditions/monitor.py": "INTERVAL_SECONDS = 30.0",
-    "worker/supervisor/pinned_code.py": "CHECK_SECONDS = 3600.0",
+    "worker/supervisor/pinned_code.py": "CHECK_SECONDS, PACKAGES = 3600.0, ()",
+    "worker/supervisor/hang_detection.py": "BLOCKED_SECONDS = SPINNING_CPU_SECONDS = STARTUP_IDLE_SECONDS = 300.0",
+    "worker/supervisor/prefork.py": "PRELOAD_SECONDS = 300.0",
 }
-"""Appended to the guest's copy of these files. With the product's intervals, an idle guest needs 60% of a core."""
+"""Appended to the guest's copy of these files. With the product's intervals, an idle guest needs 60% of a core, and
+pyswarmd takes a starting daemon for a hung one.
+"""
 _KEPT_UNITS = "kmod-static-nodes|systemd-(journald|sysctl|tmpfiles-setup-dev|udevd)"
 _NETWORK_UNIT = """\
 [Unit]
@@ -71,13 +88,13 @@ class BridgedMachine(VolatileMachine):
         for package in PACKAGES:
             compileall.compile_dir(TREE / package, quiet=1)
         subprocess.run(["tar", "-cf", self._shared / "source.tar", "-C", TREE, *PACKAGES], check=True)
-        patches = "; ".join(f"echo '{line}' >> {file}" for file, line in _LONGER_INTERVALS.items())
+        patches = "; ".join(f"echo '{line}' >> {file}" for file, line in _OVERRIDES.items())
         if self._process is None:
             self._on_disk(f"cd .{TREE}; tar -xf {self._shared}/source.tar; {patches}")
         else:
             self.shell(f"""
                 modprobe 9pnet_virtio; mount -t 9p -o {SHARE_OPTIONS} shown0 /mnt; trap 'umount /mnt' EXIT
-                cd {TREE}; rm {" ".join(_LONGER_INTERVALS)}
+                cd {TREE}; rm {" ".join(_OVERRIDES)}
                 tar -xf /mnt/source.tar --keep-newer-files --warning=no-ignore-newer; {patches}; sync -f .""")
 
     def copy_images(self, runtime_directory: Path) -> None:
@@ -85,6 +102,16 @@ class BridgedMachine(VolatileMachine):
         self._on_disk(f"""
             mkdir -p var/lib/pyswarm/runtime
             cp -a {runtime_directory}/{{content,layers,recipes,images.json,origins.json}} var/lib/pyswarm/runtime""")
+
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Stop the whole machine, as a hypervisor can. Its clock jumps when it continues."""
+        assert self._process is not None, "the machine is off"
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
 
     def _prepare_disk(self) -> None:
         subprocess.run(["resize2fs", "-f", self._folder / "disk"], check=True, capture_output=True)

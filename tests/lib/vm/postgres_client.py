@@ -12,8 +12,7 @@ from lib.vm_node import WAIT_SECONDS, until
 
 _TIMEOUTS = "connect_timeout=10 keepalives_idle=2 keepalives_interval=2 keepalives_count=60"
 """A statement waits out a partition, so that a late acknowledgement is recorded too."""
-_ROW_PAUSE_SECONDS = 0.1
-_RECONNECT_SECONDS = 1.0
+_PAUSE_SECONDS = 1.0
 
 
 class PostgresClient:
@@ -78,6 +77,8 @@ class ClientOfAllNodes:
 
     def __init__(self, addresses: Mapping[str, str], launcher: Sequence[str]) -> None:
         self.nodes = {name: PostgresClient(PORT, host=host, launcher=launcher) for name, host in addresses.items()}
+        self.full_speed = threading.Event()
+        """While it is clear, the client pauses after each row, which leaves the processor to a recovery."""
         self._rows = count(1)
         self._connections: dict[str, subprocess.Popen[bytes]] = {}
 
@@ -97,16 +98,16 @@ class ClientOfAllNodes:
             while any(thread.is_alive() for thread in threads):
                 for psql in list(self._connections.values()):
                     psql.kill()
-                time.sleep(_ROW_PAUSE_SECONDS)
+                time.sleep(0.1)
 
     def _write(self, node: str, stop: threading.Event) -> None:
         client = self.nodes[node]
-        while not stop.wait(_RECONNECT_SECONDS):
+        while not stop.wait(_PAUSE_SECONDS):
             with client.connect(stderr=subprocess.DEVNULL) as psql:
                 self._connections[node] = psql
                 while _insert(psql, row := next(self._rows)):
                     client.acknowledged.append(row)
-                    time.sleep(_ROW_PAUSE_SECONDS)
+                    self.full_speed.wait(_PAUSE_SECONDS)
 
 
 def _insert(psql: subprocess.Popen[bytes], row: int) -> bool:
