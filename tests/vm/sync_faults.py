@@ -162,7 +162,7 @@ def run_faults(cluster: VmCluster, *, count: int, seed: int) -> None:
         cluster.on_each_guest(resynchronized)
         for number, name in enumerate(islice(shuffled_faults(entropy), count), start=1):
             client.full_speed.set()
-            time.sleep(entropy.uniform(1, 3))
+            client.nodes[scene.primary.name].wait_for_rows(entropy.randint(3, 9))
             threading.Timer(LOAD_SECONDS, client.full_speed.clear).start()
             started_at, old_primary = time.monotonic(), scene.primary
             report = FAULTS[name][1](scene)
