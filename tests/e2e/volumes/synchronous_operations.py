@@ -120,7 +120,7 @@ def test_managers_that_are_restored_from_before_a_move_overwrite_nothing(cluster
     cluster.pyswarm("leave", "--force", on="m1")
     cluster.pyswarm("restore", *backup, on="m1", timeout_seconds=120)
     databases.wait_for_problem("Run `pyswarm volume failover pg`")
-    cluster.pyswarm("volume", "failover", "--yes", "pg", timeout_seconds=120)
+    cluster.until(lambda: bool(cluster.pyswarm("volume", "failover", "--yes", "pg")), "both nodes to report")
 
     assert databases.roles()[0] == new
     databases.check_every_row()

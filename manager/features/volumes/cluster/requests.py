@@ -194,6 +194,7 @@ def _fail_over(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, no
             f"volume {volume.name} needs no failover: its node {volume.node_name} is up and has the data",
             remedy=f"`pyswarm volume move {volume.name}` changes its node without losing writes.",
         )
+    _check_pair_has_reported(snapshot, volumes, pools)
     why = f"a failover of volume {volume.name} was requested"
     if lossless_standby(snapshot, volumes, pools):
         return Plan(start_changes(snapshot, switchover(OperationKind.FAILOVER, volumes, now, new_id), volumes), why=why)
@@ -213,6 +214,19 @@ def _fail_over(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, no
             raise _no_replica_error(snapshot, volumes, pools)
         operation = replace(operation, phase=OperationPhase.STOPPING, volumes=parts)
     return Plan(start_changes(snapshot, operation, volumes), why=why)
+
+
+def _check_pair_has_reported(snapshot: Snapshot, volumes: Sequence[ManagedVolume], pools: PoolReports) -> None:
+    """Restored managers cannot tell which node of a device was the primary until each that is up has reported."""
+    for volume in volumes:
+        cluster = cluster_of(volume)
+        is_unconfirmed = cluster.device is not None and cluster.device.is_unconfirmed
+        for node_id in (volume.node_id, cluster.standby_node_id) if is_unconfirmed else ():
+            if node_id not in pools.by_node and not is_lost(snapshot.node(node_id)):
+                raise FailedPrecondition(
+                    f"node {name_of_node(snapshot, node_id)} has not yet reported its copy of volume {volume.name}",
+                    remedy="Try again in a few seconds.",
+                )
 
 
 def _check_no_newer_copy(snapshot: Snapshot, volume: ManagedVolume, age_seconds: float | None, now: float) -> None:

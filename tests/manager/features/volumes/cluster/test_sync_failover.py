@@ -311,6 +311,19 @@ def test_after_a_failover_that_restored_managers_have_missed_the_real_primary_co
     assert (world.data(), world.task_nodes(), world.cluster.conflict) == ([1, 2], ["n2"], "")
 
 
+def test_restored_managers_refuse_a_failover_until_the_node_that_is_really_the_primary_has_reported():
+    world = in_sync()
+    backup = world.snapshot
+    world.perform(move, to_node="n2")
+    world.steps()
+    world.without_reports.add("n2")
+    world.steps()
+    world.restore_managers(backup)
+    world.until(lambda: world.cluster.conflict)
+    with pytest.raises(FailedPrecondition, match="node n2 has not yet reported"):
+        world.start(fail_over, pools=world.reports)
+
+
 def test_restored_managers_do_not_revert_a_swap_that_may_have_been_completed():
     world = in_sync()
     world.start(move, to_node="n2")
