@@ -145,8 +145,8 @@ def test_without_managers_the_primary_continues_when_its_standby_shuts_down(clus
         cluster.shut_down(standby)
         time.sleep(5)  # until a lost standby would have been noticed
         databases.wait_for_rows("the standby's shutdown")
-    cluster.boot(standby)
     databases.wait_for_state("one copy only")
+    cluster.boot(standby)
     assert databases.roles() == (primary, standby)
     databases.check_every_row()
 
