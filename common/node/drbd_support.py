@@ -9,7 +9,7 @@ from pyswarm.common.log import get_logger
 
 log = get_logger(__name__)
 
-_RESOURCE_PREFIX = "pyswarm-"
+RESOURCE_PREFIX = "pyswarm-"
 _TIMEOUT_SECONDS = 5.0
 
 
@@ -27,9 +27,14 @@ def sync_volume_refusal(proc: Path = Path("/proc")) -> str:
         return refusal
     has_devices = re.search(r"^ *\d+: cs:", status, re.MULTILINE)
     events = _output("drbdsetup", "events2", "--now", "all") if has_devices else None
-    names = re.findall(r"^exists resource name:(\S+)", events or "", re.MULTILINE)
-    foreign = [name for name in names if not name.startswith(_RESOURCE_PREFIX)]
+    foreign = foreign_resources(events or "")
     return f"another program uses DRBD, for the resource {foreign[0]}" if foreign else ""
+
+
+def foreign_resources(events: str) -> list[str]:
+    """Return the resources of other programs in the output of `drbdsetup events2`."""
+    names = re.findall(r"^exists resource name:(\S+)", events, re.MULTILINE)
+    return [name for name in names if not name.startswith(RESOURCE_PREFIX)]
 
 
 def _version_refusal(text: str | None) -> str:

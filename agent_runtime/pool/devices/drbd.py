@@ -15,10 +15,10 @@ from pyswarm.agent_runtime.kernel import btrfs, loop_device
 from pyswarm.agent_runtime.kernel.short_programs import capture_program
 from pyswarm.agent_runtime.pool.devices.drbd_state import Connection, Disk, DrbdState
 from pyswarm.common.atomic_file import Sync, open_atomic
+from pyswarm.common.node.drbd_support import RESOURCE_PREFIX, foreign_resources
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition
 
-_PREFIX = "pyswarm-"
 _PROC_FILE = Path("/proc/drbd")
 _HANDLER_PARAMETER = Path("/sys/module/drbd/parameters/usermode_helper")
 _HANDLER_LINK = Path("/run/pyswarm-drbd-handler")
@@ -52,7 +52,7 @@ class Drbd:
         """`directory` holds the fence handler and the marker files of all resources."""
         self.path = f"/dev/drbd{minor}"
         self._directory = directory.absolute()
-        self._resource = _PREFIX + name
+        self._resource = RESOURCE_PREFIX + name
         self._minor = str(minor)
         self._marker = self._directory / f"{self._resource}.alone"
 
@@ -141,8 +141,7 @@ class Drbd:
             _run("drbdsetup", "down", self._resource)
 
     def _install_handler(self) -> None:
-        resources = re.findall(r"^exists resource name:(\S+)", _run("drbdsetup", "events2", "all", "--now"), re.M)
-        if foreign := [name for name in resources if not name.startswith(_PREFIX)]:
+        if foreign := foreign_resources(_run("drbdsetup", "events2", "all", "--now")):
             raise FailedPrecondition(
                 f"another program uses DRBD on this node (resource {foreign[0]}), and the kernel has one fence handler",
                 remedy="Keep volumes with `standby: sync` on other nodes, or remove that resource.",
