@@ -137,8 +137,10 @@ def _facts(snapshot: Snapshot, nodes: ClusterNodes, volume: ManagedVolume, pools
         yield f"{subject} has {ONE_COPY}{reasons}" if state == ONE_COPY else f"{standby} is {state}"
         if refusal := pair_refusal(snapshot, volume):
             yield f"{subject} may not survive the loss of a node, because {refusal}"
-        obstacle = why_not_automatic(snapshot, cluster_set(snapshot, volume, nodes.users), pools)
-        if obstacle and not operations and has_failed_primary(snapshot, volume):
+        needs_failover = not operations and has_failed_primary(snapshot, volume)
+        if needs_failover and (
+            obstacle := why_not_automatic(snapshot, cluster_set(snapshot, volume, nodes.users), pools)
+        ):
             yield f"{subject} does not fail over: {obstacle}"
     for operation in operations:
         if operation.holds_tasks or operation.kind is OperationKind.MOVE:
