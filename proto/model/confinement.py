@@ -13,6 +13,9 @@ OF_THE_NODE: Final = "host"
 OF_CONTAINER: Final = "container:"
 """Values of the `*_namespace` fields: "host", or "container:ID" to share another container's. Empty is private."""
 
+AUTO: Final = "auto"
+"""The value of `ContainerSpec.user_namespace` that asks for a user namespace, whose IDs the node chooses."""
+
 UNCONFINED: Final = "unconfined"
 DEFAULT_APPARMOR_PROFILE: Final = "pyswarm-default"
 """Not Docker's name, because loading a profile replaces the one of the same name, and Docker may share the machine."""

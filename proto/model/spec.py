@@ -296,6 +296,12 @@ class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     """For Windows containers: the location of the gMSA credential spec on the node, "file:NAME" or "registry:NAME"."""
     post_start: Annotated[tuple[Hook, ...], SpecField(OPERATOR, since=5, agent="post-start-hooks")] = ()
     """For a task's main container: run in this order after its start. The task runs once all have succeeded."""
+    user_namespace: Annotated[str, SpecField(OPERATOR, since=5, agent="user-namespaces", runtime="user_namespace")] = ""
+    """With AUTO, the container's users, root included, have unprivileged IDs on the node."""
+    layer_limit_bytes: Annotated[
+        int, SpecField(OPERATOR, since=5, agent="layer-limits", runtime="layer_limit_bytes")
+    ] = 0
+    """The most that the container's writable layer may hold; 0 means no limit."""
 
 
 SWITCHES: Final = {name: field.switch for name, field in declarations(ContainerSpec).items() if field.switch}
