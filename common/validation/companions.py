@@ -8,7 +8,7 @@ from pyswarm.common.problems import Problem
 from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
 from pyswarm.common.validation.resources import requirement_problems
-from pyswarm.proto.model.confinement import Confinement
+from pyswarm.proto.model.confinement import AUTO, Confinement
 from pyswarm.proto.model.spec import COMPANIONS_MAX, Companion, ContainerSpec, HealthConfig, TaskSpec, container_names
 from pyswarm.proto.model.states import CompanionKind
 
@@ -83,6 +83,7 @@ def _shared_setting_problems(spec: ContainerSpec, main: ContainerSpec) -> Iterat
         ("size of /dev/shm", confinement.shm_size_bytes),
         ("stop grace period", spec.stop_grace_period_seconds != ContainerSpec().stop_grace_period_seconds),
         ("drain delay", spec.drain_delay_seconds),
+        ("user namespace", spec.user_namespace == AUTO and main.user_namespace != AUTO),
         ("UTS mode", confinement.uts_namespace not in ("", (main.confinement or Confinement()).uts_namespace)),
     ):
         if is_set:

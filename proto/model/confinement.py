@@ -16,6 +16,8 @@ OF_CONTAINER: Final = "container:"
 AUTO: Final = "auto"
 """The value of `ContainerSpec.user_namespace` that asks for a user namespace, whose IDs the node chooses."""
 
+LAYER_LIMIT_MIN_BYTES: Final = 16 * 1024 * 1024
+
 UNCONFINED: Final = "unconfined"
 DEFAULT_APPARMOR_PROFILE: Final = "pyswarm-default"
 """Not Docker's name, because loading a profile replaces the one of the same name, and Docker may share the machine."""

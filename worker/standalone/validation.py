@@ -13,9 +13,11 @@ from pyswarm.common.rules.windows import has_windows_paths
 from pyswarm.common.specs.log_settings import log_driver_problems
 from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
+from pyswarm.common.validation.user_namespace import user_namespace_problems
 from pyswarm.proto.model.confinement import Tuning
+from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES, PIDS_MAX, Resources
-from pyswarm.proto.model.spec import SWITCHES, ContainerSpec, HealthConfig, Mount
+from pyswarm.proto.model.spec import SWITCHES, ContainerSpec, HealthConfig, Mount, TaskSpec
 from pyswarm.proto.model.standalone import RESTART_POLICIES, StandaloneSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.worker.standalone.lifecycle import has_policy
@@ -34,6 +36,8 @@ def validate(spec: StandaloneSpec) -> None:
 def _problems(spec: StandaloneSpec) -> Iterator[Problem]:
     container = spec.container_spec
     yield from container_problems(_as_task_spec(container))
+    networks = tuple(NetworkReference(network_name=endpoint.network) for endpoint in spec.endpoints)
+    yield from user_namespace_problems(TaskSpec(container, networks=networks))
     yield from log_driver_problems(spec.log_driver)
     yield from _restart_problems(spec)
     yield from _limit_problems(spec.limits)
