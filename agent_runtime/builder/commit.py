@@ -67,15 +67,17 @@ class Committer:
         )
 
     def _changes(self, record: ContainerRecord) -> list[Change]:
-        directory = self.parts.state.path(record.id)
-        with closing_descriptor(os.open(directory / "upper", DIRECTORY)) as upper:
-            return changes(upper, record.created.layers, mount_points(directory))
+        with closing_descriptor(os.open(self._upper(record), DIRECTORY)) as upper:
+            return changes(upper, record.created.layers, mount_points(self.parts.state.path(record.id)))
+
+    def _upper(self, record: ContainerRecord) -> str:
+        return f"{self.parts.state.writable(record)}/upper"
 
     async def export(self, container_id: str) -> AsyncGenerator[bytes]:
         """Yield the tar of a container's files. Raises NotFound, OSError."""
         record = self.parts.inventory.record(container_id)
         lower = self.parts.preparer.lower_layers(record, has_started=bool(record.etc_directory))
-        layers = (*lower, str(self.parts.state.path(record.id) / "upper"))
+        layers = (*lower, self._upper(record))
         async with self.directories.scratch() as scratch, aclosing(flattened(layers, scratch)) as chunks:
             async for chunk in chunks:
                 yield chunk
@@ -114,7 +116,7 @@ class Committer:
 
     def _pack(self, record: ContainerRecord, file: Path) -> None:
         changed = self._changes(record)
-        upper = os.open(self.parts.state.path(record.id) / "upper", DIRECTORY)
+        upper = os.open(self._upper(record), DIRECTORY)
         with closing_descriptor(upper), file.open("wb") as out:
             out.writelines(chunk.data for chunk in packed(upper, changed))
 

@@ -33,6 +33,7 @@ from pyswarm.agent_runtime.bundle.spec_inputs import (
     limits_of,
     reject_nul,
     volume_directory,
+    writable_directory,
 )
 from pyswarm.agent_runtime.bundle.users import LARGEST_ID
 from pyswarm.agent_runtime.kernel import capabilities
@@ -100,7 +101,7 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
         spec = apply_confinement(spec, config.confinement, host.capabilities, host.all_cgroups)
     # The init is mounted in /dev, so mounting the host's /dev would hide it.
     may_mount_dev = config.confinement.privileged and not config.init
-    extra = _mounts(container_id, mounts_of(config, image), host, config.task_directory, may_mount_dev=may_mount_dev)
+    extra = _mounts(container_id, mounts_of(config, image), host, config, may_mount_dev=may_mount_dev)
     spec = msgspec.structs.replace(spec, mounts=(*spec.mounts, *_init_mount(config, host), *extra))
     return _with_ulimits(spec, (*host.ulimits, *config.ulimits))
 
@@ -208,11 +209,15 @@ def _init_mount(config: pb.ContainerConfig, host: HostInfo) -> tuple[Mount, ...]
 
 
 def _mounts(
-    container_id: str, requested: Sequence[types.Mount], host: HostInfo, task_directory: str, *, may_mount_dev: bool
+    container_id: str,
+    requested: Sequence[types.Mount],
+    host: HostInfo,
+    config: pb.ContainerConfig,
+    *,
+    may_mount_dev: bool,
 ) -> tuple[Mount, ...]:
     mounts = [
-        _mount(mount, _source(container_id, mount, host, task_directory), may_mount_dev=may_mount_dev)
-        for mount in requested
+        _mount(mount, _source(container_id, mount, host, config), may_mount_dev=may_mount_dev) for mount in requested
     ]
     targets: set[str] = set()
     for mount in mounts:
@@ -225,19 +230,20 @@ def _mounts(
     return tuple(sorted(mounts, key=lambda mount: mount.destination.count("/")))
 
 
-def _source(container_id: str, mount: types.Mount, host: HostInfo, task_directory: str) -> str:
+def _source(container_id: str, mount: types.Mount, host: HostInfo, config: pb.ContainerConfig) -> str:
     if mount.is_image:
-        return image_mount_directory(container_id, mount, host)
+        return image_mount_directory(container_id, config, mount, host)
     if mount.type == types.VOLUME or mount.is_task_volume:
-        directory = source_directory(container_id, mount, host, task_directory)
+        directory = source_directory(container_id, mount, host, config.task_directory)
         return f"{directory}{SUBPATH_MARK}{mount.subpath}" if mount.subpath else directory
     return absolute_path(mount.source, f"the source of the mount {mount.target}") if mount.type == types.BIND else ""
 
 
-def image_mount_directory(container_id: str, mount: types.Mount, host: HostInfo) -> str:
+def image_mount_directory(container_id: str, config: pb.ContainerConfig, mount: types.Mount, host: HostInfo) -> str:
     """Return the directory with an image mount's own files, which stands for its source in the container's spec."""
     reject_nul(mount.subpath, f"the subpath of the mount {mount.target}")
-    return f"{host.containers}/{container_id}/image-mounts/{sha256(mount.target.encode()).hexdigest()[:32]}"
+    writable = writable_directory(f"{host.containers}/{container_id}", config)
+    return f"{writable}/image-mounts/{sha256(mount.target.encode()).hexdigest()[:32]}"
 
 
 def source_directory(container_id: str, mount: types.Mount, host: HostInfo, task_directory: str) -> str:

@@ -5,6 +5,7 @@ The daemon also needs them where it builds no spec (`build.py`), for example to 
 
 import posixpath
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -71,6 +72,11 @@ def limits_of(limits: types.Resources) -> Limits:
             remedy="Give at least 6 MiB.",
         )
     return Limits(limits.nano_cpus, limits.memory_bytes, limits.pids, limits.swap_bytes)
+
+
+def writable_directory(container_directory: str | Path, config: pb.ContainerConfig) -> str:
+    """Return the directory with a container's writable layers: `upper`, `work` and `image-mounts`."""
+    return f"{container_directory}/layer" if config.layer_limit_bytes else str(container_directory)
 
 
 def volume_directory(container_id: str, mount: types.Mount, host: HostInfo) -> str:

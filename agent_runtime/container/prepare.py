@@ -182,7 +182,7 @@ class Preparer:
             return descriptor
 
         directory = f"{self.state.root}/{record.id}"
-        upper_names = os.listdir(f"{directory}/upper")
+        upper_names = os.listdir(f"{self.state.writable(record)}/upper")
         layers = self.lower_layers(record, has_started=True)
         rootfs = close_later(self.overlay(record, directory, layers))
         spec = _with_user(spec, self._user(record, rootfs, is_unchanged=not upper_names))
@@ -340,9 +340,10 @@ class Preparer:
     ) -> int:
         """Return the detached mount of a container's writable layer on `layers`."""
         is_durable = record.config.restartable and not record.config.volatile and not read_only
+        writable = self.state.writable(record)
         try:
             return mounts.overlay(
-                layers, f"{directory}/upper", f"{directory}/work", at=f"{directory}/rootfs", durable=is_durable
+                layers, f"{writable}/upper", f"{writable}/work", at=f"{directory}/rootfs", durable=is_durable
             )
         except FileNotFoundError as error:
             raise NotFound(

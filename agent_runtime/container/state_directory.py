@@ -34,6 +34,7 @@ from typing import Any, TypeVar
 import msgspec
 from google.protobuf.message import DecodeError
 
+from pyswarm.agent_runtime.bundle.spec_inputs import writable_directory
 from pyswarm.agent_runtime.container.mounts import etc_mounts
 from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord, Created, ExitRecord
 from pyswarm.agent_runtime.container.runs import files as run_files
@@ -106,6 +107,10 @@ class StateDirectory:
 
     def path(self, container_id: str) -> Path:
         return self.root / container_id
+
+    def writable(self, record: ContainerRecord) -> str:
+        """Return the directory with the container's `upper` and `work`."""
+        return writable_directory(f"{self.root}/{record.id}", record.config)
 
     def _file(self, container_id: str, name: str) -> str:
         return f"{self.root}/{container_id}/{name}"

@@ -41,7 +41,9 @@ _IN_ROOT: Final = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 
 def image_mounts_of(record: ContainerRecord, host: HostInfo) -> dict[str, types.Mount]:
     """Return a container's image mounts by their directories, which are their sources in its spec."""
-    return {build.image_mount_directory(record.id, m, host): m for m in record.config.mounts if m.is_image}
+    return {
+        build.image_mount_directory(record.id, record.config, m, host): m for m in record.config.mounts if m.is_image
+    }
 
 
 def open_image_mount(record: ContainerRecord, requested: types.Mount, bind: Mount, *, owner: tuple[int, int]) -> int:
