@@ -1,8 +1,9 @@
 """Resolve a DNS query against the client container's networks (pure).
 
-A name resolves to the first of these that exists: a service of the client's own stack; any other service; a container;
-one of those with a network's name as suffix. If several networks have it, the first counts. The server forwards any
-other name upstream, except for those in `cluster.local` if a service on the client's networks has a name there.
+A name resolves to the first of these that exists: a service of the client's own stack; the service with that full name;
+a task of the client's own stack; another stack's alias; a container; one of those with a network's name as suffix. If
+several networks have it, the first counts. The server forwards any other name upstream, except for those in
+`cluster.local` if a service on the client's networks has a name there.
 
 A ready alias or task alias belongs to its service even while no task has it, and then resolves to NXDOMAIN, as in
 Kubernetes.
@@ -40,6 +41,7 @@ class _Match(NamedTuple):
     network: Network
     addresses: list[bytes]
     exists: bool = True
+    is_own_stack: bool = False
 
 
 def decide(client: Client, name: bytes, kind: int) -> Answer | None:
@@ -90,23 +92,22 @@ def _resolve(client: Client, name: bytes) -> _Match | None:
 
 def _resolve_on(networks: Sequence[Network], name: bytes, stack: str) -> _Match | None:
     service_match = _find_services(networks, name, stack)
-    if (
-        service_match is None
-        and name.startswith(_TASKS)
-        and (task_services := _find_services(networks, name[len(_TASKS) :], stack))
-    ):
-        return _Match(task_services[0], _serving_addresses(*task_services))
     if service_match is not None and service_match[1][0].stack == stack:
         return _match_services(*service_match, name)
+    if name.startswith(_TASKS) and (task_services := _find_services(networks, name[len(_TASKS) :], stack)):
+        return _Match(task_services[0], _serving_addresses(*task_services))
     # If a slot of the client's own stack has no task, its name must not resolve to another stack's task.
     if slot_match := _slot_services(networks, name, stack):
         network, services = slot_match
         if all(service.stack == stack for service in services):
             own_stack_addresses = [e.address for e in network.containers_named(name) if network.stack_of(e) == stack]
             return _Match(network, own_stack_addresses, exists=bool(own_stack_addresses))
-    if service_match is not None:
-        return _match_services(*service_match, name)
-    return _match_containers(networks, name, stack) or (slot_match and _Match(slot_match[0], [], exists=False))
+    container_match = _match_containers(networks, name, stack)
+    if service_match is None:
+        return container_match or (slot_match and _Match(slot_match[0], [], exists=False))
+    if container_match and container_match.is_own_stack and name != service_match[1][0].names[0]:
+        return container_match
+    return _match_services(*service_match, name)
 
 
 def _match_services(network: Network, services: Sequence[Service], name: bytes) -> _Match:
@@ -131,7 +132,7 @@ def _match_containers(networks: Sequence[Network], name: bytes, stack: str) -> _
     for network in networks:
         if endpoints := network.containers_named(name):
             if own_stack_addresses := [e.address for e in endpoints if network.stack_of(e) == stack]:
-                return _Match(network, own_stack_addresses)
+                return _Match(network, own_stack_addresses, is_own_stack=bool(stack))
             other_stack_match = other_stack_match or _Match(network, [e.address for e in endpoints])
     return other_stack_match
 
@@ -145,13 +146,15 @@ def _slot_services(networks: Sequence[Network], name: bytes, stack: str) -> tupl
 
 
 def _find_services(networks: Sequence[Network], name: bytes, stack: str) -> tuple[Network, list[Service]] | None:
-    other_stack_match = None
+    full_name_match = alias_match = None
     for network in networks:
         if services := network.services_named.get(name):
             if own_stack_services := [service for service in services if service.stack == stack]:
                 return network, own_stack_services
-            other_stack_match = other_stack_match or (network, services)
-    return other_stack_match
+            if not full_name_match and (named := [service for service in services if service.names[0] == name]):
+                full_name_match = network, named
+            alias_match = alias_match or (network, services)
+    return full_name_match or alias_match
 
 
 def _serving_addresses(network: Network, services: Sequence[Service]) -> list[bytes]:

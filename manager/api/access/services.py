@@ -16,6 +16,7 @@ from pyswarm.common.specs.compose_labels import NAME_LABEL, is_stacks_own_name, 
 from pyswarm.common.specs.refusals import Refusal
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.ports import is_chosen_by_node
+from pyswarm.manager.api.access.dns_names import dns_name_refusals
 from pyswarm.manager.api.access.elevation import NODE_PORTS, elevations, node_port_clause
 from pyswarm.manager.api.access.images import is_foreign
 from pyswarm.manager.api.access.rights import Rights, storable_as_sent
@@ -82,6 +83,7 @@ class ServiceRules:
         if self._rights.scope is not None:
             yield from _container_name_refusals(old, new)
             yield from self._taken_name_refusals(old, new)
+            yield from dns_name_refusals(self._rights.scope, self._snapshot, old, new)
 
     def change_refusals(self, service: Service) -> Iterator[Refusal]:
         """Yield a refusal if the service is restricted."""

@@ -191,3 +191,31 @@ def test_adding_and_removing_a_task_does_not_cost_more_when_many_share_its_hostn
         return lambda: zone_of(Network("big", "big", "10.4.0.0/16"), *come, *go)
 
     assert growth(work, (100, 1_000)) <= GROWTH_MAX
+
+
+@pytest.mark.parametrize("field", ["aliases", "ready_aliases", "task_aliases"])
+@pytest.mark.parametrize("is_older", [False, True])
+def test_a_services_full_name_is_not_shared_with_another_stacks_alias(field: str, is_older: bool) -> None:
+    rival = Service("shared", "r", "rival_x", "rival", virtual_address="10.1.0.240", **{field: ["Shop_Web."]})
+    task = Endpoint("shared", "10.1.0.9", "r1", "rival_x.1.t", ["shop_web"], "r", True)
+    zone = zone_of(rival, task, *([RECORDS[3]] if is_older else []))
+    for client in (BLOG, STRANGER):
+        assert resolved("shop_web", to=client, zone=zone) == ["10.1.0.250"]
+        assert resolved("tasks.shop_web", to=client, zone=zone) == [SHOP]
+
+
+def test_a_full_name_wins_over_another_stacks_alias_on_an_earlier_network() -> None:
+    zone = zone_of(
+        Service("shared", "r", "rival_x", "rival", ["mail_smtp"], "10.1.0.240"),
+        Service("shop", "m", "mail_smtp", "mail", [], "10.2.0.240"),
+    )
+    assert resolved("mail_smtp", zone=zone) == ["10.2.0.240"]
+
+
+def test_a_stacks_own_names_win_over_other_stacks_aliases_and_full_names() -> None:
+    zone = zone_of(
+        Service("shared", "r", "rival_x", "rival", ["primary", "tasks.db"], "10.1.0.240"),
+        Service("shared", "q", "queue", "", [], "10.1.0.241"),
+    )
+    assert resolved("primary", zone=zone) == resolved("tasks.db", zone=zone) == ["10.2.0.3"]
+    assert resolved("queue", zone=zone) == ["10.2.0.5", "10.2.0.6"]
