@@ -106,6 +106,7 @@ class StackDeploy(Struct, frozen=True):
     is_undoable: bool = False
     amends: bool = False
     may_open_loopback_ports: bool = False
+    joined_names: frozenset[str] = frozenset()
 
 
 class StackResult(Struct, frozen=True):

@@ -422,14 +422,17 @@ def _requiring_login_support() -> AbstractContextManager[None]:
 async def _send_deploy(call: Callable[..., Awaitable[T]], deploy: StackDeploy) -> T:
     request = _apply_request(deploy)
     with explaining_unknown_stack_fields(deploy.name):
-        try:
-            return await call(request, timeout=CALL_TIMEOUT_SECONDS)
-        except FailedPrecondition as error:
-            if error.reason != Reason.REMOVES_ROUTE_OPTIONS:
-                raise
-        # This client knows route options. It says so only when asked, because older managers refuse the field.
-        request.removes_route_options = True
-        return await call(request, timeout=CALL_TIMEOUT_SECONDS)
+        while True:
+            try:
+                return await call(request, timeout=CALL_TIMEOUT_SECONDS)
+            except (FailedPrecondition, InvalidArgument) as error:
+                if error.reason == Reason.UNKNOWN_FIELD and request.joined_names:
+                    request.ClearField("joined_names")  # older managers do not check them
+                elif error.reason == Reason.REMOVES_ROUTE_OPTIONS and not request.removes_route_options:
+                    # This client knows route options. It says so only when asked: older managers refuse the field.
+                    request.removes_route_options = True
+                else:
+                    raise
 
 
 def _apply_request(deploy: StackDeploy) -> pb.ApplyStackRequest:
@@ -451,6 +454,7 @@ def _apply_request(deploy: StackDeploy) -> pb.ApplyStackRequest:
         is_undoable=deploy.is_undoable,
         amends=deploy.amends,
         may_open_loopback_ports=deploy.may_open_loopback_ports,
+        joined_names=sorted(deploy.joined_names),
     )
 
 

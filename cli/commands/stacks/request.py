@@ -17,16 +17,19 @@ from pyswarm.cli.commands.stacks.inputs import Inputs, is_translated, parse_sour
 from pyswarm.cli.commands.stacks.networks import adapt_networks, leaves_networks
 from pyswarm.cli.compose import StackFile
 from pyswarm.cli.compose.document import failure
+from pyswarm.cli.compose.external import explicit_names
+from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.refusals import locating_refusals
 from pyswarm.cli.records import ServiceRow, StackDeploy
 from pyswarm.common.specs.content_policy import ContentPolicy, content_policy
 from pyswarm.common.specs.formerly_ignored import loses_profile, parts_of, without
+from pyswarm.common.specs.volume_options import is_named_volume
 from pyswarm.common.validation.routes import lacks_dns_provider
 from pyswarm.common.values.routes import format_address
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Reason, SwarmError
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.routes import ProxySpec, Route
-from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
+from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec, mounts_of
 
 
 class StackRequest(Struct, frozen=True):
@@ -93,7 +96,19 @@ def deploy_of(
         leaves_networks=leaves_networks(services, rows),
         policy=policy,
         prune=prune,
+        joined_names=_joined_names(request, services, networks),
     )
+
+
+def _joined_names(
+    request: StackRequest, services: Sequence[ServiceSpec], networks: Sequence[NetworkSpec]
+) -> frozenset[str]:
+    """Return the names of the form STACK_KEY that another stack could form too, and that the files do not spell out."""
+    names = {mount.source for spec in services for mount in mounts_of(spec.task_template) if is_named_volume(mount)}
+    names.update(spec.name for specs in (networks, request.secrets, request.configs) for spec in specs)
+    if request.parsed.document is not None:
+        names -= explicit_names(Section(request.parsed.document, ""))
+    return frozenset(name for name in names if name.startswith(f"{request.name}_") and name.count("_") > 1)
 
 
 def _check_restricted_ports(parsed: StackFile, rows: Sequence[ServiceRow]) -> None:

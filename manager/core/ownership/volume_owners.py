@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.host_folders import project_stack
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.ownership.volume_names import VolumeUse, volumes_used
@@ -81,6 +82,10 @@ def known_names(snapshot: Snapshot) -> set[str]:
         values = slot_values(service_name) | {".Task.Slot": slot}
         names.update(expand_placeholders(volume, values) for volume in home.volumes)
     return names
+
+
+def is_named_after(name: str, stack: str) -> bool:
+    return bool(stack) and name.startswith(f"{stack}_")
 
 
 def _volume_use(name: str) -> VolumeUse:
@@ -159,10 +164,14 @@ def _updated_owner(name: str, record: VolumeOwner | None, mounts: Sequence[_Serv
 
 
 def _inherits(mount: _ServiceMount, record: VolumeOwner) -> bool:
-    """A volume follows its service to another stack, or is handed to the stack that it is named after."""
-    stack = mount.service.stack
-    is_named_after = bool(stack) and record.id.startswith(f"{stack}_")
-    return mount.service.id == record.service_id or (is_named_after and mount.has_full_access)
+    """A volume follows its service to another stack, or is handed to the stack that it is named after.
+
+    A project does not take one that is named after its owner too, because its `down --volumes` would delete the data.
+    """
+    service = mount.service
+    is_collision = bool(project_stack(service.spec)) and is_named_after(record.id, record.stack)
+    is_handed_over = is_named_after(record.id, service.stack) and mount.has_full_access and not is_collision
+    return service.id == record.service_id or is_handed_over
 
 
 def _prune_unused(snapshot: Snapshot) -> Iterator[Delete]:
