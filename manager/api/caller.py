@@ -1,11 +1,16 @@
-"""Connect the caller of the current RPC to the pure rules of manager/api/access."""
+"""Connect the caller of the current RPC to the pure rules of manager/api/access, and run its slow reads."""
 
 import asyncio
+import threading
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar, copy_context
+from typing import Final, ParamSpec, TypeVar
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
-from pyswarm.common.rpc.identity import current_user, is_in_call
+from pyswarm.common.rpc.identity import current_caller, current_user, is_in_call
 from pyswarm.manager.api.access.checks import authorize
 from pyswarm.manager.api.access.managed_objects import check_callers_changes
 from pyswarm.manager.api.access.rights import Rights, rights_of
@@ -13,6 +18,16 @@ from pyswarm.manager.api.access.view import EventFilter, view_of
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+THREADS_PER_USER: Final = 2
+
+_user_threads: Final[WeakValueDictionary[str, ThreadPoolExecutor]] = WeakValueDictionary()
+"""By user id. A pool and its threads end with its last piece of work."""
+
+_has_left: Final[ContextVar[threading.Event | None]] = ContextVar("has_left", default=None)
 
 
 def caller_rights() -> Rights:
@@ -40,4 +55,29 @@ def commit_filter(rights: Rights) -> Callable[[Commit], Commit]:
 
 async def visible_part(snapshot: Snapshot, rights: Rights) -> Snapshot:
     """Return the snapshot as the caller sees it. Filtering scans all services, which is too slow for the event loop."""
-    return snapshot if rights.scope is None else await asyncio.to_thread(view_of, snapshot, rights)
+    return snapshot if rights.scope is None else await in_callers_thread(view_of, snapshot, rights)
+
+
+async def in_callers_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Like `asyncio.to_thread`, but a user's work queues for threads of its own, and cannot hold up anybody else's.
+
+    Work that is still queued when the call is cancelled never starts. Long work must call `check_caller_waits`.
+    """
+    user_id = current_caller().user_id if is_in_call() else ""
+    pool = _user_threads.setdefault(user_id, ThreadPoolExecutor(THREADS_PER_USER)) if user_id else None
+
+    def run(_pool: ThreadPoolExecutor | None) -> T:  # the argument keeps the pool registered after a cancellation
+        _has_left.set(has_left)
+        return work(*args, **kwargs)
+
+    has_left = threading.Event()
+    try:
+        return await asyncio.get_running_loop().run_in_executor(pool, copy_context().run, run, pool)
+    finally:
+        has_left.set()
+
+
+def check_caller_waits() -> None:
+    """End the work of `in_callers_thread` if its call was cancelled."""
+    if (has_left := _has_left.get()) is not None and has_left.is_set():
+        raise asyncio.CancelledError

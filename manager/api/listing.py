@@ -1,6 +1,5 @@
 """Service and node listings, shared by Control and by Discovery, which redacts them."""
 
-import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -8,6 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.batched_encoding import encode_in_batches
+from pyswarm.manager.api.caller import in_callers_thread
 from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.health_cache import HealthCache
 from pyswarm.manager.api.selection import find_services, in_stack
@@ -53,7 +53,7 @@ class ServiceListEncoder:
             return rows
 
         # This walks over tasks and, for a global service, over all nodes, which is too slow for the event loop.
-        services = await asyncio.to_thread(with_statuses)
+        services = await in_callers_thread(with_statuses)
         networks = networks_with(
             snapshot, (vip.network_id for service, _ in services for vip in service.virtual_addresses)
         )

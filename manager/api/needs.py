@@ -4,7 +4,6 @@ Runs on the leader and persists nothing. `manager/api/explain/host_paths.py` bui
 answers, and path_queries.py sends them.
 """
 
-import asyncio
 from collections.abc import Sequence
 from typing import Any
 
@@ -12,7 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.privileges import task_privileges
 from pyswarm.common.validation.specs import validate_service_spec
-from pyswarm.manager.api.caller import caller_rights, visible_part
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible_part
 from pyswarm.manager.api.explain.host_folders import found_folders, paths_to_survey
 from pyswarm.manager.api.explain.host_paths import docker_root_warnings, path_checks, warnings_of
 from pyswarm.manager.api.explain.older_agents import unchecked_port_warnings
@@ -39,34 +38,34 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
     async def ListUnmetNeeds(self, request: pb.ListUnmetNeedsRequest, context: Any) -> pb.ListUnmetNeedsResponse:
         specs, rights = _validated_specs(request.services), caller_rights()
         snapshot = await visible_part(self._store.view, rights)
-        volume_texts = await asyncio.to_thread(volume_warnings, snapshot, specs)
+        volume_texts = await in_callers_thread(volume_warnings, snapshot, specs)
         # These warnings are also returned with `only_volumes`, which Docker's API always sets.
-        unsupported = await asyncio.to_thread(unsupported_warnings, snapshot, specs)
-        unsupported += await asyncio.to_thread(unchecked_port_warnings, snapshot, specs)
+        unsupported = await in_callers_thread(unsupported_warnings, snapshot, specs)
+        unsupported += await in_callers_thread(unchecked_port_warnings, snapshot, specs)
         for feature in self._features:
             if feature.spec_warnings:
-                unsupported += await asyncio.to_thread(feature.spec_warnings, snapshot, specs)
+                unsupported += await in_callers_thread(feature.spec_warnings, snapshot, specs)
         if request.only_volumes:
             return pb.ListUnmetNeedsResponse(warnings=[*unsupported, *volume_texts])
         # This may scan thousands of nodes per service, which is too slow for the event loop.
         # Only an admin may use host paths, and so learn which exist.
-        checks = await asyncio.to_thread(path_checks, specs if rights.is_admin else (), snapshot.nodes())
+        checks = await in_callers_thread(path_checks, specs if rights.is_admin else (), snapshot.nodes())
         answers = await self._queries.query(checks)
         path_texts = [text for check in checks for text in warnings_of(check, answers)]
         path_texts += docker_root_warnings(specs)
-        not_allowed = await asyncio.to_thread(_node_policy_warnings, specs, snapshot)
+        not_allowed = await in_callers_thread(_node_policy_warnings, specs, snapshot)
         return pb.ListUnmetNeedsResponse(warnings=[*unsupported, *not_allowed, *path_texts, *volume_texts])
 
     async def ListPassedOver(self, request: pb.ListPassedOverRequest, context: Any) -> pb.ListPassedOverResponse:
         snapshot = await visible_part(self._store.view, caller_rights())
-        services = await asyncio.to_thread(_node_policy_exclusions, _validated_specs(request.services), snapshot)
+        services = await in_callers_thread(_node_policy_exclusions, _validated_specs(request.services), snapshot)
         return pb.ListPassedOverResponse(services=services)
 
     async def ListHostFolders(self, request: pb.ListHostFoldersRequest, context: Any) -> pb.ListHostFoldersResponse:
         # The plan that follows validates the specs, and its errors name the lines of the Compose file.
         specs, snapshot = [from_message(message, ServiceSpec) for message in request.services], self._store.view
-        answers = await self._queries.survey(await asyncio.to_thread(paths_to_survey, snapshot, specs))
-        return pb.ListHostFoldersResponse(folders=await asyncio.to_thread(found_folders, snapshot, specs, answers))
+        answers = await self._queries.survey(await in_callers_thread(paths_to_survey, snapshot, specs))
+        return pb.ListHostFoldersResponse(folders=await in_callers_thread(found_folders, snapshot, specs, answers))
 
 
 def _validated_specs(messages: Sequence[types_pb2.ServiceSpec]) -> list[ServiceSpec]:

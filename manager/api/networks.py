@@ -4,7 +4,6 @@ Workers call it on behalf of their local users. A worker sees only networks that
 and may connect or disconnect only its own containers.
 """
 
-import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
@@ -17,7 +16,7 @@ from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.manager.api.access.checks import check_request
 from pyswarm.manager.api.access.scope import stack_of
 from pyswarm.manager.api.batched_encoding import encode_in_batches
-from pyswarm.manager.api.caller import caller_rights, visible_part
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible_part
 from pyswarm.manager.api.selection import find_networks, one_network
 from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
@@ -64,7 +63,7 @@ class NetworksServicer(StoreServicer, networks_pb2_grpc.NetworksServicer):
             return matching, used, [_view(visible, network) for network in matching] if request.with_views else []
 
         # This scans the networks' tasks, which is too slow for the event loop.
-        networks, used_ids, views = await asyncio.to_thread(scan_networks)
+        networks, used_ids, views = await in_callers_thread(scan_networks)
         return await encode_in_batches(
             pb.ListNetworksResponse(
                 used_ids=used_ids, awaits_upgrade=awaits_upgrade(snapshot), version=snapshot.version

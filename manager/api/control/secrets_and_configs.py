@@ -3,7 +3,6 @@
 A secret's data is write-only here. Only `dispatcher/serving` sends it out, to the nodes that need it.
 """
 
-import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
@@ -12,7 +11,7 @@ from msgspec.structs import replace
 from pyswarm.common.validation.secrets_configs import validate_payload
 from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, permitted
 from pyswarm.manager.api.access.rights import Rights
-from pyswarm.manager.api.caller import caller_rights, visible_part
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible_part
 from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.selection import find_configs, find_secrets, one_config, one_secret
 from pyswarm.manager.api.servicer import StoreServicer
@@ -51,7 +50,7 @@ def config_spec(message: types_pb2.ConfigSpec) -> ConfigSpec:
 
 async def off_loop_for_templates(template_drivers: Iterable[str], validate: Callable[[], T]) -> T:
     """Run `validate`, in a thread if it renders templates: each may take half a second, which would stall Raft."""
-    return await asyncio.to_thread(validate) if any(template_drivers) else validate()
+    return await in_callers_thread(validate) if any(template_drivers) else validate()
 
 
 def create_decision(spec: SecretSpec | ConfigSpec, new_id: Callable[[], str], rights: Rights) -> Decide:

@@ -19,7 +19,7 @@ from pyswarm.common.rules.silent_nodes import silent_node_warnings
 from pyswarm.common.validation.specs import validate_node_spec
 from pyswarm.manager.api.access.checks import permitted
 from pyswarm.manager.api.batched_encoding import encode_in_batches
-from pyswarm.manager.api.caller import caller_rights, visible_part
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible_part
 from pyswarm.manager.api.control.cluster import ClusterMethods, require_cluster
 from pyswarm.manager.api.control.events import stream_events
 from pyswarm.manager.api.control.explain import explain, explanation_message
@@ -102,7 +102,7 @@ class ControlServicer(
     async def ListNodes(self, request: pb.ListNodesRequest, context: Any) -> Any:
         snapshot = await self._read()
         # Each name is matched against all nodes, which is too slow for the event loop.
-        nodes = await asyncio.to_thread(find_nodes, snapshot, [*request.ids, *request.id_prefixes])
+        nodes = await in_callers_thread(find_nodes, snapshot, [*request.ids, *request.id_prefixes])
         members, rights = self._consensus.members(), caller_rights()
         self._listed_nodes.forget_removed(self._store.view, Node)
         return await encode_in_batches(
@@ -164,7 +164,7 @@ class ControlServicer(
         for service in services if request.ids else ():
             check_can_be_rebalanced(service)
         # Rebalancing tries every move against all nodes, which is too slow for the event loop.
-        plan, moves = await asyncio.to_thread(rebalance, snapshot, services, now=self._clock.now())
+        plan, moves = await in_callers_thread(rebalance, snapshot, services, now=self._clock.now())
         # A restricted service is refused if the request names it, and skipped otherwise.
         changes = plan.changes if request.ids else permitted(rights, snapshot, plan.changes)
         moved = {change.object.id for change in changes if isinstance(change, Update)}
@@ -184,7 +184,7 @@ class ControlServicer(
         snapshot = await self._read()
         commits = [(commit.version, commit.events) for commit in self._store.history()]
         # This scans all nodes and tasks, which is too slow for the event loop.
-        explanation = await asyncio.to_thread(
+        explanation = await in_callers_thread(
             explain, snapshot, request.name, commits, caller_rights(), self._features, self._clock.now()
         )
         return explanation_message(explanation, snapshot.version)

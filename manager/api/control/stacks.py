@@ -1,11 +1,11 @@
 """Stack methods of the Control service: apply, plan (dry run), roll back and remove."""
 
-import asyncio
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.clock import Clock
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.differences import differences
 from pyswarm.common.specs.newer_fields import check_keeps_inheritance, check_keeps_route_options
@@ -15,7 +15,7 @@ from pyswarm.manager.api.access.checks import authorize, check_may_compare, chec
 from pyswarm.manager.api.access.managed_objects import check_callers_changes
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import check_new_stack
-from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.caller import caller_rights, check_caller_waits, in_callers_thread
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.api.explain.preview import ServicePreview, changed_specs, forecast
@@ -32,6 +32,7 @@ from pyswarm.manager.core.operations.stacks import (
     rollback_stack,
 )
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
+from pyswarm.manager.core.ownership.name_collisions import check_joined_names
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import as_requested
 from pyswarm.manager.store.changes import Create, Plan, Update
@@ -41,6 +42,9 @@ from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Service, Stack
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb
+
+FORECAST_SECONDS: Final = 15.0
+"""Half of the CLI's timeout, so that a stack that is too large to simulate can still be deployed."""
 
 
 class StackMethods(StoreServicer):
@@ -73,14 +77,15 @@ class StackMethods(StoreServicer):
     async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
         decide = await self._validated_decision(request)
         snapshot, rights = await self._read(), caller_rights()
-        with rights.masking_errors():
-            plan, outcome = decide(snapshot)
-            authorize(rights, snapshot, plan.changes)
-            check_callers_changes(snapshot, plan.changes)
-        # This computes a whole deploy, which is too slow for the event loop.
-        return await asyncio.to_thread(
-            _plan_message, snapshot, plan, outcome, self._clock.now(), rights, self._features
-        )
+
+        def dry_run() -> pb.StackPlan:
+            with rights.masking_errors():
+                plan, outcome = decide(snapshot)
+                authorize(rights, snapshot, plan.changes)
+                check_callers_changes(snapshot, plan.changes)
+            return _plan_message(snapshot, plan, outcome, self._clock, rights, self._features)
+
+        return await in_callers_thread(dry_run)
 
     async def _validated_decision(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
         drivers = [secret.spec.template_driver for secret in request.secrets]
@@ -118,6 +123,7 @@ class StackMethods(StoreServicer):
             check_may_compare(rights, snapshot, filter(None, stored_secrets), stack=request.name)
             check_new_stack(snapshot, request.name)
             check_unchanged_since(snapshot, request.name, request.unchanged_since)
+            check_joined_names(snapshot, request.name, specs, frozenset(request.joined_names))
             for spec in specs:
                 if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == request.name:
                     check_keeps_inheritance(service.spec, spec)
@@ -177,19 +183,38 @@ def _plan_message(
     snapshot: Snapshot,
     plan: Plan,
     outcome: Sequence[StackChange],
-    now: float,
+    clock: Clock,
     rights: Rights,
     features: Sequence[Feature],
 ) -> pb.StackPlan:
     after = snapshot.with_changes(plan.changes, version=snapshot.version + 1)
     affected = {c.id: c for c in outcome if c.kind == "service" and c.action != "unchanged"}
     steps = [feature.simulate for feature in features if feature.simulate]
-    forecasts = {f.service_id: f for f in forecast(snapshot, plan.changes, affected, now=now, steps=steps)}
+    deadline, warnings = clock.monotonic() + FORECAST_SECONDS, _warnings(outcome)
+
+    def check() -> None:
+        check_caller_waits()
+        if clock.monotonic() > deadline:
+            raise TimeoutError
+
+    try:
+        previews = forecast(snapshot, plan.changes, affected, now=clock.now(), steps=steps, check=check)
+    except TimeoutError:
+        # Clients save files from the tasks that stop, so assume that all do.
+        previews = [ServicePreview(id, 0, sum(t.is_live for t in snapshot.tasks_of_service(id)), ()) for id in affected]
+        warnings.append("the stack is too large to predict its tasks: the plan shows none, and assumes that all stop")
+    warnings += (
+        f"service {affected[preview.service_id].name}: the plan leaves out its last {preview.omitted:,} replicas, "
+        "because they are too many to simulate. Check their number."
+        for preview in previews
+        if preview.omitted
+    )
+    forecasts = {preview.service_id: preview for preview in previews}
     return pb.StackPlan(
         services=[_planned_service(snapshot, after, affected[id], forecasts[id], rights) for id in affected],
         others=[_change_message(c) for c in outcome if c.id not in affected],
         version=snapshot.version,
-        warnings=_warnings(outcome),
+        warnings=warnings,
     )
 
 

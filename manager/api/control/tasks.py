@@ -1,12 +1,11 @@
 """Task methods of the Control service: list the requested tasks and the objects they refer to."""
 
-import asyncio
 from typing import Any
 
 from msgspec import Struct
 
 from pyswarm.manager.api.batched_encoding import encode_in_batches
-from pyswarm.manager.api.caller import caller_rights, visible_part
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible_part
 from pyswarm.manager.api.encoding_cache import EncodingCache
 from pyswarm.manager.api.listing import networks_with
 from pyswarm.manager.api.selection import find_nodes, find_services, find_tasks, in_stack
@@ -40,7 +39,7 @@ class TaskMethods(StoreServicer):
         rights = caller_rights()
         snapshot, redact = await visible_part(self._store.view, rights), rights.redact
         # This may scan all tasks, which is too slow for the event loop.
-        listing = await asyncio.to_thread(list_tasks, snapshot, request)
+        listing = await in_callers_thread(list_tasks, snapshot, request)
         self._nodes_of_tasks.forget_removed(self._store.view, Node)
         return await encode_in_batches(
             pb.ListTasksResponse(version=snapshot.version, alike_revisions=listing.alike_revisions),

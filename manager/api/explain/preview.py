@@ -15,13 +15,16 @@ from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.store.changes import Change, Create, NewId, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, TaskStatus
-from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.spec import ReplicatedMode, ServiceMode, ServiceSpec
 from pyswarm.proto.model.states import StableSlots, TaskState
 
 ROUNDS_MAX = 600
+NEW_TASKS_MAX = 5_000
+"""How many more tasks than they have now are simulated for all services together."""
 UPDATE_STEPS = 12
 """A large update is simulated in about this many batches, whatever its real parallelism."""
 
@@ -43,6 +46,8 @@ class ServicePreview(Struct, frozen=True):
     kept: int
     stopped: int
     starts: tuple[TaskPlacement, ...]
+    omitted: int = 0
+    """How many further replicas were not simulated."""
 
 
 def forecast(
@@ -52,14 +57,25 @@ def forecast(
     *,
     now: float,
     steps: Sequence[SimulateStep] = (),
+    check: Callable[[], None] = lambda: None,
 ) -> list[ServicePreview]:
-    """Predict what happens to the services if `changes` are written now."""
-    end = _Simulation(snapshot, changes, frozenset(service_ids), now).settled(steps)
-    return [_compare(snapshot, end, id) for id in sorted(service_ids)]
+    """Predict what happens to the services if `changes` are written now. `check` is called often, and may raise."""
+    simulation = _Simulation(snapshot, changes, frozenset(service_ids), now, check)
+    omitted = simulation.limit_replicas()
+    end = simulation.settled(steps)
+    return [replace(_compare(snapshot, end, id), omitted=omitted.get(id, 0)) for id in sorted(service_ids)]
 
 
 class _Simulation:
-    def __init__(self, snapshot: Snapshot, changes: Sequence[Change], service_ids: frozenset[str], now: float) -> None:
+    def __init__(
+        self,
+        snapshot: Snapshot,
+        changes: Sequence[Change],
+        service_ids: frozenset[str],
+        now: float,
+        check: Callable[[], None],
+    ) -> None:
+        self._check = check
         self.snapshot = snapshot
         self.now = now
         self.table = NodeTable(snapshot)
@@ -70,6 +86,19 @@ class _Simulation:
             self._drop_dependencies(id)
             self._drop_slot_order(id)
             self._raise_parallelism(id)
+
+    def limit_replicas(self) -> dict[str, int]:
+        """Share `NEW_TASKS_MAX` among the growing services, and return how many replicas each lacks, by its id."""
+        snapshot, omitted, allowed = self.snapshot, {}, NEW_TASKS_MAX
+        services = filter(None, map(snapshot.service, self._service_ids))
+        growths = sorted((_replicas(snapshot, s) - len(snapshot.tasks_of_service(s.id)), s.id, s) for s in services)
+        for position, (growth, id, service) in enumerate(growths):
+            share = allowed // (len(growths) - position)
+            allowed -= min(max(growth, 0), share)
+            if growth > share:
+                omitted[id] = growth - share
+                self._apply([Update(_with_replicas(service, _replicas(snapshot, service) - omitted[id]))])
+        return omitted
 
     def settled(self, steps: Sequence[SimulateStep]) -> Snapshot:
         """Run the simulation until nothing changes, and return the final snapshot."""
@@ -122,6 +151,7 @@ class _Simulation:
                     yield Update(replace(task, status=TaskStatus(state=state, timestamp=self.now)))
 
     def _apply(self, changes: Sequence[Change]) -> None:
+        self._check()
         if not changes:
             return
         stamped = [Create(replace(c.object, created_at=self.now)) if isinstance(c, Create) else c for c in changes]
@@ -154,6 +184,18 @@ class _Simulation:
         if 0 < service.spec.update_config.parallelism < minimum:
             config = replace(service.spec.update_config, parallelism=minimum)
             self._apply([Update(replace(service, spec=replace(service.spec, update_config=config)))])
+
+
+def _replicas(snapshot: Snapshot, service: Service) -> int:
+    job = service.spec.mode.replicated_job
+    return desired_replicas(snapshot, service) if job is None else job.total_completions
+
+
+def _with_replicas(service: Service, count: int) -> Service:
+    mode = ServiceMode(replicated=ReplicatedMode(count))
+    if (job := service.spec.mode.replicated_job) is not None:
+        mode = ServiceMode(replicated_job=replace(job, total_completions=count))
+    return replace(service, spec=replace(service.spec, mode=mode, autoscale=None))
 
 
 def _reached_state(task: Task) -> TaskState:

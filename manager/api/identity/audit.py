@@ -16,6 +16,7 @@ from pyswarm.manager.api.audit.merge import select_spans
 from pyswarm.manager.api.audit.operations import ENGINE_PREFIX, name_of_node, shorten
 from pyswarm.manager.api.audit.query import AuditQuery, LogSource
 from pyswarm.manager.api.audit.recorder import OpenChannel, Recorder
+from pyswarm.manager.api.caller import in_callers_thread
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
@@ -97,8 +98,8 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
 
         try:
             with ExitStack() as stack:
-                batches, last = await asyncio.to_thread(log.read, stack, after=request.after)
-                while (spans := await asyncio.to_thread(next_spans)) is not None:
+                batches, last = await in_callers_thread(log.read, stack, after=request.after)
+                while (spans := await in_callers_thread(next_spans)) is not None:
                     yield pb.ReadAuditLogResponse(spans=spans)
         except OSError as error:
             raise Unavailable(f"failed to read {error.filename}: {error.strerror}", remedy="Check the disk.") from error

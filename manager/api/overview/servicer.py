@@ -1,13 +1,12 @@
 """The Overview service: the dashboard's reads. manager/api/overview decides what they contain."""
 
-import asyncio
 from typing import Any
 
 from pyswarm.common.clock import Clock
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.api.batched_encoding import encode_in_batches
-from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread
 from pyswarm.manager.api.listing import masked, status_message, with_reachability
 from pyswarm.manager.api.overview.changes import Selection, select
 from pyswarm.manager.api.overview.counts import TaskCounter
@@ -48,7 +47,7 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
             return selection, response
 
         # This may scan all tasks, which is too slow for the event loop.
-        selection, counts = await asyncio.to_thread(count)
+        selection, counts = await in_callers_thread(count)
         members = self._consensus.members()
         nodes = (with_reachability(rights.redact(node), members, self._consensus) for node in selection.nodes)
         return await encode_in_batches(
@@ -59,8 +58,8 @@ class OverviewServicer(overview_pb2_grpc.OverviewServicer):
 
     async def ListTaskPage(self, request: pb.ListTaskPageRequest, context: Any) -> Any:
         snapshot, rights = await self._read(), caller_rights()
-        tasks, total = await asyncio.to_thread(task_page, snapshot, rights, request)
-        restarts = await asyncio.to_thread(TaskCounter(snapshot, rights, now=self._clock.now()).restarts_among, tasks)
+        tasks, total = await in_callers_thread(task_page, snapshot, rights, request)
+        restarts = await in_callers_thread(TaskCounter(snapshot, rights, now=self._clock.now()).restarts_among, tasks)
         revisions = filter(None, map(snapshot.revision, sorted({task.revision_id for task in tasks})))
         nodes = filter(None, map(snapshot.node, sorted({task.node_id for task in tasks})))
         services = filter(None, map(snapshot.service, sorted({task.service_id for task in tasks})))

@@ -17,7 +17,7 @@ from pyswarm.manager.api.access.relay import (
 )
 from pyswarm.manager.api.audit.operations import shorten
 from pyswarm.manager.api.audit.recorder import Recorder
-from pyswarm.manager.api.caller import caller_rights, visible_part
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible_part
 from pyswarm.manager.api.logs import LISTENING_SECONDS_MAX, LogBroker
 from pyswarm.manager.api.relay.targets import check_node_is_up, choose_task
 from pyswarm.manager.core.tasks.names import task_name
@@ -50,7 +50,7 @@ class Authorizer:
         await self._consensus.read_barrier()
         snapshot = self._store.view
         visible = await visible_part(snapshot, rights)
-        task = await asyncio.to_thread(
+        task = await in_callers_thread(
             choose_task, visible, request.target, any_task=rule.any_task, can_relay=self._broker.can_relay
         )
         relayed = _describe(snapshot, task, request.container)

@@ -4,7 +4,7 @@ The real planner, orchestrator and scheduler drain the node on a private snapsho
 placement, so tasks that an earlier turn moves onto it are not predicted.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from msgspec.structs import replace
 
@@ -25,7 +25,13 @@ from pyswarm.proto.model.states import Availability, RestartCondition
 
 
 def outages(
-    snapshot: Snapshot, operation: RebootOperation, node: Node, health: ClusterHealth, *, now: float
+    snapshot: Snapshot,
+    operation: RebootOperation,
+    node: Node,
+    health: ClusterHealth,
+    *,
+    now: float,
+    check: Callable[[], None] = lambda: None,
 ) -> list[str]:
     step = RebootStep(node.id, phase=RebootPhase.DRAINING, since=now, availability_since=now)
     drained = replace(node, spec=replace(node.spec, availability=Availability.DRAIN), availability_since=now)
@@ -35,7 +41,7 @@ def outages(
     lines = [f"job {s.spec.name} runs here, and is waited for" for s in services.values() if s.spec.mode.is_job]
     lasting_ids = [id for id, service in services.items() if not service.spec.mode.is_job]
     after = snapshot.with_changes(changes, version=snapshot.version + 1)
-    for preview in forecast(after, (), lasting_ids, now=now, steps=[simulated_operations]):
+    for preview in forecast(after, (), lasting_ids, now=now, steps=[simulated_operations], check=check):
         service = services[preview.service_id]
         lines += (f"service {service.spec.name} {effect}" for effect in _effects(service, preview))
     attachments = snapshot.found_by(Attachment, "node", node.id)

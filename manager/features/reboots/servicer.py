@@ -1,10 +1,10 @@
 """The RollingReboots service. The decisions are in requests.py."""
 
-import asyncio
 from collections.abc import Callable
 from typing import Any, Final, Unpack
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.manager.api.caller import check_caller_waits, in_callers_thread
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.features.reboots.checks import ClusterHealth, cluster_obstacles
 from pyswarm.manager.features.reboots.loop import HealthReader
@@ -40,7 +40,7 @@ class RollingRebootsServicer(StoreServicer, reboots_pb2_grpc.RollingRebootsServi
         snapshot = await self._read()
         operation = self._operation_for(request, snapshot)
         check_writable(start(snapshot, operation).changes, snapshot)
-        return await asyncio.to_thread(_preview, snapshot, operation, self._read_health(snapshot), self._clock.now())
+        return await in_callers_thread(_preview, snapshot, operation, self._read_health(snapshot), self._clock.now())
 
     async def GetReboot(self, request: pb.GetRebootRequest, context: Any) -> pb.RebootStatus:
         await self._consensus.read_barrier()
@@ -104,7 +104,9 @@ def _preview(snapshot: Snapshot, operation: RebootOperation, health: ClusterHeal
             hostname=node_name(node),
             role="leader" if node.id == health.leader_id else "manager" if node.id in health.voter_ids else "worker",
             reboot_reason=node.description.reboot_reason,
-            outages=outages(snapshot, operation, node, health, now=now) if is_simulated else [_NOT_SIMULATED],
+            outages=outages(snapshot, operation, node, health, now=now, check=check_caller_waits)
+            if is_simulated
+            else [_NOT_SIMULATED],
         )
     return preview
 

@@ -3,7 +3,6 @@
 The log broker fetches the proxy's whole output. It is filtered here, because scoped users must not get other lines.
 """
 
-import asyncio
 import heapq
 import json
 from collections import Counter, defaultdict
@@ -17,6 +16,7 @@ from pyswarm.common.rpc.log_following import OVERLAP_SECONDS
 from pyswarm.common.rules.log_deduplication import chunks_of, with_chunks
 from pyswarm.common.values.routes import ANY_HOST, format_address, wildcard_of
 from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.caller import in_callers_thread
 from pyswarm.manager.core.references.proxy_network import backend_address, routed_services
 from pyswarm.manager.features.routes.haproxy.maps import route_id
 from pyswarm.manager.features.routes.haproxy.statistics import LoggedRequest, parse_log_line
@@ -152,7 +152,7 @@ class RequestLog:
             ]
 
         # A message can hold thousands of lines, which is too slow for the event loop.
-        return await asyncio.to_thread(select)
+        return await in_callers_thread(select)
 
 
 def _is_selected(item: ServiceRoute, selector: str) -> bool:

@@ -1,6 +1,5 @@
 """The Routes service. No response contains a key."""
 
-import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
 from typing import Any, Unpack
@@ -10,7 +9,7 @@ from msgspec.structs import replace
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.pem_files import certificate_to_pem, parse_certificates
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
-from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.references.proxy_network import has_routes, proxy_settings, routed_services
@@ -57,9 +56,9 @@ class RoutesServicer(StoreServicer, routes_pb2_grpc.RoutesServicer):
         if needs_reports and any(map(rights.can_see, routed_services(snapshot))):
             reports = await ask_proxies(snapshot, self._query_port, with_traffic=request.with_traffic, now=now)
         # Parsing users' certificates is too slow for the event loop.
-        response = await asyncio.to_thread(_route_list, snapshot, rights, reports, now)
+        response = await in_callers_thread(_route_list, snapshot, rights, reports, now)
         if request.with_generation and response.routes:
-            response.generation = await asyncio.to_thread(wanted_generation, snapshot, SYSTEM_ENTROPY.new_id, now=now)
+            response.generation = await in_callers_thread(wanted_generation, snapshot, SYSTEM_ENTROPY.new_id, now=now)
         return response
 
     async def SubscribeRouteLogs(
@@ -72,7 +71,7 @@ class RoutesServicer(StoreServicer, routes_pb2_grpc.RoutesServicer):
             return self._broker.subscribe(subscription, UNRESTRICTED)
 
         await self._consensus.read_barrier()
-        log = await asyncio.to_thread(RequestLog, self._store, caller_rights(), request.selector, open_log)
+        log = await in_callers_thread(RequestLog, self._store, caller_rights(), request.selector, open_log)
         async with aclosing(log.messages(request.options)) as messages:
             async for message in messages:
                 yield message

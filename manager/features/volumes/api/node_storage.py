@@ -3,7 +3,6 @@
 Runs on the leader and stores nothing. The node's side is worker/agent/node_storage.py.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -12,7 +11,7 @@ from pyswarm.common.specs.image_mounts import SEED_DIGEST_LABEL
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.audit.operations import shorten
 from pyswarm.manager.api.audit.recorder import Recorder
-from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread
 from pyswarm.manager.core.dispatcher.assignments import service_volumes_on
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.hidden_names import HIDDEN
@@ -53,7 +52,7 @@ class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
         if request.totals:
             return pb.NodeStorageReport(totals=report.totals)
         # A node can have thousands of volumes, which is too slow for the event loop.
-        return await asyncio.to_thread(visible_volumes, self._store.view, rights, request.node_id, report)
+        return await in_callers_thread(visible_volumes, self._store.view, rights, request.node_id, report)
 
     async def PruneNode(self, request: pb.PruneNodeRequest, context: Any) -> CollectGarbageResponse:
         if (node := self._store.view.node(request.node_id)) is None:

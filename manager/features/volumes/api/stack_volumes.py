@@ -15,7 +15,7 @@ from pyswarm.manager.api.access.checks import authorize, check_may_write_volume,
 from pyswarm.manager.api.access.images import is_foreign
 from pyswarm.manager.api.audit.operations import name_of_node, shorten
 from pyswarm.manager.api.audit.recorder import Recorder
-from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.operations.cluster_images import images_named, is_up
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -50,7 +50,7 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
         check_stack_request(caller_rights(), request.stack)
         await self._consensus.read_barrier()
         # Scanning the services and the records is too slow for the event loop.
-        volumes = await asyncio.to_thread(stack_volumes, self._store.view, request.stack)
+        volumes = await in_callers_thread(stack_volumes, self._store.view, request.stack)
         return pb.ListStackVolumesResponse(volumes=volumes)
 
     async def RemoveStackVolume(
@@ -59,7 +59,7 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
         stack, name, node_id, rights = request.stack, request.name, request.node_id, caller_rights()
         check_stack_request(rights, stack)
         snapshot = await self._read()
-        await asyncio.to_thread(rules.check_removable, snapshot, stack, name, node_id)
+        await in_callers_thread(rules.check_removable, snapshot, stack, name, node_id)
         authorize(rights, snapshot, rules.forget_volume(snapshot, name, node_id).changes)
         node = snapshot.node(node_id)
         if node is not None and is_lost(node):
@@ -96,7 +96,7 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
         query, rights = request.query, caller_rights()
         check_stack_request(rights, request.stack)
         snapshot = await self._read()
-        volumes = await asyncio.to_thread(stack_volumes, snapshot, request.stack)
+        volumes = await in_callers_thread(stack_volumes, snapshot, request.stack)
         volume = next((v for v in volumes if (v.name, v.node_id) == (query.volume, request.node_id)), None)
         if volume is None:
             raise NotFound(f"stack {request.stack} has no such volume on that node", remedy="Run the command again.")

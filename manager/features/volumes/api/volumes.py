@@ -3,13 +3,12 @@
 The decisions are in manager/features/volumes.
 """
 
-import asyncio
 from collections.abc import Callable
 from typing import Any, Unpack
 
 from pyswarm.common.log import get_logger
 from pyswarm.manager.api.access.rights import Rights
-from pyswarm.manager.api.caller import caller_rights
+from pyswarm.manager.api.caller import caller_rights, in_callers_thread
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.core.volumes.data_sources import local_data_problem
@@ -56,7 +55,7 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
         if not snapshot.count("volume") and not self._pools.by_node and not may_have_unrecorded:
             return pb.ListManagedVolumesResponse()
         # Thousands of volumes, each with its schedule, are too slow for the event loop.
-        return await asyncio.to_thread(list_volumes, snapshot, caller_rights(), request, self._clock.now(), self._pools)
+        return await in_callers_thread(list_volumes, snapshot, caller_rights(), request, self._clock.now(), self._pools)
 
     async def CreateClusterVolume(self, request: pb.CreateClusterVolumeRequest, context: Any) -> pb.ManagedVolume:
         name, options, labels, new_id = request.name, request.options, request.labels, self._entropy.new_id

@@ -5,7 +5,13 @@ status.py reports a pool that is low as a problem of each of its volumes.
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from pyswarm.common.specs.cluster_volumes import cluster_mounts, cluster_options, declared_options, slot_count
+from pyswarm.common.specs.cluster_volumes import (
+    SLOTS_MAX,
+    cluster_mounts,
+    cluster_options,
+    declared_options,
+    slot_count,
+)
 from pyswarm.common.values.human import binary_size
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -60,7 +66,9 @@ def limit_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec], pools: Pool
 def _changed_limits(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[tuple[ManagedVolume, Mapping[str, str]]]:
     """Yield each volume whose limit in the spec differs from that in the deployed service, with its new options."""
     deployed = snapshot.service_by_name(spec.name)
-    for slot in range(1, slot_count(spec) + 1) if cluster_mounts(spec.task_template, spec.name, 1) else ():
+    for slot in (
+        range(1, min(slot_count(spec), SLOTS_MAX) + 1) if cluster_mounts(spec.task_template, spec.name, 1) else ()
+    ):
         old_mounts = {} if deployed is None else cluster_mounts(deployed.spec.task_template, spec.name, slot)
         for name, mount in cluster_mounts(spec.task_template, spec.name, slot).items():
             options, volume = declared_options(mount), find_cluster_volume(snapshot, name)
