@@ -25,6 +25,7 @@ from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.kept import calls as kept_calls
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.rules.kernel_support import USER_NAMESPACES
 from pyswarm.common.rules.runtime_features import RELAYED_BUILDS, RUNTIME_FEATURES
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -42,6 +43,8 @@ class RuntimeService(rpc.RuntimeServicer):
         self._inventory = parts.inventory
         self._images = parts.images
         self._missing_features = sorted(missing_features(parts.cgroups))
+        if parts.preparer.user_namespaces.obstacle:
+            self._missing_features.append(USER_NAMESPACES)
         self._cgroup_version = parts.cgroups.layout.version
         self._apparmor = parts.apparmor
         self._host = parts.host

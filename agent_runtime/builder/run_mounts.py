@@ -17,6 +17,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_directory
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.submounts import submount
+from pyswarm.agent_runtime.kernel.user_namespace import UserNamespace
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.dockerfile.flags import RunMount
 from pyswarm.proto.errors import InvalidArgument, NotFound
@@ -27,7 +28,7 @@ _NOSUID_NODEV = n.MOUNT_ATTR_NOSUID | n.MOUNT_ATTR_NODEV
 
 class RunMounts:
     """`mounts` and `env` go into the container's config. `trees` maps the source of each mount that has no host path to
-    a function that creates it. `hidden_env` is never written to disk.
+    a function that creates it for the step's user namespace. `hidden_env` is never written to disk.
     """
 
     def __init__(self, build: BuildEnvironment, cleanup: AsyncExitStack) -> None:
@@ -36,7 +37,7 @@ class RunMounts:
         self._caches: dict[str, Path] = {}
         self.mounts: list[types.Mount] = []
         self.env: list[str] = []
-        self.trees: dict[str, Callable[[], int]] = {}
+        self.trees: dict[str, Callable[[UserNamespace], int]] = {}
         self.hidden_env: list[str] = []
         self.has_secrets = False
 
@@ -65,16 +66,17 @@ class RunMounts:
             await self._agent(mount)
         else:
             assert tree is not None, "a bind mount has an origin"
-            scratch = self._build.scratch
-            create = lambda: submount(overlay(tree.layers, scratch), mount.source, scratch)  # noqa: E731
-            self._add_detached(mount.target, create, is_writable=mount.is_writable)
+            self._add_detached(mount.target, partial(self._subtree, tree, mount.source), is_writable=mount.is_writable)
+
+    def _subtree(self, tree: Tree, path: str, namespace: UserNamespace) -> int:
+        return submount(overlay(tree.layers, self._build.scratch, namespace=namespace), path, self._build.scratch)
 
     def _bind(self, source: Path | str, target: str, *, is_writable: bool) -> None:
         self.mounts.append(types.Mount(type=types.BIND, source=str(source), target=target, read_only=not is_writable))
 
-    def _add_detached(self, target: str, make: Callable[[], int], *, is_writable: bool = False) -> None:
-        def create_mount() -> int:
-            with closing_descriptor(make()) as tree:
+    def _add_detached(self, target: str, make: Callable[[UserNamespace], int], *, is_writable: bool = False) -> None:
+        def create_mount(namespace: UserNamespace) -> int:
+            with closing_descriptor(make(namespace)) as tree:
                 mounts.set_attributes(tree, n.MOUNT_ATTR_NODEV | (0 if is_writable else n.MOUNT_ATTR_RDONLY))
                 return os.dup(tree)
 
@@ -124,12 +126,12 @@ class RunMounts:
         if mount.target:
             self._add_detached(mount.target, partial(self._memory_file, value, mount))
 
-    def _memory_file(self, data: bytes, mount: RunMount) -> int:
+    def _memory_file(self, data: bytes, mount: RunMount, namespace: UserNamespace) -> int:
         """Return a mount of a single in-memory file."""
-        with closing_descriptor(_tmpfs(0)) as memory:
+        with closing_descriptor(_tmpfs(0, namespace)) as memory:
             with open(os.open("file", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, dir_fd=memory), "wb") as file:
                 file.write(data)
-                os.fchown(file.fileno(), mount.uid, mount.gid)
+                os.fchown(file.fileno(), namespace.ids.to_node(mount.uid), namespace.ids.to_node(mount.gid))
                 os.fchmod(file.fileno(), mount.mode)
             return submount(os.dup(memory), "file", self._build.scratch)
 
@@ -152,5 +154,6 @@ def _cache_name(mount: RunMount) -> str:
     return f"{mount.id} {mount.uid}:{mount.gid} {mount.mode:o} {mount.source}"
 
 
-def _tmpfs(size_bytes: int) -> int:
-    return mounts.new("tmpfs", ["mode=1777", *([f"size={size_bytes}"] if size_bytes else ())], _NOSUID_NODEV)
+def _tmpfs(size_bytes: int, namespace: UserNamespace) -> int:
+    with namespace.ids.creating_files():
+        return mounts.new("tmpfs", ["mode=1777", *([f"size={size_bytes}"] if size_bytes else ())], _NOSUID_NODEV)

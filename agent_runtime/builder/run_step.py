@@ -130,6 +130,7 @@ class Runner:
             labels={BUILD_LABEL: ""},
             mounts=run_mounts.mounts,
             new_privileges=True,
+            user_namespace=f"build:{request.scope}" if request.user_namespace else "",
             limits=request.limits,
             tuning=request.tuning if request.HasField("tuning") else None,
             ulimits=request.ulimits,

@@ -41,6 +41,7 @@ from pyswarm.agent_runtime.bundle.mounting import MountWriter
 from pyswarm.agent_runtime.bundle.namespaces import clone_flags, enter_namespaces, set_names
 from pyswarm.agent_runtime.bundle.rootfs import RootfsWriter
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Process, Spec
+from pyswarm.agent_runtime.bundle.user_namespace import create_files_as_root, namespace_to_enter
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.program import REPORT_SLOT, Program, Slot, Writer
 
@@ -76,6 +77,8 @@ def compile_container(
     if new_keyring:
         join_new_keyring(w)
     set_names(w, spec)
+    if handover.ids.first:
+        create_files_as_root(w, handover.ids)
     rootfs, cwd = _assemble_rootfs(w, spec, handover, initial_mounts, directory_mounts)
     w.field = "root"
     if spec.root.readonly:
@@ -96,7 +99,15 @@ def compile_container(
     barrier = PARENT_BARRIER if is_held else None
     if "go" in handover:
         barrier = StartBarrier(handover.slot("sync"), handover.slot("go"))
-    exec_process(w, spec.process, cwd=cwd, seccomp=seccomp, preserved=preserved, barrier=barrier)
+    exec_process(
+        w,
+        spec.process,
+        cwd=cwd,
+        seccomp=seccomp,
+        preserved=preserved,
+        barrier=barrier,
+        user_namespace=namespace_to_enter(handover),
+    )
     return w.finish()
 
 

@@ -89,6 +89,7 @@ class ExecHandover:
     """The descriptors passed to an exec: pidfd, stdin, stdout, stderr, then the `tasks` files of v1 cgroups."""
 
     cgroup_files: int
+    has_user_namespace: bool = False
 
     pidfd = Slot(0)
     streams = (Slot(1), Slot(2), Slot(3))
@@ -118,5 +119,6 @@ def compile_exec(process: Process, handover: ExecHandover, *, seccomp: bytes) ->
         w.call("dup3", source, number, 0, label="set up the standard streams")
     if process.terminal:
         w.call("ioctl", 0, n.TIOCSCTTY, 0, label="set the controlling terminal")
-    exec_process(w, process, cwd=cwd, seccomp=Filter(seccomp))
+    user_namespace = handover.pidfd if handover.has_user_namespace else None
+    exec_process(w, process, cwd=cwd, seccomp=Filter(seccomp), user_namespace=user_namespace)
     return w.finish()

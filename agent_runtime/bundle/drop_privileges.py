@@ -103,12 +103,19 @@ def apply_apparmor_profile(w: Writer, process: Process) -> None:
 
 
 def exec_process(
-    w: Writer, process: Process, *, cwd: Slot, seccomp: Filter, preserved: int = 0, barrier: StartBarrier | None = None
+    w: Writer,
+    process: Process,
+    *,
+    cwd: Slot,
+    seccomp: Filter,
+    preserved: int = 0,
+    barrier: StartBarrier | None = None,
+    user_namespace: Slot | None = None,
 ) -> None:
     """Execute `process`. The standard streams must be set up and the root entered already.
 
     `preserved` descriptors after the standard streams stay open. Rlimits that only the host's root may set must have
-    been set by the parent.
+    been set by the parent, unless the child enters its `user_namespace` only here, after setting them.
     """
     if barrier is not None and barrier.go is not None and not barrier.is_released_by_parent:
         _find_program(w, process, cwd)  # opens a file, so it must precede a low RLIMIT_NOFILE
@@ -121,6 +128,8 @@ def exec_process(
     w.field, label = "process.cwd", f"enter the working directory {process.cwd}"
     w.call("fchdir", cwd, label=label, tolerated=((errno.EACCES, 1),))
     w.call("close", cwd, label=label)
+    if user_namespace is not None:
+        w.call("setns", user_namespace, n.CLONE_NEWUSER, label="enter the user namespace")
     _drop_privileges(w, process, for_filter=bool(seccomp.code) and not process.no_new_privileges)
     w.field = "process.cwd"
     w.call("fchdir", cwd, label=label, tolerated=((errno.EBADF, 0),))

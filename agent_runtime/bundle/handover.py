@@ -7,6 +7,7 @@ The parent opens them in this order, and the program finds each in the slot with
     report, go, sync  pipes between the OCI CLI and its child
     cgroup N          files for joining v1 cgroups
     namespace KIND    a namespace to join; the daemon passes a PID namespace last, for the spawner to clone into
+    user namespace    the daemon's, which is entered last (`user_namespace.py`); `ids` are its IDs
     mounts[N]         a detached mount of something that the child cannot reach or create itself
     file PATH         a detached mount of a file that the daemon generates, such as /etc/hosts
     device PATH       a detached mount of a device, where mknod is not permitted
@@ -19,6 +20,7 @@ from pyswarm.agent_runtime.bundle import defaults, mount_options
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.bundle.spec_linux import Device
 from pyswarm.agent_runtime.kernel.program import Slot
+from pyswarm.agent_runtime.kernel.user_namespace import NODE_IDS, IdRange
 
 _DEFAULT_NODES = tuple(Device(f"/dev/{name}", "c", major, minor) for name, major, minor in defaults.NODES)
 
@@ -28,6 +30,7 @@ class Handover:
     """Names of the descriptors, in the order of their slots."""
 
     names: tuple[str, ...]
+    ids: IdRange = NODE_IDS
 
     def slot(self, name: str) -> Slot:
         return Slot(self.names.index(name))
@@ -40,14 +43,17 @@ class Handover:
         return [name for name in self.names if name.startswith(f"{kind} ")]
 
 
-def daemon_handover(spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Sequence[str] = ()) -> Handover:
+def daemon_handover(
+    spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Sequence[str] = (), ids: IdRange = NODE_IDS
+) -> Handover:
     """Return the daemon's descriptors. The spawner finds the first three by position, and keeps the output open."""
     names = ["rootfs", "stdout", "stderr", *_common_names(spec, cgroup_files)]
     names += [f"mounts[{index}]" for index, mount in enumerate(spec.mounts) if is_mounted_by_daemon(spec, mount)]
     names += [f"file {path}" for path in files]
     names += ["stdin"] if has_stdin else ()
+    names += ["user namespace"] if ids.first else ()
     names += ["namespace pid" for ns in spec.linux.namespaces if ns.type == "pid" and ns.path]
-    return Handover(tuple(names))
+    return Handover(tuple(names), ids)
 
 
 def cli_handover(spec: Spec, *, cgroup_files: int, in_user_namespace: bool = False) -> Handover:

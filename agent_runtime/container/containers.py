@@ -7,6 +7,8 @@ which operation is allowed in which phase.
 import asyncio
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from pyswarm.agent_runtime.container.changes import Started
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.exits import ExitHandler
@@ -32,6 +34,7 @@ from pyswarm.agent_runtime.container.record import (
 from pyswarm.agent_runtime.container.removal import BackgroundEraser
 from pyswarm.agent_runtime.container.runs import transitions
 from pyswarm.agent_runtime.container.stopping import ContainerStopper
+from pyswarm.agent_runtime.container.user_namespaces import choose_first_id
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.kernel.trees import remove_tree
@@ -143,6 +146,9 @@ class Containers:
         # Another caller may have created it while the image was resolved. There is no await from here on.
         if (existing := self._existing(container_id, config)) is not None:
             return existing
+        if config.user_namespace:
+            first_id = choose_first_id(config.user_namespace, (entry.record for entry in self.inventory))
+            record = replace(record, created=replace(record.created, first_id=first_id))
         self.preparer.state.create(record)
         entry = Entry(
             self.persistent_volumes.with_mount_details(record), self.preparer.state.path(container_id), self.tasks

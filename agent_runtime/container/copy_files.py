@@ -31,6 +31,7 @@ from pyswarm.agent_runtime.kernel import rootfs_files
 from pyswarm.agent_runtime.kernel.calls import close_all
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.agent_runtime.kernel.user_namespace import NODE_IDS, IdRange
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -48,14 +49,14 @@ class FileCopier:
         self._preparer = preparer
 
     async def stat(self, request: pb.FileRequest) -> pb.FileStat:
-        async with self._root(request.id) as root:
+        async with self._root(request.id) as (root, _):
             with _translate_errors(request.id, request.path):
                 return await run_to_completion(partial(_stat, root, request))
 
     async def read(self, request: pb.FileRequest) -> AsyncGenerator[bytes]:
         """Yield a tar archive of a file or a directory tree. Raises NotFound, FailedPrecondition."""
-        async with self._root(request.id) as root:
-            chunks = rechunked(_tar_chunks(root, request), _CHUNK_BYTES)
+        async with self._root(request.id) as (root, ids):
+            chunks = rechunked(_tar_chunks(root, ids, request), _CHUNK_BYTES)
             with closing(chunks), _translate_errors(request.id, request.path):
                 while chunk := await run_to_completion(partial(next, chunks, b"")):
                     yield chunk
@@ -77,13 +78,16 @@ class FileCopier:
                 archive.seek(0)
             except OSError as error:
                 raise disk_error(error, "the files", self._preparer.state.root) from error
-            async with self._root(container_id, to_write=True) as root:
+            async with self._root(container_id, to_write=True) as (root, ids):
                 with _translate_errors(container_id, directory):
-                    await run_to_completion(partial(_unpack, root, record, request, archive))
+                    await run_to_completion(partial(_unpack, root, ids, record, request, archive))
 
     @asynccontextmanager
-    async def _root(self, container_id: str, *, to_write: bool = False) -> AsyncIterator[int]:
-        """Yield a container's root directory. A stopped container stays locked meanwhile, which delays its removal."""
+    async def _root(self, container_id: str, *, to_write: bool = False) -> AsyncIterator[tuple[int, IdRange]]:
+        """Yield a container's root directory, and the IDs that its files have there.
+
+        A stopped container stays locked meanwhile, which delays its removal.
+        """
         descriptors: list[int] = []
         try:
             async with self._locks.locked(container_id) as entry:
@@ -92,9 +96,9 @@ class FileCopier:
                     if entry.record.is_alive:
                         await entry.ended.wait()
                     async with self._view_of_files(entry, to_write=to_write) as root:
-                        yield root
+                        yield root, NODE_IDS
                     return
-            yield root
+            yield root, entry.record.ids
         finally:
             await run_to_completion(partial(close_all, descriptors))
 
@@ -184,7 +188,7 @@ def _as_text(path: str) -> str:
     return os.fsencode(path).decode(errors="replace")
 
 
-def _tar_chunks(root: int, request: pb.FileRequest) -> Iterator[bytes]:
+def _tar_chunks(root: int, ids: IdRange, request: pb.FileRequest) -> Iterator[bytes]:
     kernel_devices = _kernel_tree_devices(root)
     with closing_descriptor(_open(root, request.path, follow=request.follow)) as item:
         if os.fstat(item).st_dev in kernel_devices:
@@ -192,7 +196,7 @@ def _tar_chunks(root: int, request: pb.FileRequest) -> Iterator[bytes]:
                 f"cannot copy {request.path}: it is on a kernel file system such as /proc",
                 remedy="Read it with `exec`.",
             )
-        yield from pack(item, os.path.basename(request.path.rstrip("/")) or ".", empty=kernel_devices)
+        yield from pack(item, os.path.basename(request.path.rstrip("/")) or ".", empty=kernel_devices, ids=ids)
 
 
 def _kernel_tree_devices(root: int) -> set[int]:
@@ -207,10 +211,12 @@ def _kernel_tree_devices(root: int) -> set[int]:
     return devices - {os.fstat(root).st_dev}
 
 
-def _unpack(root: int, record: ContainerRecord, request: pb.WriteFilesRequest, archive: IO[bytes]) -> None:
+def _unpack(
+    root: int, ids: IdRange, record: ContainerRecord, request: pb.WriteFilesRequest, archive: IO[bytes]
+) -> None:
     os.close(_open(root, f"{request.path}/", follow=True))  # fails unless the path is an existing directory
-    options = CopyOptions(request.replaces_kinds, _user_of(record, root) if request.as_its_user else None)
-    with decompressed(archive) as tar:
+    options = CopyOptions(request.replaces_kinds, _user_of(record, root) if request.as_its_user else None, ids)
+    with decompressed(archive) as tar, ids.creating_files():
         extract(tar, root, into=request.path, copying=options)
 
 

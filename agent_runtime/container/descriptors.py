@@ -6,12 +6,11 @@ closes the result.
 
 import errno
 import os
-import struct
 from pathlib import Path
 
 from pyswarm.agent_runtime.bundle import mount_options
 from pyswarm.agent_runtime.bundle.defaults import CREATE_SOURCE, NON_RECURSIVE_RO
-from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
+from pyswarm.agent_runtime.bundle.runtime_spec import Mount
 from pyswarm.agent_runtime.kernel import mounts, terminals
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
@@ -20,7 +19,6 @@ from pyswarm.common.procfs import read_mountinfo
 from pyswarm.proto.errors import FailedPrecondition
 
 _HARDENED = n.MOUNT_ATTR_NOSUID | n.MOUNT_ATTR_NODEV | n.MOUNT_ATTR_NOEXEC
-_WRITABLE, _READ_ONLY = (struct.pack("=4Q", _HARDENED | more, 0, n.MS_PRIVATE, 0) for more in (0, n.MOUNT_ATTR_RDONLY))
 
 
 def devpts(mount: Mount) -> int:
@@ -28,17 +26,19 @@ def devpts(mount: Mount) -> int:
     return mounts.new("devpts", options.data, options.attributes.set)
 
 
-def terminal_in(spec: Spec, devpts: int) -> tuple[int, int]:
-    """Return (master, slave) of a new terminal that the container's user owns."""
+def terminal_in(devpts: int, uid: int) -> tuple[int, int]:
+    """Return (master, slave) of a new terminal that `uid` owns."""
     master, slave = terminals.open_pair(devpts)
-    os.fchown(slave, spec.process.user.uid, -1)
+    os.fchown(slave, uid, -1)
     return master, slave
 
 
-def hardened_mount(calls: SyscallBatch, source: str, *, is_writable: bool) -> int:
+def hardened_mount(calls: SyscallBatch, source: str, *, is_writable: bool, id_map: int = 0) -> int:
     """Create a detached mount (nosuid, nodev, noexec, private) of a cgroup, a directory or a file."""
     tree = calls.call("open_tree", n.AT_FDCWD, os.fsencode(source), n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC)
-    calls.call("mount_setattr", tree, b"", n.AT_EMPTY_PATH, _WRITABLE if is_writable else _READ_ONLY, len(_READ_ONLY))
+    flags = _HARDENED if is_writable else _HARDENED | n.MOUNT_ATTR_RDONLY
+    attributes = mounts.attribute_block(add=flags, propagation=n.MS_PRIVATE, id_map=id_map)
+    calls.call("mount_setattr", tree, b"", n.AT_EMPTY_PATH, attributes, len(attributes))
     return tree
 
 
@@ -46,11 +46,10 @@ def file_to_write(calls: SyscallBatch, path: str) -> int:
     return calls.call("openat", n.AT_FDCWD, path.encode(), os.O_WRONLY | os.O_CLOEXEC)
 
 
-def fifo(calls: SyscallBatch, directory: int, name: str, spec: Spec) -> int:
-    """Open a FIFO for the container; its user may open it again, as /dev/stdout."""
-    user = spec.process.user
-    if user.uid or user.gid:
-        calls.call("fchownat", directory, name.encode(), user.uid, user.gid, 0)
+def fifo(calls: SyscallBatch, directory: int, name: str, owner: tuple[int, int]) -> int:
+    """Open a FIFO for the container; `owner`, its user, may open it again, as /dev/stdout."""
+    if any(owner):
+        calls.call("fchownat", directory, name.encode(), *owner, 0)
     return calls.call("openat", directory, name.encode(), os.O_RDWR | os.O_CLOEXEC)
 
 

@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.bundle.program_cache import program_for
 from pyswarm.agent_runtime.bundle.rootfs import with_links_followed
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount, Spec
 from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, limits_of, volume_directory
+from pyswarm.agent_runtime.bundle.user_namespace import check_user, with_node_ids
 from pyswarm.agent_runtime.container import descriptors as opening
 from pyswarm.agent_runtime.container.apparmor import AppArmorProfiles
 from pyswarm.agent_runtime.container.devices import DeviceSet
@@ -29,14 +30,16 @@ from pyswarm.agent_runtime.container.mounts.init_layers import InitLayers
 from pyswarm.agent_runtime.container.privileges import PrivilegeSetup
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.state_directory import SPEC_FILE, StateDirectory
+from pyswarm.agent_runtime.container.user_namespaces import UserNamespaceSupport, map_bind_source
 from pyswarm.agent_runtime.container.variables import with_variables
-from pyswarm.agent_runtime.kernel import mounts, rootfs_files
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel import rootfs_files
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch, close_all
 from pyswarm.agent_runtime.kernel.cgroups.manager import Cgroups
 from pyswarm.agent_runtime.kernel.cgroups.view import CgroupView
 from pyswarm.agent_runtime.kernel.program import Program
 from pyswarm.agent_runtime.kernel.seccomp.filters import SeccompFilters, deny_subvolume_ioctls
+from pyswarm.agent_runtime.kernel.user_namespace import NODE_NAMESPACE, UserNamespace, create_user_namespace
 from pyswarm.agent_runtime.pool.mounts import PoolMounts
 from pyswarm.agent_runtime.protection.container_caps import ContainerCaps
 from pyswarm.agent_runtime.volume.declared import mounts_of
@@ -82,7 +85,7 @@ class BuildStepExtras:
     """
 
     env: tuple[str, ...] = ()
-    trees: Mapping[str, Callable[[], int]] = field(default_factory=dict)
+    trees: Mapping[str, Callable[[UserNamespace], int]] = field(default_factory=dict)
     io_weight: int = 0
     """Unlike a weight in the config's tuning, this one leaves the container below the common parent cgroup."""
 
@@ -113,10 +116,16 @@ class Preparer:
     def privileges(self) -> PrivilegeSetup:
         return PrivilegeSetup(self.cgroups, self.state, self.host, self.caps, has_apparmor=self.apparmor.is_enabled)
 
+    @cached_property
+    def user_namespaces(self) -> UserNamespaceSupport:
+        return UserNamespaceSupport(self.state.root)
+
     def spec_of(self, container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any]) -> Spec:
         """Return the spec of a new container. Raises InvalidArgument for one that could never start on this node."""
         if _has_custom_privileges(config):
             self.privileges.check(config)
+        if config.user_namespace:
+            self.user_namespaces.check(config)
         return build.build(container_id, config, image, self.host)
 
     def check_volumes(self, config: pb.ContainerConfig) -> None:
@@ -181,28 +190,29 @@ class Preparer:
             opened.append(descriptor)
             return descriptor
 
-        directory = f"{self.state.root}/{record.id}"
-        upper_names = os.listdir(f"{self.state.writable(record)}/upper")
+        directory, ids = f"{self.state.root}/{record.id}", record.ids
         layers = self.lower_layers(record, has_started=True)
-        rootfs = close_later(self.overlay(record, directory, layers))
-        spec = _with_user(spec, self._user(record, rootfs, is_unchanged=not upper_names))
-        if record.config.run_as_non_root and spec.process.user.uid == 0:
-            raise _runs_as_root_error(record.config)
-        if devices is not None:
-            spec = self.privileges.add_devices(spec, devices, rootfs)
-        if "etc" in upper_names or record.id in self.build_step_extras or layers[-1] == self.init_layers.without_etc:
-            rootfs_files.write_files(rootfs, "/etc", _ETC_MOUNT_POINTS, etc_files.LINKS)
-        requested = spec.mounts
-        spec = with_links_followed(spec, partial(rootfs_files.follow_links, rootfs))
-        generated = etc_files.paths_to_mount(mount.destination for mount in (*requested, *spec.mounts))
-        self._populate_volumes(record, rootfs)
-        volume_setup.set_up_volumes(record.id, record.config, self.host, self.volumes)
-        volume_setup.own_seeded_files(record.config, spec, rootfs, self.volumes)
+        rootfs = close_later(self.overlay(record, directory, layers, read_only=bool(ids.first)))
+        spec, generated = self._set_up_files(record, spec, rootfs, layers, devices)
+        images = image_mounts.image_mounts_of(record, self.host)
+        writers = {
+            m.source: volume_setup.writer_of(spec, rootfs, m.destination) for m in spec.mounts if m.source in images
+        }
+        namespace = NODE_NAMESPACE
+        if ids.first:
+            # So far, files were set up with the owners that they have on disk. The container sees them mapped.
+            opened.remove(rootfs)
+            os.close(rootfs)
+            namespace = create_user_namespace(ids)
+            close_later(namespace.descriptor)
+            rootfs = close_later(self.overlay(record, directory, layers, namespace=namespace))
+            spec = with_node_ids(spec, ids)
+        owner = ids.to_node(spec.process.user.uid), ids.to_node(spec.process.user.gid)
 
         cgroup_files = self.cgroups.attach_files(record.id)
         has_stdin = record.config.open_stdin and not spec.process.terminal
-        handover = daemon_handover(spec, cgroup_files=len(cgroup_files), has_stdin=has_stdin, files=generated)
-        opened_by_name = {"rootfs": rootfs} | (
+        handover = daemon_handover(spec, cgroup_files=len(cgroup_files), has_stdin=has_stdin, files=generated, ids=ids)
+        opened_by_name = {"rootfs": rootfs, "user namespace": namespace.descriptor} | (
             {} if devices is None else self.privileges.open_shared(spec, close_later)
         )
         if record.config.network_namespace not in ("", HOST):
@@ -210,31 +220,35 @@ class Preparer:
                 opening.network_namespace(record.config.network_namespace)
             )
         terminal, extras = None, self.build_step_extras.get(record.id, _NO_EXTRAS)
-        daemon_mounts = _daemon_mounts(spec, handover)
-        images, image_trees = image_mounts.image_mounts_of(record, self.host), {}
+        daemon_mounts, image_trees = _daemon_mounts(spec, handover), {}
+        own_roots = tuple(f"{path}/" for path in (record.config.task_directory, self.host.secrets) if path)
         for name, mount in daemon_mounts.items():
             if mount.source in images:
-                owner = volume_setup.writer_of(spec, rootfs, mount.destination)
-                tree = image_mounts.open_image_mount(record, images[mount.source], mount, owner=owner)
+                tree = image_mounts.open_image_mount(
+                    record, images[mount.source], mount, owner=writers[mount.source], namespace=namespace
+                )
                 opened_by_name[name] = image_trees[mount] = close_later(tree)
             elif mount.type == "devpts":
                 opened_by_name[name] = close_later(opening.devpts(mount))
-                terminal, slave = map(close_later, opening.terminal_in(spec, opened_by_name[name]))
+                terminal, slave = map(close_later, opening.terminal_in(opened_by_name[name], owner[0]))
                 opened_by_name |= {"stdout": slave, "stderr": slave}
+            elif mount.source in extras.trees:
+                opened_by_name[name] = close_later(extras.trees[mount.source](namespace))
             elif mount.type == "bind" and name not in opened_by_name:
-                make = extras.trees.get(mount.source)
-                opened_by_name[name] = close_later(make() if make else opening.bind_source(mount))
+                opened_by_name[name] = close_later(opening.bind_source(mount))
+                if ids.first:
+                    map_bind_source(namespace, opened_by_name[name], mount, own=own_roots)
         directories = frozenset(
             name
             for name in daemon_mounts
             if name not in opened_by_name or stat.S_ISDIR(os.fstat(opened_by_name[name]).st_mode)
         )
         if record.config.mounts:
-            own_roots = tuple(f"{path}/" for path in (record.config.task_directory, self.host.secrets) if path)
             volume_setup.create_nested_mount_points(spec, daemon_mounts, directories, own=own_roots)
         if image_trees:
             files = {mount.destination for name, mount in daemon_mounts.items() if name not in directories}
-            image_mounts.finish_image_mounts(spec, image_trees, files=files, generated=generated)
+            with ids.creating_files():
+                image_mounts.finish_image_mounts(spec, image_trees, files=files, generated=generated)
         granted = frozenset(spec.process.capabilities.bounding)
         seccomp = self.filter_for(record.config, granted)
         program = program_for(
@@ -255,13 +269,13 @@ class Preparer:
             leading.append(calls.call("openat", n.AT_FDCWD, os.fsencode(clone_cgroup), _DIRECTORY | os.O_PATH))
         pending = {f"cgroup {at}": opening.file_to_write(calls, path) for at, path in enumerate(cgroup_files)}
         if terminal is None:
-            pending |= {stream: opening.fifo(calls, leading[1], stream, spec) for stream in STREAMS}
+            pending |= {stream: opening.fifo(calls, leading[1], stream, owner) for stream in STREAMS}
         if stdin is not None:
-            os.fchown(stdin, spec.process.user.uid, spec.process.user.gid)
+            os.fchown(stdin, *owner)
             opened_by_name["stdin"] = close_later(os.dup(stdin))
         elif has_stdin:
-            pending["stdin"] = opening.fifo(calls, leading[1], STDIN, spec)
-        pending |= self._etc_mounts(calls, record, spec, leading[1], generated)
+            pending["stdin"] = opening.fifo(calls, leading[1], STDIN, owner)
+        pending |= self._etc_mounts(calls, record, spec, leading[1], generated, namespace)
         pending |= self._cgroup_mounts(calls, record, daemon_mounts, opened_by_name)
         results = calls.make()
         leading_fds = [close_later(results[index]) for index in leading]
@@ -271,8 +285,34 @@ class Preparer:
         slots = (opened_by_name[name] for name in handover.names)
         return PreparedContainer(spec, program, (*leading_fds, *slots), clone_cgroup is not None, terminal)
 
+    def _set_up_files(
+        self, record: ContainerRecord, spec: Spec, rootfs: int, layers: Sequence[str], devices: DeviceSet | None
+    ) -> tuple[Spec, Sequence[str]]:
+        """Complete the spec from the rootfs, and fill new volumes. Also return the paths of the /etc files to mount."""
+        upper_names = os.listdir(f"{self.state.writable(record)}/upper")
+        spec = _with_user(spec, self._user(record, rootfs, is_unchanged=not upper_names))
+        if record.config.run_as_non_root and spec.process.user.uid == 0:
+            raise _runs_as_root_error(record.config)
+        if devices is not None:
+            spec = self.privileges.add_devices(spec, devices, rootfs)
+        check_user(spec.process.user, record.ids)
+        if "etc" in upper_names or record.id in self.build_step_extras or layers[-1] == self.init_layers.without_etc:
+            rootfs_files.write_files(rootfs, "/etc", _ETC_MOUNT_POINTS, etc_files.LINKS)
+        requested = spec.mounts
+        spec = with_links_followed(spec, partial(rootfs_files.follow_links, rootfs))
+        self._populate_volumes(record, rootfs)
+        volume_setup.set_up_volumes(record.id, record.config, self.host, self.volumes)
+        volume_setup.own_seeded_files(record.config, spec, rootfs, self.volumes)
+        return spec, etc_files.paths_to_mount(mount.destination for mount in (*requested, *spec.mounts))
+
     def _etc_mounts(
-        self, calls: SyscallBatch, record: ContainerRecord, spec: Spec, directory_fd: int, paths: Sequence[str]
+        self,
+        calls: SyscallBatch,
+        record: ContainerRecord,
+        spec: Spec,
+        directory_fd: int,
+        paths: Sequence[str],
+        namespace: UserNamespace,
     ) -> dict[str, int]:
         """Write the container's /etc files unless it shares another's, and create mounts of those at `paths`."""
         config = record.config
@@ -285,7 +325,10 @@ class Preparer:
                 directory += "/" + etc_mounts.link_at_docker_path(calls, directory_fd, record.id)
         return {
             f"file {path}": opening.hardened_mount(
-                calls, directory + path.removeprefix("/etc"), is_writable=not config.read_only
+                calls,
+                directory + path.removeprefix("/etc"),
+                is_writable=not config.read_only,
+                id_map=namespace.descriptor,
             )
             for path in paths
         }
@@ -336,13 +379,19 @@ class Preparer:
         return (*layers, self.init_layers.layer_for(layers, with_etc=has_started))
 
     def overlay(
-        self, record: ContainerRecord, directory: str, layers: Sequence[str], *, read_only: bool = False
+        self,
+        record: ContainerRecord,
+        directory: str,
+        layers: Sequence[str],
+        *,
+        read_only: bool = False,
+        namespace: UserNamespace = NODE_NAMESPACE,
     ) -> int:
         """Return the detached mount of a container's writable layer on `layers`."""
         is_durable = record.config.restartable and not record.config.volatile and not read_only
         writable = self.state.writable(record)
         try:
-            return mounts.overlay(
+            return namespace.overlay(
                 layers, f"{writable}/upper", f"{writable}/work", at=f"{directory}/rootfs", durable=is_durable
             )
         except FileNotFoundError as error:

@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 
 from pyswarm.agent_runtime.bundle.spec_inputs import argv_of
 from pyswarm.agent_runtime.kernel.process import ProcessId
+from pyswarm.agent_runtime.kernel.user_namespace import IdRange
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -92,6 +93,8 @@ class Created(msgspec.Struct, frozen=True, omit_defaults=True):
     """The generated names of its anonymous volumes, which outlive it."""
     mounted_images: dict[str, MountedImage] = {}
     """The images of its image mounts, by the mounts' `source`."""
+    first_id: int = 0
+    """The node's ID for root of its user namespace; 0 if it has none."""
 
     @property
     def image_ids(self) -> tuple[str, ...]:
@@ -123,6 +126,10 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     """The directory with its /etc/hosts, /etc/hostname and /etc/resolv.conf, once it has been started."""
     apparmor_profile: str = ""
     """The profile that the latest start applied."""
+
+    @property
+    def ids(self) -> IdRange:
+        return IdRange(self.created.first_id)
 
     def matches_request(self, config: pb.ContainerConfig) -> bool:
         return fingerprint(config) == self.created.request if self.created.request else config == self.config

@@ -160,9 +160,14 @@ def change(
     """Change the attributes and the propagation of a detached tree, or of all mounts in it. `id_map` is a descriptor of
     the user namespace for an id-mapped mount. Raises OSError.
     """
-    block = struct.pack("=4Q", add | (n.MOUNT_ATTR_IDMAP if id_map else 0), remove, propagation, id_map)
+    block = attribute_block(add=add, remove=remove, propagation=propagation, id_map=id_map)
     flags = n.AT_EMPTY_PATH | (n.AT_RECURSIVE if recursive else 0)
     syscall("mount_setattr", tree, b"", flags, block, len(block))
+
+
+def attribute_block(*, add: int = 0, remove: int = 0, propagation: int = 0, id_map: int = 0) -> bytes:
+    """Return a `struct mount_attr`."""
+    return struct.pack("=4Q", add | (n.MOUNT_ATTR_IDMAP if id_map else 0), remove, propagation, id_map)
 
 
 def mounts_below(directory: Path) -> list[Path]:

@@ -16,6 +16,7 @@ _X86_64 = {
     "setdomainname": 171, "personality": 135, "ioprio_set": 251, "sched_setattr": 314, "keyctl": 250,
     "inotify_init1": 294, "inotify_add_watch": 254, "inotify_rm_watch": 255, "fchmod": 91, "unlinkat": 263,
     "fchmodat": 268, "renameat2": 316, "memfd_create": 319, "ftruncate": 77, "utimensat": 280, "linkat": 265,
+    "setfsuid": 122, "setfsgid": 123,
 }  # fmt: skip
 _AARCH64 = {
     "read": 63, "write": 64, "close": 57, "rt_sigaction": 134, "ioctl": 29, "socket": 198, "execve": 221,
@@ -27,6 +28,7 @@ _AARCH64 = {
     "setdomainname": 162, "personality": 92, "ioprio_set": 30, "sched_setattr": 274, "keyctl": 219,
     "inotify_init1": 26, "inotify_add_watch": 27, "inotify_rm_watch": 28, "fchmod": 52, "unlinkat": 35,
     "fchmodat": 53, "renameat2": 276, "memfd_create": 279, "ftruncate": 46, "utimensat": 88, "linkat": 37,
+    "setfsuid": 151, "setfsgid": 152,
 }  # fmt: skip
 _EVERYWHERE = {
     "pidfd_send_signal": 424, "open_tree": 428, "move_mount": 429, "fsopen": 430, "fsconfig": 431, "fsmount": 432,
@@ -45,7 +47,10 @@ AT_SYMLINK_NOFOLLOW = 0x100
 AT_RECURSIVE = 0x8000
 
 CLONE_NEWTIME = 0x00000080
+CLONE_VM = 0x00000100
 CLONE_FS = 0x00000200
+CLONE_FILES = 0x00000400
+CLONE_VFORK = 0x00004000
 CLONE_NEWNS = 0x00020000
 CLONE_NEWCGROUP = 0x02000000
 CLONE_NEWUTS = 0x04000000
@@ -54,6 +59,7 @@ CLONE_NEWUSER = 0x10000000
 CLONE_NEWPID = 0x20000000
 CLONE_NEWNET = 0x40000000
 CLONE_INTO_CGROUP = 0x200000000
+WALL = 0x40000000
 
 IN_MODIFY = 0x00000002
 IN_Q_OVERFLOW = 0x00004000
@@ -97,6 +103,7 @@ FSCONFIG_SET_STRING = 1
 FSCONFIG_CMD_CREATE = 6
 
 MFD_CLOEXEC = 1
+TMPFS_MAGIC = 0x01021994
 
 RENAME_NOREPLACE = 1
 RENAME_EXCHANGE = 2
@@ -115,6 +122,9 @@ PR_CAPBSET_DROP = 24
 PR_SET_CHILD_SUBREAPER = 36
 PR_SET_NO_NEW_PRIVS = 38
 PR_SET_KEEPCAPS = 8
+PR_GET_SECUREBITS = 27
+PR_SET_SECUREBITS = 28
+SECBIT_NO_SETUID_FIXUP = 1 << 2
 LINUX_CAPABILITY_VERSION_3 = 0x20080522
 
 SECCOMP_SET_MODE_FILTER = 1

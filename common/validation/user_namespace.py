@@ -10,11 +10,11 @@ from pyswarm.common.problems import Problem
 from pyswarm.common.rules.windows import runs_only_on_windows
 from pyswarm.common.values.capability_names import DEFAULT_CAPABILITIES
 from pyswarm.common.values.units import whole_number
-from pyswarm.proto.model.confinement import AUTO, OF_THE_NODE, Confinement
+from pyswarm.proto.model.confinement import AUTO, OF_THE_NODE, USER_NAMESPACE_IDS, Confinement
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.spec import ContainerSpec, TaskSpec, containers_of, files_of
 
-_ID_MAX: Final = 65535
+_ID_MAX: Final = USER_NAMESPACE_IDS - 1
 _CAPABILITIES: Final = DEFAULT_CAPABILITIES | {"DAC_READ_SEARCH", "SYS_PTRACE"}
 """The two that are not default act on the container's own files and processes, so they keep their effect."""
 _REMEDY: Final = (

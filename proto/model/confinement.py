@@ -15,6 +15,8 @@ OF_CONTAINER: Final = "container:"
 
 AUTO: Final = "auto"
 """The value of `ContainerSpec.user_namespace` that asks for a user namespace, whose IDs the node chooses."""
+USER_NAMESPACE_IDS: Final = 65536
+"""How many user IDs, and how many group IDs, such a namespace has."""
 
 LAYER_LIMIT_MIN_BYTES: Final = 16 * 1024 * 1024
 

@@ -21,6 +21,7 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
+from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -51,6 +52,7 @@ class Effort(NamedTuple):
 FULL = Effort(rounds=120, slow_every=15, bursts=3, starts=60, crowds=(100, 500), listed=1000)
 QUICK = Effort(rounds=30, slow_every=0, bursts=1, starts=20, crowds=(50,), listed=100)
 WORKERS = 32
+LARGE_FILES, LARGE_LAYERS = 100_000, 20
 _LIMITS = types.Resources(memory_bytes=MEMORY_BYTES, nano_cpus=CPUS * 1_000_000_000, pids=PIDS)
 
 
@@ -288,6 +290,30 @@ async def starts(bench: Bench) -> dict[str, float]:
     return {"start_vs_runc": times.median("pyswarm") / times.median("runc")}
 
 
+async def isolation(bench: Bench) -> dict[str, float]:
+    """Time create and start with a user namespace, and with a layer limit, against a plain container."""
+    host, times = bench.ours.host, Times()
+    layers = [host.layer, *(bench.folder / f"large-{number}" for number in range(LARGE_LAYERS))]
+    for layer in layers[1:]:
+        layer.mkdir()
+        for number in range(LARGE_FILES // LARGE_LAYERS):
+            (layer / f"{layer.name}-{number}").touch()
+    images = {"small": "rootfs", "large": ":".join(map(str, ("layers", *layers)))}
+    kinds = {"plain": {}, "userns": {"user_namespace": "bench"}, "limit": {"layer_limit_bytes": 1 << 30}}
+    for _, size, kind in product(range(bench.effort.starts), images, kinds):
+        name, began = bench.ours.name(), time.perf_counter()
+        await host.start(name, *oci_peers.TRUE, image=images[size], limits=_LIMITS, **kinds[kind])
+        times.took(f"{size} {kind}", began)
+        await bench.ours.finish(name)
+    print(f"\ncreate and start: busybox, and {LARGE_FILES} more files in {LARGE_LAYERS} layers")
+    for key in times:
+        print(times.row(key, (f"{key.split()[0]} plain",)), flush=True)
+    return {
+        f"{kind}_vs_plain_{size}": times.median(f"{size} {kind}") / times.median(f"{size} plain")
+        for kind, size in product(("userns", "limit"), images)
+    }
+
+
 async def execs(bench: Bench) -> dict[str, float]:
     times = Times(await executions(bench.ours.host, bench.command_lines, bench.effort.starts))
     print("\ntrue executed in a running container")
@@ -328,7 +354,7 @@ async def lists(bench: Bench) -> dict[str, float]:
     }
 
 
-PARTS = {each.__name__: each for each in (lives, throughput, starts, execs, logs, crowds, lists)}
+PARTS = {each.__name__: each for each in (lives, throughput, starts, isolation, execs, logs, crowds, lists)}
 
 
 async def measure(effort: Effort, parts: Sequence[str], folder: Path) -> dict[str, float]:

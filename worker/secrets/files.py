@@ -30,6 +30,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.specs.in_place_directories import dynamic_directory, in_place_directories
 from pyswarm.common.specs.variable_expansion import check_variable_value
 from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.model.confinement import USER_NAMESPACE_IDS
 from pyswarm.proto.model.spec import (
     ContainerSpec,
     Mount,
@@ -156,7 +157,9 @@ class SecretFiles(PayloadStore):
         }
         contents = {name: self.render(spec, values, reference) for name, reference in references.items()}
         return publish(
-            directory, contents, lambda path: _write_atomically(path, contents[path.name], references[path.name])
+            directory,
+            contents,
+            lambda path: _write_atomically(path, contents[path.name], references[path.name], directory),
         )
 
     def remove(self, task_id: str) -> None:
@@ -173,7 +176,7 @@ class SecretFiles(PayloadStore):
     def _ensure_file(self, path: Path, reference: Reference, content_of: Callable[[Reference], bytes]) -> Mount:
         # An existing file is complete, because it was renamed into place.
         if not path.exists():
-            _write_atomically(path, content_of(reference), reference)
+            _write_atomically(path, content_of(reference), reference, path.parent)
         return _bind_mount(path, reference.path)
 
     async def _ready(self) -> None:
@@ -219,13 +222,16 @@ def _bind_mount(source: Path, target: str) -> Mount:
 def _replace_file(path: Path, content: bytes, reference: Reference) -> bool:
     if not path.exists() or path.read_bytes() == content:
         return False
-    _write_atomically(path, content, reference)
+    _write_atomically(path, content, reference, path.parent)
     return True
 
 
-def _write_atomically(path: Path, content: bytes, reference: Reference) -> None:
+def _write_atomically(path: Path, content: bytes, reference: Reference, directory: Path) -> None:
+    # The directory is root's, unless the runtime has given it to the root of a user namespace because the kernel cannot
+    # map the IDs of a tmpfs.
+    first_id = directory.stat().st_uid & ~(USER_NAMESPACE_IDS - 1)
     with open_atomic(path, sync=Sync.NONE, mode=0o600, temporary=path.with_name(f".{path.name}.new")) as file:
         file.write(content)
         # Set the owner first: changing it clears the set-id bits.
-        os.fchown(file.fileno(), int(reference.file.uid), int(reference.file.gid))
+        os.fchown(file.fileno(), first_id + int(reference.file.uid), first_id + int(reference.file.gid))
         os.fchmod(file.fileno(), reference.file.mode)

@@ -10,11 +10,11 @@ from tempfile import mkdtemp
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.image.layers.file_ops import opened_directory
-from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_attributes
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.agent_runtime.kernel.user_namespace import NODE_NAMESPACE, UserNamespace
 from pyswarm.common.dockerfile.patterns import walk
 
 IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
@@ -35,7 +35,9 @@ class Tree(NamedTuple):
     is_overlay: bool = False
 
 
-def overlay(layers: Sequence[str], scratch: Path, upper: Path | None = None) -> int:
+def overlay(
+    layers: Sequence[str], scratch: Path, upper: Path | None = None, *, namespace: UserNamespace = NODE_NAMESPACE
+) -> int:
     """Return a detached overlay, whose writes go to a new directory: `upper`, or one in `scratch`."""
     directory = Path(mkdtemp(dir=scratch))
     upper = upper or directory / "upper"
@@ -44,7 +46,7 @@ def overlay(layers: Sequence[str], scratch: Path, upper: Path | None = None) -> 
     top = os.stat(layers[-1])
     os.chown(upper, top.st_uid, top.st_gid)
     os.chmod(upper, stat.S_IMODE(top.st_mode) | 0o055)
-    return mounts.overlay(layers, upper, directory / "work", at=directory / "rootfs")
+    return namespace.overlay(layers, upper, directory / "work", at=directory / "rootfs")
 
 
 @contextmanager

@@ -11,6 +11,10 @@ def options_of(request: pb.BuildRequest, architecture: str) -> Options:
     """`architecture` is this node's. Raises InvalidArgument."""
     if request.network not in ("", "none", "host"):
         raise InvalidArgument(f"unsupported build network mode {request.network}", remedy="Use none or host.")
+    if request.user_namespace and (request.network == "host" or request.allows_host_network):
+        raise InvalidArgument(
+            "a build in a user namespace cannot use the host's network", remedy="Leave out one of the two."
+        )
     contexts = {name: context.address for name, context in request.named_contexts.items()}
     for name, address in contexts.items():
         if not name or not (

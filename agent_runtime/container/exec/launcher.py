@@ -18,6 +18,7 @@ from pyswarm.agent_runtime.bundle import runtime_spec, users
 from pyswarm.agent_runtime.bundle.compile_exec import ExecHandover, compile_exec
 from pyswarm.agent_runtime.bundle.drop_privileges import ProgramSteps, explain_failure
 from pyswarm.agent_runtime.bundle.runtime_spec import Capabilities, Process
+from pyswarm.agent_runtime.bundle.user_namespace import check_user
 from pyswarm.agent_runtime.container.exec.streams import ExecStreams
 from pyswarm.agent_runtime.container.prepare import Preparer, memory_file
 from pyswarm.agent_runtime.container.record import ContainerRecord
@@ -136,10 +137,11 @@ class ExecLauncher:
         process = _process(base, config, resolved_user, has_own_home=has_own_home)
         if config.tty and (devpts := terminals.devpts_of(root)) is not None:
             streams.move_terminal(close_later(devpts))
-        streams.chown(process.user.uid)
+        check_user(process.user, record.ids)
+        streams.chown(record.ids.to_node(process.user.uid))
         cgroup_files = self._preparer.cgroups.attach_files(record.id)
         granted = frozenset(spec.process.capabilities.bounding)  # a privileged exec also gets the container's filter
-        handover = ExecHandover(len(cgroup_files))
+        handover = ExecHandover(len(cgroup_files), has_user_namespace=bool(record.ids.first))
         program = compile_exec(process, handover, seccomp=self._preparer.filter_for(record.config, granted))
         clone_cgroup = self._preparer.cgroups.clone_target(record.id)
         calls = SyscallBatch()

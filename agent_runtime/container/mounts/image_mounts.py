@@ -29,6 +29,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.submounts import submount
 from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.agent_runtime.kernel.user_namespace import NODE_NAMESPACE, UserNamespace
 from pyswarm.agent_runtime.volume.ownership import apply_owner
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition
@@ -46,25 +47,33 @@ def image_mounts_of(record: ContainerRecord, host: HostInfo) -> dict[str, types.
     }
 
 
-def open_image_mount(record: ContainerRecord, requested: types.Mount, bind: Mount, *, owner: tuple[int, int]) -> int:
+def open_image_mount(
+    record: ContainerRecord,
+    requested: types.Mount,
+    bind: Mount,
+    *,
+    owner: tuple[int, int],
+    namespace: UserNamespace = NODE_NAMESPACE,
+) -> int:
     """Return the detached mount for `bind` of the spec. It stays writable until `finish_image_mounts`.
 
-    In a new writable mount, `owner` gets root's files. Raises FailedPrecondition, OSError.
+    In a new writable mount, `owner` of `namespace` gets root's files. Raises FailedPrecondition, OSError.
     """
     directory = Path(bind.source)
     with ExitStack() as cleanup:
-        root = image_overlay(record.created.mounted_images[requested.source].layers, directory)
+        root = image_overlay(record.created.mounted_images[requested.source].layers, directory, namespace)
         cleanup.callback(os.close, root)
         top = cleanup.enter_context(closing_descriptor(_open_subpath(root, requested)))
         subpath = rootfs_files.follow_links(root, f"/{requested.subpath}")
         if not path_exists(directory / SUBPATH_FILE):
             if requested.writable:
-                apply_owner(top, owner)
+                ids = namespace.ids
+                apply_owner(top, (ids.to_node(owner[0]), ids.to_node(owner[1])), former=ids.first)
             (directory / SUBPATH_FILE).write_bytes(os.fsencode(subpath))
         return submount(os.dup(root), subpath, directory / "root")
 
 
-def image_overlay(layers: Sequence[str], directory: Path) -> int:
+def image_overlay(layers: Sequence[str], directory: Path, namespace: UserNamespace = NODE_NAMESPACE) -> int:
     """Return a detached overlay of an image's layers, with its upper layer in `directory`. Raises OSError."""
     upper, work, root = directory / "upper", directory / "work", directory / "root"
     if not path_exists(root):
@@ -72,7 +81,7 @@ def image_overlay(layers: Sequence[str], directory: Path) -> int:
         upper.chmod(0o755)
         work.mkdir(exist_ok=True)
         root.mkdir()
-    return mounts.overlay(layers or (root,), upper, work, at=root, metacopy=True)
+    return namespace.overlay(layers or (root,), upper, work, at=root, metacopy=True)
 
 
 def finish_image_mounts(

@@ -35,6 +35,7 @@ from pyswarm.agent_runtime.image.layers.tar_split_writer import RecipeWriter
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2
+from pyswarm.agent_runtime.kernel.user_namespace import NODE_IDS, IdRange
 from pyswarm.common.tar_stream import TarReader, data_extents
 
 WHITEOUT = ".wh."
@@ -42,6 +43,7 @@ OPAQUE = ".wh..wh..opq"
 AUFS_METADATA = ".wh..wh."
 
 _PAX_XATTR = "SCHILY.xattr."
+_PAX_CAPABILITY = f"{_PAX_XATTR}security.capability"
 _SMALL_FILE_BYTES = 1 << 17
 _ENTRY_ERRNOS = (errno.ENAMETOOLONG, errno.ENOTDIR, errno.EISDIR, errno.EINVAL, errno.ELOOP, errno.EPERM, errno.EEXIST)
 """Errors that indicate an invalid archive entry rather than a disk failure."""
@@ -49,11 +51,13 @@ _ENTRY_ERRNOS = (errno.ENAMETOOLONG, errno.ENOTDIR, errno.EISDIR, errno.EINVAL, 
 
 class CopyOptions(NamedTuple):
     """Options for extracting plain files rather than a layer. With `replaces_kinds`, directories and non-directories
-    may replace each other. `owner` overrides the user and group in the archive.
+    may replace each other. `owner` overrides the user and group in the archive. `ids` are those of the container
+    whose mounts are written to.
     """
 
     replaces_kinds: bool = False
     owner: tuple[int, int] | None = None
+    ids: IdRange = NODE_IDS
 
 
 _DEFAULT_COPY_OPTIONS = CopyOptions()
@@ -285,8 +289,11 @@ class _FileWriter(_Writer):
             self._times[tuple(parts)] = _nanoseconds(entry)
         self._directories.reset()
         location = self._directories.locate(parts)
-        if self._copying.owner is not None:
-            entry.uid, entry.gid = self._copying.owner
+        ids = self._copying.ids
+        entry.uid, entry.gid = map(ids.to_node, self._copying.owner or (entry.uid, entry.gid))
+        if attribute := entry.pax_headers.get(_PAX_CAPABILITY):
+            converted = ids.capability_to_node(attribute.encode("utf-8", "surrogateescape"))
+            entry.pax_headers = {**entry.pax_headers, _PAX_CAPABILITY: converted.decode("utf-8", "surrogateescape")}
         if not (entry.isdir() and is_directory(location.parent, location.name)):
             _refuse_mount_point(location)
         if self._copying.replaces_kinds and entry.isdir() != is_directory(location.parent, location.name):

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator
 
 from pyswarm.agent_runtime.image.layers.safe_paths import DEPTH_MAX
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.user_namespace import NODE_IDS, IdRange
 from pyswarm.proto.errors import FailedPrecondition
 
 _READ_BYTES = 1 << 18
@@ -21,17 +22,19 @@ _KINDS = {
 }  # fmt: skip
 
 
-def pack(item: int, name: str, *, empty: Collection[int] = ()) -> Iterator[bytes]:
+def pack(item: int, name: str, *, empty: Collection[int] = (), ids: IdRange = NODE_IDS) -> Iterator[bytes]:
     """Yield a tar archive of the O_PATH descriptor `item` under `name`, in chunks of any size.
 
-    Directories on the devices in `empty` are packed without their contents. Raises OSError, FailedPrecondition.
+    Directories on the devices in `empty` are packed without their contents. `ids` are those of the container whose
+    mounts these are. Raises OSError, FailedPrecondition.
     """
-    yield from _Packer(empty).pack(item, name, 0)
+    yield from _Packer(empty, ids).pack(item, name, 0)
     yield bytes(2 * tarfile.BLOCKSIZE)
 
 
 class _Packer:
-    def __init__(self, empty: Collection[int]) -> None:
+    def __init__(self, empty: Collection[int], ids: IdRange) -> None:
+        self._ids = ids
         self._skipped_devices = empty
         self._first_names: dict[tuple[int, int], str] = {}
         """The first name of each file that has several hard links."""
@@ -43,12 +46,13 @@ class _Packer:
         if stat.S_ISSOCK(status.st_mode):
             return  # tar cannot hold sockets
         entry = tar_entry(item, status, name)
+        entry.uid, entry.gid = self._ids.to_container(entry.uid), self._ids.to_container(entry.gid)
         if stat.S_ISREG(status.st_mode) and status.st_nlink > 1:
             first = self._first_names.setdefault((status.st_dev, status.st_ino), name)
             if first != name:
                 entry.type, entry.linkname, entry.size = tarfile.LNKTYPE, first, 0
         if entry.type == tarfile.REGTYPE:
-            yield from _regular(item, entry)
+            yield from _regular(item, entry, self._ids)
             return
         yield _header(entry)
         if stat.S_ISDIR(status.st_mode) and status.st_dev not in self._skipped_devices:
@@ -83,10 +87,10 @@ def tar_entry(item: int, status: os.stat_result, name: str) -> tarfile.TarInfo:
     return entry
 
 
-def _regular(item: int, entry: tarfile.TarInfo) -> Iterator[bytes]:
+def _regular(item: int, entry: tarfile.TarInfo, ids: IdRange) -> Iterator[bytes]:
     with closing_descriptor(os.open(f"/proc/self/fd/{item}", os.O_RDONLY | os.O_CLOEXEC)) as file:
         if _CAPABILITY in os.listxattr(file):
-            value = os.getxattr(file, _CAPABILITY).decode("utf-8", "surrogateescape")
+            value = ids.capability_to_container(os.getxattr(file, _CAPABILITY)).decode("utf-8", "surrogateescape")
             entry.pax_headers = {f"SCHILY.xattr.{_CAPABILITY}": value}
         yield _header(entry)
         remaining = entry.size

@@ -171,6 +171,34 @@ END
     assert rebuilt.log_text.split()[:5] == ["tool", "file", "again", "more", "other"]
 
 
+async def test_a_build_in_a_user_namespace_makes_the_same_layers(node: BuildHost) -> None:
+    text = """FROM base AS tools
+RUN mkdir /t && echo tool >/t/x && chown web /t/x && chmod 600 /t/x
+FROM base
+RUN --mount=from=tools,source=/t,target=/t --mount=target=/rw,rw --mount=type=cache,target=/owned,uid=6 \\
+    --mount=type=secret,id=key,uid=5 --mount=type=tmpfs,target=/memory <<END
+#!/bin/sh -e
+head -c 32 /proc/self/uid_map; echo; stat -c %u /t/x /rw/f /owned /run/secrets/key /memory
+cat /t/x /run/secrets/key >/copied; chown web:logs /copied; chmod u+s /copied
+touch /rw/new /owned/new /memory/new; rm /bin/vi; rm -r /home; mkdir /home; echo >>/etc/group
+END
+"""
+
+    async def build(**options) -> tuple[list[str], dict[str, tuple]]:
+        built = await node.build(text, {"f": ""}, Offered(secrets={"key": b"k"}), no_cache=True, **options)
+        layer = (await layers_of(node, built.result.image_id))[-1]
+        return built.log_text.split(), {name: (e.uid, e.gid, e.mode, e.size) for name, e in layer.items()}
+
+    (plain_log, plain), (mapped_log, mapped) = await build(), await build(user_namespace=True)
+    assert plain_log[1] == "0"
+    assert int(mapped_log[1]) > 1 << 30
+    assert mapped_log[3:] == plain_log[3:] == ["1000", "0", "6", "5", "0"]
+    assert mapped == plain
+    assert mapped["copied"] == (1000, 2000, 0o4644, 6)
+    with pytest.raises(InvalidArgument, match="cannot use the host's network"):
+        await build(user_namespace=True, network="host")
+
+
 async def test_a_cache_mount_seeded_from_a_stage_is_reset_when_its_files_change(node: BuildHost) -> None:
     text = "FROM scratch AS seed\nCOPY f /\nFROM base\nRUN --mount=type=cache,target=/seeded,from=seed cat /seeded/f"
     assert [(await node.build(text, {"f": word})).log_text for word in ("one", "two")] == ["one", "two"]
