@@ -8,7 +8,10 @@ changes, image peers, volume jobs, usage samples and relayed streams. The connec
 import asyncio
 import signal
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
+
+from msgspec.structs import replace
 
 from pyswarm.common import log as logging
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -19,12 +22,14 @@ from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.rpc.client import ManagerPool, open_unix_channel
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.common.rules.agent_features import with_runtime_support
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
+from pyswarm.proto.v1.runtime_pb2 import RuntimeVersion
 from pyswarm.proto.v1.usage_pb2 import RestartingContainer
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.describe import declared_node_of, describe_node
@@ -56,6 +61,8 @@ log = logging.get_logger(__name__)
 
 LEAVE_GROUP_SECONDS = 15.0
 """How long a leaving manager tries to get removed from the Raft group."""
+_RUNTIME_WAIT_SECONDS = 0.5
+"""How long the first session waits for the runtime's features. If they come later, the session is opened again."""
 
 
 async def create_member(
@@ -103,6 +110,8 @@ class NativeMember:
         declared = declared_node_of(settings, paths.root)
         self._declared = declared._replace(engine_labels={**dict(node.labels), **declared.engine_labels})
         self._data_path = data_path
+        self._runtime, self._runtime_version = runtime, RuntimeVersion()
+        self._is_description_stale = asyncio.Event()
         self._role = NodeRole(
             RoleState(Role.MANAGER if node.is_manager else Role.WORKER, node.promotions),
             apply=self._apply_role,
@@ -147,7 +156,7 @@ class NativeMember:
         probes = NodeProbes(
             paths,
             cgroup_parent=settings.cgroup_parent,
-            ping_runtime=runtime.version,
+            ping_runtime=self._read_runtime_version,
             network_conditions=network.conditions,
         )
         self._monitor = ConditionMonitor(probes.all())
@@ -189,6 +198,8 @@ class NativeMember:
     async def run(self) -> None:
         """Run until cancelled."""
         try:
+            with suppress(SwarmError, TimeoutError):  # the condition monitor asks again, and reports a failure
+                await asyncio.wait_for(self._read_runtime_version(wait_for_ready=True), _RUNTIME_WAIT_SECONDS)
             async with asyncio.TaskGroup() as group:
                 floating = self._floating.run(
                     hook=self._declared.settings.floating_address_hook,
@@ -203,6 +214,7 @@ class NativeMember:
                 group.create_task(self._monitor.run(), name="conditions")
                 group.create_task(self._usage.run(), name="usage")
                 group.create_task(self._follow_late_address(), name="late-address")
+                group.create_task(self._follow_runtime_features(), name="runtime-features")
                 group.create_task(self._reboots.run(self._member.send_description), name="reboots")
                 exits = report_exits(self._journal, self._reporter, self._paths.containers, self._monitor.conditions)
                 group.create_task(exits, name="report-exits")
@@ -237,9 +249,27 @@ class NativeMember:
         await until_assigned(self._node.data_path_addr or self._node.advertise_addr)
         self._check_data_path()
 
+    async def _read_runtime_version(self, *, wait_for_ready: bool | None = None) -> None:
+        old, new = self._runtime_version, await self._runtime.version(wait_for_ready=wait_for_ready)
+        self._runtime_version = new
+        if (old.features, old.lacks) != (new.features, new.lacks):
+            self._is_description_stale.set()
+
+    async def _follow_runtime_features(self) -> None:
+        """Describe the node again if its runtime has started late, or was replaced."""
+        while True:
+            await self._is_description_stale.wait()
+            await self._member.connected()
+            if self._is_description_stale.is_set():
+                self._is_description_stale.clear()
+                await self._member.send_description()
+
     def _describe(self) -> NodeDescription:
         """Describe the node for a new session."""
-        return self._reboots.describe(self._describe_with(self._check_data_path()))
+        self._is_description_stale.clear()
+        description, runtime = self._describe_with(self._check_data_path()), self._runtime_version
+        features = with_runtime_support(description.features, runtime.features, runtime.lacks)
+        return self._reboots.describe(replace(description, features=features))
 
     def _check_data_path(self) -> DataPath:
         """Return the current data path. If its address or MTU has changed, restart to rebuild the tunnels."""

@@ -4,9 +4,10 @@ A feature that a task needs because a field is set is declared with that field (
 adds those that depend on a value. Exclusive mounts have their own filter; see mount_claims.py.
 """
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Collection, Sequence
+from typing import Final, NamedTuple
 
+from pyswarm.common.rules.kernel_support import LAYER_LIMITS, USER_NAMESPACES
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.windows import has_windows_paths
 from pyswarm.common.specs.in_place_directories import dynamic_directory, has_mounts_in_place
@@ -15,6 +16,7 @@ from pyswarm.common.template.actions import actions_in
 from pyswarm.common.template.placeholders import has_placeholder, is_template
 from pyswarm.common.template.spec_texts import container_texts
 from pyswarm.common.values.ports import is_chosen_by_node
+from pyswarm.proto.model.confinement import AUTO
 from pyswarm.proto.model.fields import name_finder
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Node, Revision
@@ -105,6 +107,43 @@ _KERNEL_DOMAIN_LENGTH_MAX: Final = 64
 _NEW_PROBES: Final = frozenset({"HTTPS", "GRPC"})
 
 
+class MachineRequirement(NamedTuple):
+    """What a task feature needs of the machine. A node without that announces "no-FEATURE": no upgrade would help."""
+
+    runtime_feature: str
+    cause: str
+    remedy: str
+
+
+MACHINE_REQUIREMENTS: Final = {
+    USER_NAMESPACES: MachineRequirement(
+        "user_namespace",
+        "user namespaces need Linux 5.19 and must not be turned off",
+        "Boot Linux 5.19 or later, check that the sysctl user.max_user_namespaces is not 0, and restart pyswarmd.",
+    ),
+    LAYER_LIMITS: MachineRequirement(
+        "layer_limit_bytes",
+        "layer limits need loop devices and mkfs.ext4",
+        "Install e2fsprogs, run `modprobe loop`, and restart pyswarmd.",
+    ),
+}
+
+
+def with_runtime_support(
+    features: Sequence[str], runtime_features: Collection[str], lacks: Collection[str]
+) -> tuple[str, ...]:
+    """Return an agent's features without those that its runtime cannot provide, according to its `RuntimeVersion`."""
+    unknown = {name for name, needs in MACHINE_REQUIREMENTS.items() if needs.runtime_feature not in runtime_features}
+    unmet = MACHINE_REQUIREMENTS.keys() & lacks
+    return tuple(f"no-{feature}" if feature in unmet else feature for feature in features if feature not in unknown)
+
+
+def unmet_requirements(node: Node, missing: Sequence[str]) -> list[MachineRequirement]:
+    """Return the reasons for those of the `missing` features that the node's machine rules out."""
+    features = node.description.features
+    return [needs for name, needs in MACHINE_REQUIREMENTS.items() if name in missing and f"no-{name}" in features]
+
+
 def older_agents(nodes: Sequence[Node]) -> tuple[str, ...]:
     """Return the names of the nodes whose agents are too old to report vanished volumes or unserved ports."""
     if not any(node.description.features for node in nodes):
@@ -131,6 +170,8 @@ def template_features(task: TaskSpec) -> tuple[str, ...]:
     """Return the features that a task template needs. The scheduler calls this for each task, hence the plain loops."""
     used = _fields_with_features(task)
     features = [_FEATURE_OF[name] for name in used] if used else []
+    if used and task.container_spec.user_namespace != AUTO:
+        features = [feature for feature in features if feature != USER_NAMESPACES]
     for container in containers_of(task):
         _add_container_features(container, features)
     if len(task.container_spec.domainname) > _KERNEL_DOMAIN_LENGTH_MAX:

@@ -40,8 +40,8 @@ class RuntimeClient:
     async def close(self) -> None:
         await self.channel.close(None)
 
-    async def version(self) -> pb.RuntimeVersion:
-        return await self.stub.GetVersion(pb.GetVersionRequest())
+    async def version(self, *, wait_for_ready: bool | None = None) -> pb.RuntimeVersion:
+        return await self.stub.GetVersion(pb.GetVersionRequest(), wait_for_ready=wait_for_ready)
 
     async def pull(self, reference: str, login: Login = ANONYMOUS) -> AsyncIterator[pb.PullProgress]:
         request = pb.PullImageRequest(reference=reference, login=to_message(login, pb.RegistryLogin))

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, required_features
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, required_features, unmet_requirements
 from pyswarm.common.rules.constraints import matches
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY, is_silent
@@ -198,6 +198,8 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node) -> str:
         return _platform_remedy(revision, node)
     if verdict.filter == FEATURES and CLUSTER_VOLUMES in verdict.refusal:
         return f"Node {name} cannot have cluster volumes. {INSTALL_REMEDY}"
+    if verdict.filter == FEATURES and (unmet := unmet_requirements(node, required_features(revision))):
+        return " ".join(f"Node {name} cannot run it: {item.cause}. {item.remedy}" for item in unmet)
     if verdict.filter == FEATURES:
         return _features_remedy(verdict.refusal, name)
     if verdict.filter == NAMES[NETWORKS[0]]:

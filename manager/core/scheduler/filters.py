@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, unmet_requirements
 from pyswarm.common.rules.platforms import admits_platform
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.specs.privileges import denial_reason, denied_privileges, task_privileges
@@ -111,6 +111,8 @@ def _features_refusal(info: NodeInfo, revision: Revision) -> str:
     missing = features_lacking(info, revision)
     if CLUSTER_VOLUMES in missing and not info.node.description.runtime:
         return NO_POOL
+    if unmet := unmet_requirements(info.node, missing):
+        return unmet[0].cause
     return AGENT_VERSION[0] if is_fixed_by_upgrade(info.node, missing) else f"no support for {', '.join(missing)}"
 
 

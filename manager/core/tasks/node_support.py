@@ -8,7 +8,7 @@ from collections.abc import Container
 from functools import cached_property
 from typing import Final
 
-from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, WINDOWS_FEATURES, required_features
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, WINDOWS_FEATURES, required_features, unmet_requirements
 from pyswarm.common.rules.engine_features import basic_features
 from pyswarm.common.rules.platforms import admits_platform
 from pyswarm.manager.core.tasks.network_support import network_requirement, why_unsupported
@@ -43,7 +43,9 @@ def missing_features(node: Node, revision: Revision, cluster_images: Container[s
 
 
 def is_fixed_by_upgrade(node: Node, missing: list[str]) -> bool:
-    return not node.description.runtime and WINDOWS_FEATURES.isdisjoint(missing) and CLUSTER_VOLUMES not in missing
+    if node.description.runtime or unmet_requirements(node, missing):
+        return False
+    return WINDOWS_FEATURES.isdisjoint(missing) and CLUSTER_VOLUMES not in missing
 
 
 class NodeSupport:

@@ -7,7 +7,14 @@ from lib.builders import a_cluster, a_node, a_port, a_revision, a_service, a_tas
 from lib.features import create_service, update_service
 from msgspec.structs import replace
 
-from pyswarm.common.rules.agent_features import FREE_HOST_PORTS, SPEC_TEMPLATES, TASK_FEATURES, required_features
+from pyswarm.common.rules.agent_features import (
+    FREE_HOST_PORTS,
+    SPEC_TEMPLATES,
+    TASK_FEATURES,
+    required_features,
+    with_runtime_support,
+)
+from pyswarm.common.rules.runtime_features import RUNTIME_FEATURES
 from pyswarm.manager.api.explain.verdicts import node_groups, remedies
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.formats import NotUpgradedYet
@@ -82,6 +89,7 @@ CONTAINER_FEATURES = [
     (ContainerSpec(mounts=(Mount(MountType.VOLUME, "data", "/d", subpath="a", create_subpath=True),)), "task-volumes"),
     (ContainerSpec(secrets=(SecretReference("id", "password", variable="PASSWORD"),)), "container-variables"),
     (ContainerSpec(secrets=(IN_PLACE,), mounts=(Mount(MountType.VOLUME, "data", "/run/secrets/d"),)), "task-volumes"),
+    (ContainerSpec(layer_limit_bytes=1 << 30), "layer-limits"),
     (ContainerSpec(expand_variables=True), "container-variables"),
     (ContainerSpec(run_as_non_root=True), "run-as-non-root"),
     (ContainerSpec(healthcheck=HealthConfig(("HTTPS", "443/"))), "extended-probes"),
@@ -110,6 +118,8 @@ def test_any_container_of_a_task_may_need_a_feature(container: ContainerSpec, fe
     ("template", "features"),
     [
         (TaskSpec(ContainerSpec(domainname="a" * 65)), {"task-names"}),
+        (TaskSpec(ContainerSpec(user_namespace="auto")), {"user-namespaces"}),
+        (TaskSpec(ContainerSpec(user_namespace="host")), set()),
         (TaskSpec(fs_group="0"), {"task-volumes"}),
         (TaskSpec(main_container="app"), {"companions"}),
         (TaskSpec(networks=(NetworkReference("n", ready_aliases=("db",)),)), {"task-names"}),
@@ -133,6 +143,29 @@ def test_a_task_that_is_tied_to_an_older_node_waits_there() -> None:
     (change,) = schedule(snapshot, snapshot.tasks(), now=1.0).changes
     assert change.object.state is TaskState.PENDING
     assert "agent too old" in change.object.status.err
+
+
+@pytest.mark.parametrize(
+    ("runtime_features", "lacks", "cause", "remedy"),
+    [
+        (RUNTIME_FEATURES, ["swap"], "", ""),
+        (RUNTIME_FEATURES, ["user-namespaces"], "need Linux 5.19", "user.max_user_namespaces"),
+        (RUNTIME_FEATURES, ["layer-limits"], "need loop devices and mkfs.ext4", "Install e2fsprogs"),
+        ((), [], "agent too old", "restart its pyswarmd"),
+    ],
+)
+def test_a_task_waits_for_a_runtime_and_a_machine_that_can_isolate_it(
+    runtime_features: tuple[str, ...], lacks: list[str], cause: str, remedy: str
+) -> None:
+    features = with_runtime_support(TASK_FEATURES, runtime_features, lacks)
+    node = replace(OLD, description=replace(OLD.description, features=features))
+    service = a_service("web", container=ContainerSpec(user_namespace="auto", layer_limit_bytes=1 << 30))
+    revision = a_revision(service)
+    snapshot = Snapshot.of(node, service, revision, a_task("t", service=service, state=TaskState.PENDING))
+    (change,) = schedule(snapshot, snapshot.tasks(), now=1.0).changes
+    assert (change.object.state is TaskState.PENDING) == bool(cause)
+    assert cause in change.object.status.err
+    assert remedy in " ".join(remedies(snapshot, revision, node_groups(snapshot, revision)))
 
 
 def test_a_new_placeholder_is_refused_until_the_managers_are_upgraded() -> None:
