@@ -57,7 +57,7 @@ def hostname_of(container_id: str, spec: StandaloneSpec, *, node_hostname: str, 
     return container.hostname or owner_hostname or container_id[:12]
 
 
-def runtime_config(spec: StandaloneSpec, hostname: str) -> pb.ContainerConfig:
+def runtime_config(spec: StandaloneSpec, hostname: str, *, id_range: str) -> pb.ContainerConfig:
     """Return the configuration common to all runs; the network and `hosts_of` are passed at each start."""
     container = spec.container_spec
     uses_host_uts = (container.confinement or Confinement()).uts_namespace == OF_THE_NODE
@@ -72,6 +72,7 @@ def runtime_config(spec: StandaloneSpec, hostname: str) -> pb.ContainerConfig:
     )
     return config_from_spec(
         effective,
+        id_range=id_range,
         name=spec.name,
         restartable=True,
         volatile=spec.auto_remove,

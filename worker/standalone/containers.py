@@ -34,7 +34,7 @@ from pyswarm.worker.standalone.lifecycle import Phase
 from pyswarm.worker.standalone.names import generate_name, normalize_name
 from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
 from pyswarm.worker.standalone.runtime_watch import observed_state_of, refresh
-from pyswarm.worker.standalone.shared_containers import resolve_shared, shares_anything
+from pyswarm.worker.standalone.shared_containers import resolve_shared, shared_id_range, shares_anything
 from pyswarm.worker.standalone.table import Entry, Table, not_found
 from pyswarm.worker.standalone.validation import validate
 
@@ -64,12 +64,15 @@ class Containers:
         validate(requested)
         await _check_sources(requested, self._paths)
         await self._check_mounted_images(requested)
-        spec, owner_hostname = await self._networks.check(requested), ""
+        spec, owner_hostname, id_range = await self._networks.check(requested), "", ""
         if shares_anything(spec):
             response = await self._runtime.stub.ListContainers(
                 pb.ListContainersRequest(), timeout=CREATE_SECONDS, wait_for_ready=True
             )
             spec, owner_hostname = resolve_shared(spec, response.containers)
+            id_range = shared_id_range(spec, response.containers)
+        if spec.container_spec.user_namespace:
+            validate(spec)  # resolving an ID or another container may have led to the host's network
         if (owner := self._table.by_name.get(name)) is not None and owner.state.phase is Phase.REMOVING:
             async with owner.lock:  # its destroy event precedes the release of its name
                 await self._reconcile_before_request(owner)
@@ -78,7 +81,10 @@ class Containers:
             container_id, spec, node_hostname=socket.gethostname(), owner_hostname=owner_hostname
         )
         spec = replace(spec, name=name or generate_name(container_id, self._table.by_name))
-        request = pb.CreateContainerRequest(id=container_id, config=config.runtime_config(spec, hostname))
+        id_range = id_range or f"container:{container_id}"
+        request = pb.CreateContainerRequest(
+            id=container_id, config=config.runtime_config(spec, hostname, id_range=id_range)
+        )
         map_docker_paths(request.config, self._paths)
         entry = self._table.add(ContainerRecord(container_id, hostname, spec))
         self.has_any.set()

@@ -9,6 +9,7 @@ from pyswarm.common.rules.container_references import container_candidate
 from pyswarm.common.rules.reference_resolution import resolve
 from pyswarm.common.values.container_name import is_standalone_config
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.confinement import AUTO, OF_CONTAINER, Confinement
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.standalone import StandaloneSpec
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -41,6 +42,24 @@ def resolve_shared(spec: StandaloneSpec, containers: Sequence[pb.Container]) -> 
         # The node's network keeps no record of a task that is on the host network.
         spec = replace(spec, endpoints=(replace(spec.endpoints[0], network=HOST),))
     return spec, owner.hostname
+
+
+def shared_id_range(spec: StandaloneSpec, containers: Sequence[pb.Container]) -> str:
+    """Return the ID range of the containers whose namespaces a resolved spec joins, if any. Raises InvalidArgument.
+
+    Across ranges, processes could neither signal each other nor open each other's shared memory.
+    """
+    confinement = spec.container_spec.confinement or Confinement()
+    ranges = {OF_CONTAINER + container.id: container.config.user_namespace for container in containers}
+    joined = {ranges[mode] for mode in (confinement.pid_namespace, confinement.ipc_namespace) if mode in ranges}
+    subject = "cannot join the PID or IPC namespace of"
+    if len(joined) > 1:
+        raise InvalidArgument(f"{subject} two containers with different user namespaces", remedy="Join only one.")
+    if joined == {""} and spec.container_spec.user_namespace == AUTO:
+        raise InvalidArgument(f"{subject} a container without a user namespace", remedy="Remove --userns auto.")
+    if any(joined) and spec.container_spec.user_namespace != AUTO:
+        raise InvalidArgument(f"{subject} a container with a user namespace", remedy="Add --userns auto to share it.")
+    return joined.pop() if joined else ranges.get(OF_CONTAINER + config.network_owner(spec), "")
 
 
 def joinable_sandboxes(network: Networks) -> list[Sandbox]:

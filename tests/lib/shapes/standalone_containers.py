@@ -43,7 +43,7 @@ def _rich(size: int) -> StandaloneSpec:
 
 def _record(id: str, spec: StandaloneSpec, declared: int = 0) -> ContainerRecord:
     image = {"Volumes": {f"/declared/{n}": {} for n in range(declared)}}
-    return ContainerRecord(id, config.runtime_config(spec, id), Created(0.0, "sha256:0", (), image))
+    return ContainerRecord(id, config.runtime_config(spec, id, id_range=""), Created(0.0, "sha256:0", (), image))
 
 
 def _settled(record: ContainerRecord, other: ContainerRecord) -> ContainerRecord:
@@ -61,7 +61,7 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     spec = replace(_rich(size), volumes_from=tuple(f"c{n}:ro" for n in range(size)))
     return lambda: (
-        config.runtime_config(config.with_ids(spec, str), "web"),
+        config.runtime_config(config.with_ids(spec, str), "web", id_range=""),
         config.hosts_of(spec, "web", address="10.0.0.2", gateway="10.0.0.1"),
     )
 

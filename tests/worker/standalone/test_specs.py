@@ -51,11 +51,13 @@ def test_options_that_docker_allows_for_containers_but_not_for_tasks_are_accepte
     off = HealthConfig(test=("NONE",), retries=3)
     spec = a_spec(container={"env": ("F={{.Json}}", "UNSET"), "stop_grace_period_seconds": -1, "healthcheck": off})
     validate(spec)
-    assert runtime_config(spec, "h").env == ["F={{.Json}}", "UNSET"]
+    assert runtime_config(spec, "h", id_range="").env == ["F={{.Json}}", "UNSET"]
 
 
 def test_the_task_label_is_stripped_from_a_standalone_container():
-    assert runtime_config(a_spec(container={"labels": {"pyswarm.task": "t", "a": "b"}}), "h").labels == {"a": "b"}
+    assert runtime_config(a_spec(container={"labels": {"pyswarm.task": "t", "a": "b"}}), "h", id_range="").labels == {
+        "a": "b"
+    }
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from pyswarm.common.values.container_name import CONTAINER_LABEL
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.networks import HOST
-from pyswarm.proto.model.objects import NodeDescription
+from pyswarm.proto.model.objects import STACK_LABEL, NodeDescription
 from pyswarm.proto.model.resources import GenericResource
 from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Mount, container_names
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -65,8 +65,11 @@ def container_config(
     )
     one_off = accepted.spec.one_off
     is_attached = one_off is not None and one_off.is_attached and member.companion is None
+    # The managers let an operator set this label only to a stack in the operator's scope.
+    stack = accepted.spec.container_spec.labels.get(STACK_LABEL)
     return config_from_spec(
         effective,
+        id_range=f"stack:{stack}" if stack else f"service:{task.service_id}",
         limits=to_message(member.limits, types_pb2.Resources),
         network_namespace=joined.namespace,
         machines_resolver=joined.gateway,

@@ -87,5 +87,6 @@ def _with_task_settings(companion: ContainerSpec, main: ContainerSpec) -> Contai
         dns_options=main.dns_options,
         extra_hosts=main.extra_hosts,
         sysctls=main.sysctls,
+        user_namespace=main.user_namespace,
         stop_grace_period_seconds=main.stop_grace_period_seconds,
     )

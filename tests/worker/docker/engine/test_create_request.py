@@ -57,6 +57,8 @@ EXAMPLES: dict[type, dict[str, Any]] = {
         "extra_hosts": ("db:192.0.2.1",),
         "ulimits": (Ulimit("nofile", 1, 2),),
         "oom_score_adj": 5,
+        "user_namespace": "auto",
+        "layer_limit_bytes": 1 << 30,
         "isolation": "hyperv",
         "credential_spec": "file:web.json",
     },
