@@ -17,6 +17,7 @@ from pyswarm.cli.client.older_managers import (
     explaining_unknown_fields,
     explaining_unknown_stack_fields,
     requiring_upgraded_managers,
+    send_services,
 )
 from pyswarm.cli.records import ServiceRow, StackChange, StackDeploy, StackResult, TaskList, row_with_status
 from pyswarm.cli.settings import Settings
@@ -424,7 +425,7 @@ async def _send_deploy(call: Callable[..., Awaitable[T]], deploy: StackDeploy) -
     with explaining_unknown_stack_fields(deploy.name):
         while True:
             try:
-                return await call(request, timeout=CALL_TIMEOUT_SECONDS)
+                return await send_services(call, request, timeout=CALL_TIMEOUT_SECONDS)
             except (FailedPrecondition, InvalidArgument) as error:
                 if error.reason == Reason.UNKNOWN_FIELD and request.joined_names:
                     request.ClearField("joined_names")  # older managers do not check them

@@ -1,8 +1,8 @@
 """Explain that a manager lacks a method or a field because it has not been upgraded."""
 
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, PermissionDenied, Reason
 
@@ -17,6 +17,19 @@ async def none_if_unknown(call: Awaitable[T]) -> T | None:
         if error.reason != Reason.UNKNOWN_METHOD:
             raise
         return None
+
+
+async def send_services(call: Callable[..., Awaitable[T]], request: Any, *, timeout: float) -> T:
+    """Send a request that has `services`. An older manager gets them without `userns_mode: host`, which it implies."""
+    try:
+        return await call(request, timeout=timeout)
+    except InvalidArgument as error:
+        from pyswarm.common.specs.newer_fields import clear_userns_host
+
+        is_older = error.reason == Reason.UNKNOWN_FIELD
+        if not (is_older and sum(clear_userns_host(spec.task_template) for spec in request.services)):
+            raise
+    return await call(request, timeout=timeout)
 
 
 @contextmanager

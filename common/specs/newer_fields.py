@@ -5,7 +5,8 @@ when it does so: the service would lose its sidecars, and a secret in a variable
 removes all newer fields is therefore refused, unless the request sets `removes_newer_fields`.
 
 The third release knows routes but not their options, and would open a protected site. That has a flag of its own.
-The fourth does not know `inherit`, so a route stops inheriting only by saying so.
+The fourth does not know `inherit`, so a route stops inheriting only by saying so. Its Docker API drops the fields of
+format 5, such as the user namespace, so these are also checked by themselves.
 """
 
 from typing import Final
@@ -14,28 +15,31 @@ from msgspec.structs import replace
 
 from pyswarm.common.values.routes import format_address, route_key
 from pyswarm.proto.errors import FailedPrecondition, Reason
+from pyswarm.proto.model.confinement import OF_THE_NODE
 from pyswarm.proto.model.fields import names_used
 from pyswarm.proto.model.routes import NO_OPTIONS
 from pyswarm.proto.model.spec import Companion, ServiceSpec, spec_fields
 from pyswarm.proto.model.states import MountType
+from pyswarm.proto.v1 import types_pb2
 
 _LABELS: Final = {
     name: field.label or name.partition(".")[2]
     for name, field in spec_fields().items()
     if field.since >= 3 and field.guarded
 }
+_SINCE_FORMAT_5: Final = frozenset(name for name in _LABELS if spec_fields()[name].since >= 5)
 
 
 def removes_newer_fields(stored: ServiceSpec, updated: ServiceSpec) -> bool:
-    return bool(_newer_fields(stored)) and not _newer_fields(updated)
+    return bool(_removed_fields(stored, updated))
 
 
 def check_keeps_newer_fields(stored: ServiceSpec, updated: ServiceSpec) -> None:
     """Raise FailedPrecondition for an update that looks like an older client's."""
-    if removes_newer_fields(stored, updated):
+    if removed := _removed_fields(stored, updated):
         raise FailedPrecondition(
             f"this update would remove settings of service {stored.name} that the client may not know: "
-            f"{', '.join(_newer_fields(stored))}",
+            f"{', '.join(removed)}",
             remedy="Upgrade the client. To remove them on purpose, set `removes_newer_fields` in the API request.",
         )
 
@@ -75,6 +79,27 @@ def check_keeps_inheritance(stored: ServiceSpec, updated: ServiceSpec) -> None:
 def has_stripped_task_volume(updated: ServiceSpec) -> bool:
     """Whether an older client has turned a task volume into a tmpfs with a source, which validation refuses."""
     return any(mount.type is MountType.TMPFS and mount.source for mount in updated.task_template.container_spec.mounts)
+
+
+def clear_userns_host(task: types_pb2.TaskSpec) -> bool:
+    """Remove `userns_mode: host`, which only opts out of a default, and return whether the message had it.
+
+    Managers and agents up to 0.4.0 would refuse the field.
+    """
+    containers = (task.container_spec, *(companion.container_spec for companion in task.companions))
+    opted_out = [container for container in containers if container.user_namespace == OF_THE_NODE]
+    for container in opted_out:
+        container.ClearField("user_namespace")
+    return bool(opted_out)
+
+
+def _removed_fields(stored: ServiceSpec, updated: ServiceSpec) -> list[str]:
+    """Return the fields that the update removes, if they are all that some earlier release does not know."""
+    if (newer := _newer_fields(stored)) and not _newer_fields(updated):
+        return newer
+    if (newest := names_used(stored, _SINCE_FORMAT_5)) and not names_used(updated, _SINCE_FORMAT_5):
+        return [_LABELS[name] for name in dict.fromkeys(newest)]
+    return []
 
 
 def _newer_fields(spec: ServiceSpec) -> list[str]:

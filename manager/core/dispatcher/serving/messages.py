@@ -11,6 +11,7 @@ from google.protobuf.message import Message
 from msgspec import Struct
 
 from pyswarm.common.specs.image_mounts import merges_of
+from pyswarm.common.specs.newer_fields import clear_userns_host
 from pyswarm.common.template.placeholders import with_newer_field_checks
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask, AssignmentDiff
@@ -81,6 +82,7 @@ class EncodedSpecs:
                 if merges_of(revision.task_template)
                 else 0.0,
             )
+            clear_userns_host(encoded.spec)
         return encoded
 
 
