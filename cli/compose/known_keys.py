@@ -51,7 +51,7 @@ _CONTAINER_KEYS = frozenset(
     | {"cap_add", "cap_drop", "security_opt", "privileged", "devices", "device_cgroup_rules", "gpus"}
     | {"ipc", "pid", "uts", "cgroup", "cgroup_parent", "cpu_shares", "cpuset", "cpu_quota", "cpu_period"}
     | {"cpu_rt_runtime", "cpu_rt_period", "mem_reservation", "mem_swappiness", "oom_kill_disable", "blkio_config"}
-    | {"cpus", "mem_limit", "memswap_limit", "pids_limit", *SWITCHES}
+    | {"cpus", "mem_limit", "memswap_limit", "pids_limit", "userns_mode", "storage_opt", *SWITCHES}
 )
 _TASK_KEYS = frozenset(
     {"hostname", "domainname", "dns", "dns_opt", "dns_search", "extra_hosts", "sysctls", "shm_size", "logging"}
@@ -87,9 +87,7 @@ SERVICE = KnownKeys(
         "pull_policy": "Remove it: a deploy looks up the tag, and a node pulls the image that it lacks.",
         "runtime": "There is only one runtime; request GPUs with gpus: 1.",
         "seccomp": "Use security_opt: [seccomp=FILE].",
-        "storage_opt": _NOT_IMPLEMENTED,
         "use_api_socket": "Bind-mount the socket on the nodes that have one.",
-        "userns_mode": "Containers get no user namespace: remove it, and run the program without root, with `user:`.",
         "volume_driver": "Name the driver with the volume, at the top of the file: `volumes: {NAME: {driver: local}}`.",
         "volumes_from": "Mount the same volume in both services.",
     },
@@ -99,7 +97,6 @@ SERVICE = KnownKeys(
         "pull_policy": ("always", "daily", "if_not_present", "missing", "weekly"),
         "runtime": ("runc",),
         "use_api_socket": ("false",),
-        "userns_mode": ("host",),
     },
 )
 

@@ -10,6 +10,7 @@ import click
 
 from pyswarm.cli.flags.health import HEALTH_OPTIONS
 from pyswarm.cli.flags.host_config import CREATE_HOST_CONFIG_OPTIONS, UPDATE_HOST_CONFIG_OPTIONS
+from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.option_table import Option, with_options
 from pyswarm.cli.flags.privileges import CREATE_PRIVILEGE_OPTIONS, SHARED_PRIVILEGE_OPTIONS, UPDATE_PRIVILEGE_OPTIONS
 from pyswarm.cli.flags.shell_words import words_of
@@ -32,7 +33,10 @@ from pyswarm.cli.flags.types import (
     UPDATE_ORDER,
     VOLUME_POLICY,
     OneOf,
+    Parsed,
 )
+from pyswarm.common.specs.storage_options import parse_layer_limit
+from pyswarm.proto.model.confinement import AUTO, OF_THE_NODE
 from pyswarm.proto.model.resources import PIDS_MAX
 from pyswarm.proto.model.spec import LOG_DRIVERS, MODES
 from pyswarm.proto.model.states import FailureAction
@@ -91,6 +95,18 @@ CONTAINER = (
         "--init/--no-init", "", "Run an init inside each container that forwards signals and reaps processes", "init"
     ),
     Option("--read-only/--no-read-only", "", "Mount the container's root filesystem read-only", "read_only"),
+    Option(
+        "--userns",
+        OneOf("mode", {AUTO: AUTO, OF_THE_NODE: OF_THE_NODE, "default": ""}),
+        "With auto, the containers' users are unprivileged on the node; default follows the cluster's setting",
+        "user_namespace",
+    ),
+    Option(
+        "--storage-opt",
+        Parsed("size=SIZE", lambda text: parse_layer_limit(parse_labels([text], what="storage option"))),
+        "Limit the size of the main container's writable layer (size=0: no limit)",
+        "layer_limit_bytes",
+    ),
     Option("--oom-score-adj", INT, "Tune the host's OOM preferences (-1000 to 1000)", "oom_score_adj"),
     Option("--stop-signal", "TEXT", "Signal to stop the container", "stop_signal"),
     Option(

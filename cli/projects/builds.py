@@ -24,6 +24,7 @@ from pyswarm.common.dockerfile.flags import extra_host
 from pyswarm.common.dockerfile.urls import IMAGE, is_web_address, repository_of, without_login
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import InvalidArgument, InvalidReference
+from pyswarm.proto.model.confinement import AUTO
 from pyswarm.proto.model.spec import Ulimit
 
 SERVICE = "service:"
@@ -97,6 +98,7 @@ class ImageBuild(Struct, frozen=True, kw_only=True):
     no_cache_stages: tuple[str, ...] = ()
     pull: bool = False
     always_builds: bool = False
+    user_namespace: bool = False
     aliases: tuple[str, ...] = ()
     environment: Mapping[str, str] = {}
     location: FilePosition | None = None
@@ -152,12 +154,14 @@ def _merge_identical(builds: list[ImageBuild]) -> tuple[tuple[ImageBuild, ...], 
     distinct: dict[str, ImageBuild] = {}
     renamed = {}
     for build in builds:
-        recipe = repr(replace(build, name="", aliases=(), always_builds=False, environment={}, location=None))
+        unnamed = replace(build, name="", aliases=(), environment={}, location=None)
+        recipe = repr(replace(unnamed, always_builds=False, user_namespace=False))
         first = distinct.get(recipe, build)
         distinct[recipe] = replace(
             first,
             aliases=tuple(dict.fromkeys((*first.aliases, *build.aliases))),
             always_builds=first.always_builds or build.always_builds,
+            user_namespace=first.user_namespace or build.user_namespace,
         )
         renamed[build.name] = first.name
     references = {SERVICE + old: SERVICE + new for old, new in renamed.items()}
@@ -215,6 +219,7 @@ class _Parser:
             no_cache_stages=self._text_or_list("no_cache_filter"),
             pull=build.flag("pull"),
             always_builds=self._service.text("pull_policy") == "build",
+            user_namespace=self._service.text("userns_mode") == AUTO,
             aliases=self._aliases(),
             environment=project.environment,
             location=self._service.table.keys["build"],

@@ -212,6 +212,7 @@ def build_request(recipe: Recipe, addresses: Mapping[str, str], inputs: Inputs) 
         platform=build.platform,
         no_cache_stages=build.no_cache_stages,
         network=build.network,
+        user_namespace=build.user_namespace,
         extra_hosts=build.extra_hosts,
         shm_bytes=build.shm_bytes,
         ulimits=[types_pb2.Ulimit(name=limit.name, soft=limit.soft, hard=limit.hard) for limit in build.ulimits],

@@ -22,7 +22,7 @@ from pyswarm.proto.model.states import MountType
 _DEFAULT_SHM_BYTES: Final = 64 << 20
 _ECHOED: Final = """Binds Mounts Tmpfs ContainerIDFile NetworkMode PortBindings VolumeDriver VolumesFrom Dns DnsOptions
 DnsSearch ExtraHosts GroupAdd PublishAllPorts SecurityOpt UsernsMode Runtime ConsoleSize Isolation Devices Init PidMode
-DeviceCgroupRules DeviceRequests Ulimits CpuCount CpuPercent""".split()  # noqa: SIM905
+DeviceCgroupRules DeviceRequests Ulimits CpuCount CpuPercent StorageOpt""".split()  # noqa: SIM905
 _MOUNT_FIELDS: Final = ("Binds", "Mounts", "Tmpfs")
 
 
@@ -52,7 +52,7 @@ def host_config_json(spec: StandaloneSpec, sent: JsonObject | None, version: tup
         "OomScoreAdj": container_spec.oom_score_adj,
         "PublishAllPorts": spec.publish_all,
         "ReadonlyRootfs": container_spec.read_only,
-        "UsernsMode": "",
+        "UsernsMode": container_spec.user_namespace,
         "Runtime": "runc",
         "Isolation": "",
         "Ulimits": [{"Name": limit.name, "Hard": limit.hard, "Soft": limit.soft} for limit in container_spec.ulimits]
@@ -65,6 +65,7 @@ def host_config_json(spec: StandaloneSpec, sent: JsonObject | None, version: tup
         "Sysctls": dict(container_spec.sysctls),
         "Annotations": dict(spec.annotations),
         "Init": container_spec.init,
+        "StorageOpt": container_spec.layer_limit_bytes and {"size": str(container_spec.layer_limit_bytes)},
     }
     config |= without_empty(optional)
     if sent is not None:

@@ -88,6 +88,12 @@ def _warn_ignored(_: click.Context, option: click.Parameter, value: tuple[str, .
 @_repeatable("-t", "--tag", "tags", metavar="NAME[:TAG]", help="Name and optionally a tag for the image")
 @click.option("--target", default="", metavar="STAGE", help="Set the target build stage (default: the last)")
 @_repeatable("--ulimit", "ulimits", metavar="NAME=SOFT[:HARD]", help="Ulimit options")
+@click.option(
+    "--userns",
+    type=click.Choice(["auto", "host"]),
+    default="host",
+    help="With auto, root in RUN instructions is unprivileged on the node",
+)
 @click.option("--load", is_flag=True, help="Also store the image when --output exports files")
 @click.option("--rm", "--force-rm", is_flag=True, hidden=True, expose_value=False)
 @click.option("--cache-from", multiple=True, hidden=True, expose_value=False, callback=_warn_ignored)

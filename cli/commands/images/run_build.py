@@ -27,6 +27,7 @@ from pyswarm.common.tar_stream import TarReader
 from pyswarm.common.validation.host_settings import parse_ulimit
 from pyswarm.common.values.units import parse_bytes
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.confinement import AUTO
 from pyswarm.proto.v1 import build_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
@@ -47,6 +48,7 @@ class BuildOptions:
     no_cache_stages: Sequence[str]
     pull: bool
     network: str
+    userns: str
     allow: Sequence[str]
     hosts: Sequence[str]
     memory: str
@@ -68,6 +70,8 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
     request, pushes = _request(options, outputs), options.push or any(out.pushes for out in outputs)
     if pushes and not request.tags:
         raise InvalidArgument("cannot push an image without a tag", remedy="Add --tag REGISTRY/NAME.")
+    if request.user_namespace and (request.network == "host" or request.allows_host_network):
+        raise InvalidArgument("--userns auto cannot be combined with the host's network", remedy="Remove one of them.")
     if settings.context is not None:
         _check_remote_options(options, request, outputs)
     inputs = _collect_inputs(options, request)
@@ -138,6 +142,7 @@ def _request(options: BuildOptions, outputs: Sequence[flags.Output]) -> pb.Build
         pull=options.pull,
         network=options.network if options.network in ("none", "host") else "",
         allows_host_network=bool(options.allow),
+        user_namespace=options.userns == AUTO,
         extra_hosts=[extra_host(item) for text in options.hosts for item in text.split(",")],
         shm_bytes=parse_bytes(options.shm_size),
         ulimits=[types.Ulimit(name=limit.name, soft=limit.soft, hard=limit.hard) for limit in limits],

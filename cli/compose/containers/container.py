@@ -10,11 +10,13 @@ from pyswarm.cli.compose.containers.host_settings import ulimits_of
 from pyswarm.cli.compose.containers.mounts import MountSources, mounts_of
 from pyswarm.cli.compose.containers.privileges import with_privileges
 from pyswarm.cli.compose.containers.variables import ReadText, secret_variables_of, variables_of
-from pyswarm.cli.compose.document import failure
+from pyswarm.cli.compose.document import failure, located
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.interpolation import IgnoredDotEnv
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, configs_used, secrets_used
+from pyswarm.common.specs.storage_options import parse_layer_limit
+from pyswarm.proto.model.confinement import AUTO, OF_THE_NODE
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import SWITCHES, ContainerSpec
 
@@ -66,6 +68,8 @@ def container_of(section: Section, resources: Section, context: ContainerContext
         readiness=check_of(section, "readiness", warnings),
         pre_stop=pre_stop_of(section, warnings),
         ulimits=ulimits_of(section, warnings),
+        user_namespace=section.choice("userns_mode", {AUTO: AUTO, OF_THE_NODE: OF_THE_NODE}, ""),
+        layer_limit_bytes=_layer_limit(section.section("storage_opt")),
     )
     container = replace(container, **{name: section.flag(name) for name in SWITCHES})
     return with_privileges(container, section, resources, context.read_text, warnings)
@@ -86,6 +90,12 @@ def _command_line(section: Section, warnings: Warnings) -> tuple[tuple[str, ...]
     if not command:
         section.ignore("entrypoint", "an empty one needs a command, or the image's entrypoint still runs", warnings)
     return command, ()
+
+
+def _layer_limit(storage: Section) -> int:
+    options = {name: storage.text(name) for name in storage.table.entries if not storage.is_blank(name)}
+    with located(storage.location, storage.path):
+        return parse_layer_limit(options)
 
 
 def labels_of(section: Section, stack: str) -> dict[str, str]:

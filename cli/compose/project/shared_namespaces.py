@@ -206,7 +206,8 @@ def _with_owner_as_step(owner: Section, key: str, main: Table) -> Table:
     deploy = without_keys(deploy, ["resources"])
     if "resources" in main.entries:
         deploy = with_entries(deploy, {"resources": main.entries["resources"]})
-    service = with_entries(without_keys(owner.table, container_keys), without_keys(main, ["resources"]).entries)
+    task_keys = without_keys(owner.table, container_keys - {"userns_mode"})  # the main container's applies to all
+    service = with_entries(task_keys, without_keys(main, ["resources"]).entries)
     return with_entries(service, {"pre_start": Sequence((step,), location), "deploy": deploy})
 
 

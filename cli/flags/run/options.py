@@ -201,7 +201,15 @@ _CONFINEMENT: Final = (
     ),
     Option("--sysctl", "NAME=VALUE...", "Sysctl options", "HostConfig.Sysctls", parse_labels),
     Option("--ulimit", "NAME=SOFT[:HARD]...", "Ulimit options"),
-    Option("--userns", "host", "User namespace to use: only the host's", "HostConfig.UsernsMode"),
+    Option(
+        "--userns",
+        "auto|host",
+        "With auto, the container's users are unprivileged on the node",
+        "HostConfig.UsernsMode",
+    ),
+    Option(
+        "--storage-opt", "size=SIZE...", "Limit the size of the writable layer", "HostConfig.StorageOpt", parse_labels
+    ),
     Option("--uts", "host", "UTS namespace to use: host shares the node's hostname", "HostConfig.UTSMode"),
 )
 
@@ -211,7 +219,6 @@ _FOR_WINDOWS: Final = ("--cpu-count", "--cpu-percent", "--io-maxbandwidth", "--i
 UNSUPPORTED: Final = (
     *(unsupported_option(name, remedy="It applies only to Windows containers; remove it.") for name in _FOR_WINDOWS),
     unsupported_option("--kernel-memory", remedy="Use --memory, which includes kernel memory."),
-    unsupported_option("--storage-opt", remedy="Limit the container's writes with --read-only and --tmpfs."),
     unsupported_option(
         "--use-api-socket", is_flag=True, remedy="Use -v /run/pyswarm/docker.sock:/var/run/docker.sock."
     ),

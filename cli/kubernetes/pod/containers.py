@@ -103,6 +103,7 @@ def translate_container(container: Reader, role: Role, scope: PodScope) -> Conta
         **({} if role is Role.INIT else probe_keys(container, probe_scope)),
         **lifecycle.keys,
         "gpus": resources.gpus or None,
+        "storage_opt": {"size": resources.layer_limit},
         "stdin_open": container.flag("stdin") or None,
         "tty": container.flag("tty") or None,
     }

@@ -51,6 +51,7 @@ POD_SPEC = Fields(
         "hostNetwork": "`network_mode: host`",
         "hostPID": "`pid: host`",
         "hostIPC": "`ipc: host`",
+        "hostUsers": "`userns_mode`: `auto` for `false`, and `host` for `true`",
         "nodeName": "a constraint on `node.hostname`",
         "nodeSelector": "constraints",
         "os": "a constraint on `node.platform.os`",
@@ -74,14 +75,12 @@ POD_SPEC = Fields(
     },
     refused={
         "ephemeralContainers": "Remove them, and debug with `pyswarm service exec`.",
-        "hostUsers": "Remove it if the pod may run without a user namespace.",
         "resourceClaims": "Request GPUs with resources.limits: {nvidia.com/gpu: 1}.",
         "runtimeClassName": "There is only one runtime: remove it if the pod may run without that sandbox.",
         "schedulingGates": "Remove them, and deploy the workload when it should start.",
     },
     defaults={
         "enableServiceLinks": ("false",),
-        "hostUsers": ("true",),
         "preemptionPolicy": ("PreemptLowerPriority",),
         "priority": ("0",),
         "runtimeClassName": _PLAIN_RUNTIME_CLASSES,

@@ -10,6 +10,7 @@ from pyswarm.cli.kubernetes.nodes import Value
 from pyswarm.cli.kubernetes.reader import Reader, suggestion
 from pyswarm.common.validation.resources import MIN_MEMORY_BYTES
 from pyswarm.common.values.units import NANO_CPUS_PER_CPU, format_bytes, format_exact_bytes, format_nano_cpus
+from pyswarm.proto.model.confinement import LAYER_LIMIT_MIN_BYTES
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES
 
 GPU = "nvidia.com/gpu"
@@ -20,9 +21,10 @@ _CPUS_MAX = 1_000_000
 REQUIREMENTS = Fields(
     "ResourceRequirements",
     supported={
-        "limits": f"`limits` for `cpu` and `memory`, and `gpus` for `{GPU}`; `{_STORAGE}` is ignored with a warning, "
-        "and other resources are refused",
-        "requests": "`reservations`; a limit without a request is also the request",
+        "limits": f"`limits` for `cpu` and `memory`, `gpus` for `{GPU}`, and `storage_opt` for `{_STORAGE}`, "
+        "which counts neither logs nor `emptyDir` volumes; other resources are refused",
+        "requests": f"`reservations`; a limit without a request is also the request; `{_STORAGE}` is ignored with a "
+        "warning",
     },
     refused={"claims": f"Request GPUs with limits: {{{GPU}: 1}}."},
 )
@@ -38,6 +40,11 @@ class ContainerResources:
     @property
     def gpus(self) -> int:
         return math.ceil(self.requests.get(GPU, 0))
+
+    @property
+    def layer_limit(self) -> str | None:
+        size_bytes = math.ceil(self.limits.get(_STORAGE, 0))
+        return format_exact_bytes(max(size_bytes, LAYER_LIMIT_MIN_BYTES)) if size_bytes else None
 
     def keys(self) -> Value:
         """Return the value of `deploy.resources`."""
@@ -66,8 +73,11 @@ def _read(levels: Sequence[Reader]) -> ContainerResources:
     for name, amount in requests.items():
         if name in limits and amount > limits[name]:
             last.child("requests").error(name, "is more than its limit", "Lower the request, or raise the limit.")
-    if 0 < limits.get("memory", 0) < MEMORY_LIMIT_MIN_BYTES:
-        last.child("limits").warn("memory", f"is raised to the smallest limit, {format_bytes(MEMORY_LIMIT_MIN_BYTES)}")
+    for name, min_bytes in (("memory", MEMORY_LIMIT_MIN_BYTES), (_STORAGE, LAYER_LIMIT_MIN_BYTES)):
+        if 0 < limits.get(name, 0) < min_bytes:
+            last.child("limits").warn(name, f"is raised to the smallest limit, {format_bytes(min_bytes)}")
+    if requests.get(_STORAGE):
+        last.child("requests").ignore(_STORAGE, "disk space is not reserved")
     return ContainerResources(limits, limits | requests)
 
 
@@ -83,10 +93,8 @@ def _resource_list(resources: Reader) -> dict[str, Fraction]:
             amounts[name] = amount
         elif amount:
             is_extended = "/" in name or name.startswith("hugepages-")
-            remedy = f"Remove it: only cpu, memory and {GPU} can be requested." if is_extended else ""
+            remedy = f"Remove it: only cpu, memory, {_STORAGE} and {GPU} can be requested." if is_extended else ""
             resources.error(name, "is not a supported resource", remedy or suggestion(name, _SUPPORTED))
-    if amounts.get(_STORAGE):
-        resources.ignore(_STORAGE, "disk space is neither reserved nor limited")
     return amounts
 
 

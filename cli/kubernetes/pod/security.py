@@ -74,6 +74,9 @@ class PodSecurity:
         sysctls = self._pod.children("sysctls", SYSCTL)
         return {
             "fs_group": self.fs_group,
+            "userns_mode": ("host" if self._spec.flag("hostUsers") else "auto")
+            if self._spec.has("hostUsers")
+            else None,
             "sysctls": {item.required_text("name").replace("/", "."): item.text("value") for item in sysctls},
         }
 

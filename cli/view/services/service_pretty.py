@@ -141,6 +141,8 @@ def _container_fields(container: ContainerSpec) -> dict[str, str]:
         "Credential Spec": container.credential_spec,
         "Hostname": container.hostname,
         "Read Only": "true" if container.read_only else "",
+        "User Namespace": container.user_namespace,
+        "Layer Limit": format_bytes(container.layer_limit_bytes) if container.layer_limit_bytes else "",
         "Init": "true" if container.init else "",
         "Capabilities": " ".join(
             [f"+{c}" for c in container.capability_add] + [f"-{c}" for c in container.capability_drop]

@@ -71,6 +71,8 @@ CONTAINER_EXTENSIONS: Final[FieldTable] = {
     "PreStop": "pre_stop",
     "DrainDelay": "drain_delay_seconds",
     "Domainname": "domainname",
+    "UsernsMode": "user_namespace",
+    "LayerLimitBytes": "layer_limit_bytes",
     "Confinement": lambda container: _record_json(container.confinement),
     "Tuning": lambda container: _record_json(container.tuning),
     **{json_name(name): name for name in SWITCHES},

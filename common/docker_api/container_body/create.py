@@ -13,9 +13,11 @@ from pyswarm.common.docker_api.field_tables import HEALTHCHECK, ULIMIT, from_jso
 from pyswarm.common.docker_api.host_config_fields import CONFINEMENT, DEVICE_REQUEST
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.specs.security_options import SecurityOptions, parse_security_options
+from pyswarm.common.specs.storage_options import parse_layer_limit
 from pyswarm.common.validation.host_settings import parse_host
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import (
+    AUTO,
     MASKED_PATHS,
     OF_THE_NODE,
     READONLY_PATHS,
@@ -35,7 +37,6 @@ DEFAULT_GRACE_SECONDS: Final = 10
 ATTACH_FIELDS: Final = ("AttachStdin", "AttachStdout", "AttachStderr")
 """These only record which streams the client attaches to at start; the node ignores them."""
 _UNSUPPORTED_FIELDS: Final = {
-    "StorageOpt": ("--storage-opt is not supported", "Limit what it writes with --tmpfs or a volume."),
     "Cgroup": ("HostConfig.Cgroup is not supported", "Give both containers the same CgroupParent."),
     "IOMaximumIOps": (
         "Invalid QoS settings: linux does not support configuration of maximum IOPs",
@@ -110,8 +111,8 @@ def _refuse_unsupported(host: JsonObject) -> None:
         raise InvalidArgument(
             f"Invalid isolation: \"{isolation}\" - linux only supports 'default'", remedy="Leave it out."
         )
-    if (userns := host.text("UsernsMode")) not in ("", OF_THE_NODE):
-        raise InvalidArgument(f"invalid userns mode: {userns}", remedy="User namespaces are not supported: remove it.")
+    if (userns := host.text("UsernsMode")) not in ("", AUTO, OF_THE_NODE):
+        raise InvalidArgument(f"invalid userns mode: {userns}", remedy=f"Use {AUTO} or {OF_THE_NODE}.")
     host.text("ContainerIDFile")  # the client writes that file
 
 
@@ -149,6 +150,9 @@ def _container_spec(body: JsonObject, host: JsonObject, version: Version) -> Con
         new_privileges=security.new_privileges is not False,
         confinement=confinement_of(host, security),
         tuning=None if tuning == Tuning() else tuning,
+        # No default applies to a standalone container, and an older worker would refuse "host".
+        user_namespace=AUTO if host.text("UsernsMode") == AUTO else "",
+        layer_limit_bytes=parse_layer_limit(host.text_map("StorageOpt")),
     )
 
 

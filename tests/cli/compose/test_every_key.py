@@ -61,12 +61,11 @@ CARRIED_OUT = {
     "credential_spec": "{file: web.json}",
     "isolation": "hyperv",
     "mem_limit": "64m",
+    "userns_mode": "auto",
+    "storage_opt": "{size: 1G}",
 }
 IGNORED = ("build", "cgroupns_mode", "container_name", "expose", "external_links", "mac_address")
-REFUSED = (
-    *("extends", "userns_mode"),
-    *("volume_driver", "volumes_from", "apparmor", "seccomp", "no_new_privileges"),
-)
+REFUSED = (*("extends", "volume_driver", "volumes_from", "apparmor", "seccomp", "no_new_privileges"),)
 DEPLOY_CARRIED_OUT = {
     "endpoint_mode": "dnsrr",
     "labels": "{a: b}",
@@ -83,7 +82,7 @@ OF_THE_SPECIFICATION = {
     *("annotations", "attach", "blkio_config", "cgroup", "cpu_count", "cpu_percent", "cpu_period", "cpu_rt_period"),
     *("cpu_rt_runtime", "cpus", "develop", "device_cgroup_rules", "dns_opt", "gpus", "group_add", "label_file"),
     *("mem_reservation", "mem_swappiness", "models", "oom_kill_disable", "pids_limit", "platform", "post_start"),
-    *("pre_stop", "profiles", "provider", "pull_policy", "pull_refresh_after", "runtime", "scale", "storage_opt"),
+    *("pre_stop", "profiles", "provider", "pull_policy", "pull_refresh_after", "runtime", "scale"),
     *("memswap_limit", "use_api_socket", "uts", "pre_start"),
 }
 """What Docker Compose knows and `docker stack deploy` does not: it is called by its name, too."""

@@ -47,7 +47,12 @@ def test_every_ignored_key_is_known_to_protect_nothing() -> None:
         ("network_mode: tunnel", "would run outside the network tunnel", "networks: [tunnel]"),
         ("network_mode: none, ports: ['80:80']", "none cannot be combined with ports", "Remove ports"),
         ("network_mode: none, networks: [default]", "none cannot be combined with networks", "Remove networks"),
-        ("userns_mode: auto", "userns_mode is not supported", "user:"),
+        ("userns_mode: auto, privileged: true", "cannot be combined with privileged", "userns_mode: host"),
+        ("userns_mode: auto, network_mode: host", "cannot be combined with the host's network", "userns_mode: host"),
+        ("userns_mode: keep-id", "must be one of auto, host", "auto"),
+        ("storage_opt: {inodes: 9}", "storage_opt: unknown storage option 'inodes'", "size=1G"),
+        ("storage_opt: {size: much}", "is not a size", "512m"),
+        ("storage_opt: {size: 20}", "20 bytes is too small", "16 MiB"),
         ("security_opt: [seccomp=gone.json]", "gone.json: No such file", "default profile"),
         ("security_opt: [seccomp=broken.json]", "seccomp", "default profile"),
         ("security_opt: ['apparmor=a b']", "a b", "default profile"),
@@ -88,7 +93,7 @@ def test_other_bridge_options_are_ignored(option: str) -> None:
     assert "is ignored: an overlay network has no bridge" in warning
 
 
-@pytest.mark.parametrize("keys", ["userns_mode: host", "userns_mode: ''", "network_mode: ''"])
+@pytest.mark.parametrize("keys", ["storage_opt: {}", "storage_opt: {size: ''}", "userns_mode: ''", "network_mode: ''"])
 def test_a_value_that_restricts_nothing_changes_nothing(keys: str) -> None:
     assert (parsed(keys).services, parsed(keys).warnings) == (parsed("").services, ())
 

@@ -97,7 +97,7 @@ def test_container_stdin_closes_with_the_clients_only_when_attached(flags, ends_
         ("--no-healthcheck --health-retries 1", "conflicts"),
         ("--network a --network a", "multiple times"),
         ("--device-read-iops sda:1", "--device-read-iops"),
-        ("--storage-opt size=1g", "not supported"),
+        ("--storage-opt inodes=9", "unknown storage option"),
     ],
 )
 def test_bad_flags_are_refused_with_their_cause(flags, cause):

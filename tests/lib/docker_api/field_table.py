@@ -168,8 +168,9 @@ _HOST_CONFIG = (
     *applied({"HostIp": "127.0.0.1", "HostPort": "81"}, under="PortBindings.{80/tcp}[].", given={"HostPort": "80"}),
     *shown({"ContainerIDFile": "/run/id"}, note="the client writes that file"),
     *refused(_WINDOWS_IO, note="for Windows; dockerd on Linux refuses it too"),
-    *refused({"Cgroup": "container:db", "StorageOpt": {"size": "1G"}}),
-    *refused({"UsernsMode": "private"}, note="except `host`"),
+    *refused({"Cgroup": "container:db"}),
+    *applied({"StorageOpt": {"size": "1G"}}, note="only `size`"),
+    *applied({"UsernsMode": "auto"}, note="`auto` or `host`"),
     *refused({"Runtime": "kata"}, note="except `runc`, `io.containerd.runc.v2` and `pyswarm`"),
     *refused({"Isolation": "hyperv"}, note="except `default`"),
 )  # fmt: skip

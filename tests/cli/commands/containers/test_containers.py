@@ -435,7 +435,7 @@ def test_inspect_finds_objects_of_any_type(pyswarm: Any, runtime: FakeRuntime, c
 @pytest.mark.parametrize(
     ("words", "why"),
     [
-        (["run", "--storage-opt", "size=1g", "web"], "--storage-opt is not supported"),
+        (["run", "--storage-opt", "inodes=9", "web"], "unknown storage option"),
         (["run", "--kernel-memory", "64m", "web"], "--kernel-memory is not supported"),
     ],
 )

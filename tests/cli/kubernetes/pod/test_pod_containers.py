@@ -34,6 +34,26 @@ def test_a_minimal_pod_gets_kubernetes_defaults_and_no_warning() -> None:
     assert effective(result.main.healthcheck, HealthConfig(test=("CMD", "of-the-image"))) is None
 
 
+@pytest.mark.parametrize(("keys", "mode"), [("hostUsers: false", "auto"), ("hostUsers: true", "host"), ("", "")])
+def test_host_users_selects_the_user_namespace(keys: str, mode: str) -> None:
+    result = translated(pod_with("", keys))
+    assert (result.main.user_namespace, result.warnings) == (mode, "")
+
+
+@pytest.mark.parametrize(
+    ("resources", "limit_bytes", "warning"),
+    [
+        ("limits: {ephemeral-storage: 1G}", 10**9, ""),
+        ("limits: {ephemeral-storage: 1Mi}", 16 * MIB, "is raised to the smallest limit, 16MiB"),
+        ("requests: {ephemeral-storage: 1Gi}", 0, "disk space is not reserved"),
+    ],
+)
+def test_ephemeral_storage_limits_the_writable_layer(resources: str, limit_bytes: int, warning: str) -> None:
+    result = translated(pod_with(f"resources: {{{resources}}}"))
+    assert result.main.layer_limit_bytes == limit_bytes
+    assert warning in result.warnings if warning else not result.warnings
+
+
 def test_containers_keep_their_order_and_inherit_nothing() -> None:
     task = translated(SEVERAL).task
     init, sidecar = CompanionKind.INIT, CompanionKind.SIDECAR
@@ -192,7 +212,7 @@ def test_an_http_hook_uses_the_client_that_the_image_has(program: str, tmp_path:
         ("securityContext: {runAsUser: 0}", "securityContext: {runAsNonRoot: true}", "which runAsNonRoot forbids"),
         ("securityContext: {fsGroup: 1}", "", "fsGroup is not a field of SecurityContext"),
         ("securityContext: {seccompProfile: {type: Localhost, localhostProfile: p}}", "", "cannot be read from"),
-        ("", "hostUsers: false", 'hostUsers "false" is not supported'),
+        ("", "hostUsers: never", "hostUsers must be true or false"),
         ("", "runtimeClassName: gvisor", 'runtimeClassName "gvisor" is not supported'),
         ("", "initContainers: [{name: app, image: registry.test/a}]", 'repeats the name "app"'),
         ("", "initContainers: [{name: a}]", "initContainers[0].image is missing"),

@@ -73,6 +73,7 @@ Confinement: device_rules pid_namespace ipc_namespace uts_namespace cgroup_names
 Confinement: read_only_paths
 ContainerSpec: image command args env dir user hostname labels stop_signal capability_add capability_drop pre_stop
 ContainerSpec: dns_servers dns_search dns_options extra_hosts sysctls groups domainname isolation credential_spec
+ContainerSpec: user_namespace
 ContainerStatus: container_id
 CronSchedule: expression time_zone
 CronStatus: message
