@@ -373,6 +373,35 @@ def test_either_pyswarmd_supervises_daemons_of_the_other_version(
         lab.down()
 
 
+@pytest.mark.parametrize("versions", [FORMAT_4_RELEASE], indirect=True)
+def test_opting_out_of_user_namespaces_changes_nothing_before_or_after_an_upgrade(
+    versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    lab = Lab.create(f"u{os.getpid():x}", managers=1, workers=0, labs=tmp_path_factory.mktemp("labs"))
+    cluster, host = Cluster(lab), lab.host("m1")
+    new = release.command_line(versions[1])
+
+    def deploy(command_line: Sequence[str], mode: str) -> subprocess.CompletedProcess[str]:
+        keys = f"userns_mode: {mode}, deploy: {{update_config: {{monitor: 100ms}}}}"
+        file = f"services: {{web: {{image: '{IMAGE}', {keys}}}}}"
+        return host.run(*command_line, "stack", "deploy", "-q", "-c", "-", "s", input=file, check=False)
+
+    try:
+        release.install(versions[0], host)
+        lab.start_network()
+        lab.form_cluster()
+        cluster.web_image("1")
+        deploy(release.command_line(versions[0]), "host").check_returncode()
+        before = cluster.containers(host)
+        deploy(new, "host").check_returncode()
+        assert "until all managers are upgraded" in deploy(new, "auto").stderr
+        release.upgrade(versions[1], cluster, "m1")
+        cluster.until(lambda: deploy(new, "host").returncode == 0, "the new manager to take the stack")
+        assert cluster.containers(host) == before
+    finally:
+        lab.down()
+
+
 @pytest.mark.parametrize("versions", [FORMAT_1_RELEASE, FORMAT_2_RELEASE], indirect=True)
 def test_a_release_decodes_a_service_with_every_newer_setting(versions: tuple[Path, Path]) -> None:
     wire = to_message(WORKLOAD, types_pb2.ServiceSpec).SerializeToString()

@@ -139,7 +139,7 @@ def _container(container: ContainerSpec) -> _Keys:
         **_keys(container, "user hostname domainname read_only init tty stop_signal stop_grace_period_seconds"),
         **_keys(container, "extra_hosts sysctls dns_search oom_score_adj", dns="dns_servers", dns_opt="dns_options"),
         **_keys(container, cap_add="capability_add", cap_drop="capability_drop"),
-        **_keys(container, group_add="groups", stdin_open="open_stdin", userns_mode="user_namespace"),
+        **_keys(container, group_add="groups", stdin_open="open_stdin"),
         "storage_opt": _keys(container, size="layer_limit_bytes"),
         **_keys(confinement, "privileged", shm_size="shm_size_bytes", device_cgroup_rules="device_rules"),
         **_keys(confinement, **{kind: f"{kind}_namespace" for kind in ("pid", "ipc", "uts", "cgroup")}),

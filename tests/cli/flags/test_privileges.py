@@ -38,3 +38,15 @@ def test_privileges_are_granted_shown_and_revoked(pyswarm: Any, control: Any, tm
     changed = task(control, pb.UpdateServiceRequest)
     assert (changed.container_spec.confinement, changed.container_spec.tuning) == (None, None)
     assert changed.resources.reservations.generic == ()
+
+
+def test_a_user_namespace_and_a_layer_limit_are_set_shown_and_removed(pyswarm: Any, control: Any):
+    pyswarm.ok("service", "create", "-d", "--name", "web", "--userns", "auto", "--storage-opt", "size=1.5G", "web:1")
+    created = task(control, pb.CreateServiceRequest).container_spec
+    assert (created.user_namespace, created.layer_limit_bytes) == ("auto", 3 << 29)
+    shown = " ".join(pyswarm.ok("service", "inspect", "--pretty", "web").split())
+    assert "User Namespace: auto Layer Limit: 1.5GiB" in shown
+    pyswarm.ok("service", "update", "-d", "--userns", "default", "--storage-opt", "size=0", "web")
+    updated = task(control, pb.UpdateServiceRequest).container_spec
+    assert (updated.user_namespace, updated.layer_limit_bytes) == ("", 0)
+    assert control.last_request(pb.UpdateServiceRequest).removes_newer_fields

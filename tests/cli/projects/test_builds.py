@@ -127,3 +127,9 @@ def test_an_error_names_its_line(tmp_path: Path, build: str, message: str) -> No
 def test_any_service_name_gives_a_valid_and_distinct_image_name() -> None:
     names = {image_name("shop", key) for key in ("web", "Web", "WEB", "_web", "web.", "a_-b", "___")}
     assert len({parse_reference(name) for name in names}) == 7
+
+
+def test_an_image_is_built_in_a_user_namespace_if_any_of_its_services_has_one(tmp_path: Path) -> None:
+    text = "services: {a: {build: .}, b: {build: ., userns_mode: auto}, c: {build: other, userns_mode: host}}"
+    _, builds, _ = convert(tmp_path, text)
+    assert {build.name: build.user_namespace for build in builds} == {"shop_a": True, "shop_c": False}

@@ -11,6 +11,7 @@ from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL
 from pyswarm.deploy.migrate.plan.compose_containers import service_containers, start_order
 from pyswarm.deploy.migrate.plan.compose_specs import translate_project
 from pyswarm.deploy.migrate.plan.records import Host, Project
+from pyswarm.deploy.migrate.plan.stack_file import stack_of
 from pyswarm.proto.model.spec import Dependency, PortConfig, VolumeSpec
 from pyswarm.proto.model.states import PublishMode, RestartCondition, StartCondition
 
@@ -178,3 +179,9 @@ def test_files_in_the_container_are_reported_but_not_mount_points_or_temporary_f
     result = translate(container("db", mounts=[BIND]), written_files={ID: paths})
     assert result.blockers == []
     assert result.differences[0].endswith("into its container: /srv/app.db")
+
+
+def test_the_limit_of_the_writable_layer_is_kept():
+    result = translate(container("db", host={"StorageOpt": {"size": "2G"}}))
+    assert result.services[0].task_template.container_spec.layer_limit_bytes == 2 << 30
+    assert stack_of("shop", result.services, result.networks)[1] == []
