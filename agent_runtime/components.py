@@ -4,7 +4,7 @@ import asyncio
 import resource
 import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -28,7 +28,7 @@ from pyswarm.agent_runtime.container.recovery import discover
 from pyswarm.agent_runtime.container.removal import BackgroundEraser
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
 from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
-from pyswarm.agent_runtime.container.state_directory import StateDirectory
+from pyswarm.agent_runtime.container.state_directory import StateDirectory, StoredContainer
 from pyswarm.agent_runtime.container.stopping import ContainerStopper
 from pyswarm.agent_runtime.container.update import ContainerUpdater
 from pyswarm.agent_runtime.image.store import ImageStore
@@ -49,6 +49,7 @@ from pyswarm.agent_runtime.volume.mounter import KernelMounter
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.log import get_logger
 from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.common.node.data_root import prepare_data_root
 from pyswarm.common.node.lock_file import try_lock
@@ -60,6 +61,8 @@ from pyswarm.common.values.resolv_conf import DnsDefaults
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import LogDriver
 from pyswarm.proto.paths import NodePaths
+
+log = get_logger(__name__)
 
 INIT_PROGRAM = Path(__file__).parent / "kernel" / "pyswarm-init"
 """The container init (`init: true`), which is built from `_init.c` if a compiler was available."""
@@ -121,8 +124,6 @@ async def assemble(
     cgroups.prepare()
     state = StateDirectory(paths.containers)
     state.prepare()
-    for point in mounts.mounts_below(state.root):
-        syscalls.unmount(point)
     paths.logs.mkdir(parents=True, exist_ok=True)
     inventory = Inventory(SYSTEM_CLOCK)
     volumes = Volumes(paths.volumes, SYSTEM_CLOCK.now, _volume_event_emitter(inventory.events), RequiredVolumes(paths))
@@ -200,6 +201,7 @@ async def assemble(
 
     await spawner.connect(may_start=False)
     stored = state.load_all()
+    _restore_mounts(state, stored)
     if stored:  # otherwise the first container starts the spawner, which saves 7 MiB until then
         await spawner.connect()
     if stored or spawner.pid is not None or cgroups.names():  # a previous daemon has left something to adopt or remove
@@ -232,6 +234,21 @@ async def assemble(
         exits=exits,
         ooms=ooms,
     )
+
+
+def _restore_mounts(state: StateDirectory, stored: Sequence[StoredContainer]) -> None:
+    """Unmount what a killed daemon has left, before anything is erased, and mount the layers that a reboot has lost."""
+    layers = [(layer, each.record) for each in stored if (layer := state.limited_layer(each.record))]
+    roots = {layer.root.resolve() for layer, _ in layers}
+    for point in mounts.mounts_below(state.root):
+        if point not in roots:
+            syscalls.unmount(point)
+    for layer, record in layers:
+        try:
+            if not (record.is_alive and layer.root.is_mount()):
+                layer.mount()
+        except FailedPrecondition as error:
+            log.error("failed to mount a container's writable layer; retrying at its start", error=error)
 
 
 def _configured_limits(inventory: Inventory, container_id: str) -> Limits | None:

@@ -12,6 +12,7 @@ from pyswarm.agent_runtime.components import RuntimeComponents
 from pyswarm.agent_runtime.container.copy_files import FileCopier
 from pyswarm.agent_runtime.container.exec.calls import ProcessCalls
 from pyswarm.agent_runtime.container.logs.records import log_records
+from pyswarm.agent_runtime.container.mounts import limited_layer
 from pyswarm.agent_runtime.container.mounts.written_files import written_files
 from pyswarm.agent_runtime.container.stats.collector import StatsCollector
 from pyswarm.agent_runtime.disk.collector import DiskCollector
@@ -25,7 +26,7 @@ from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.kept import calls as kept_calls
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.rules.kernel_support import USER_NAMESPACES
+from pyswarm.common.rules.kernel_support import LAYER_LIMITS, USER_NAMESPACES
 from pyswarm.common.rules.runtime_features import RELAYED_BUILDS, RUNTIME_FEATURES
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -45,6 +46,8 @@ class RuntimeService(rpc.RuntimeServicer):
         self._missing_features = sorted(missing_features(parts.cgroups))
         if parts.preparer.user_namespaces.obstacle:
             self._missing_features.append(USER_NAMESPACES)
+        if limited_layer.missing_support():
+            self._missing_features.append(LAYER_LIMITS)
         self._cgroup_version = parts.cgroups.layout.version
         self._apparmor = parts.apparmor
         self._host = parts.host

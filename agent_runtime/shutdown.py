@@ -54,6 +54,8 @@ async def stop_all_containers(
             await VolumeDataService(parts, paths.runtime / "restic-cache").stop_devices()
         await stopping
         parts.close()
+        for layer in filter(None, [parts.state.limited_layer(entry.record) for entry in parts.inventory]):
+            await asyncio.to_thread(layer.unmount)
         if parts.pool_mounts.has_pool():
             pool = parts.pool_mounts.pool
             await pool.on_disk("unmount the volume pool", pool.storage.unmount)

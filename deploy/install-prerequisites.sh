@@ -11,6 +11,7 @@ set -euo pipefail
 cd "$(dirname "$0")"
 
 node=(
+  e2fsprogs           # limits on containers' writable layers
   gcc                 # compiles the parts written in C; without them, slower Python code is used
   libnftables1        # published ports, NAT
   libseccomp2         # seccomp filters
@@ -38,7 +39,6 @@ tests=(
   curl                # a client of Docker's API
   dbus-daemon         # for firewalld
   docker.io           # Docker's client and daemon, for compatibility tests
-  e2fsprogs           # full-disk tests
   etcd-client         # a clustered database, copied into an image
   etcd-server
   firewalld           # another firewall beside the node's rules, in namespaces only

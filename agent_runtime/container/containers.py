@@ -17,7 +17,7 @@ from pyswarm.agent_runtime.container.launch import CannotStart, Launcher
 from pyswarm.agent_runtime.container.lifecycle import Action, Request, action_for
 from pyswarm.agent_runtime.container.locks import ContainerLocks
 from pyswarm.agent_runtime.container.logs.drivers import settings_of, with_default_log_driver
-from pyswarm.agent_runtime.container.mounts import etc_mounts
+from pyswarm.agent_runtime.container.mounts import etc_mounts, limited_layer
 from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.mounts.seeds import VolumeSeeder
 from pyswarm.agent_runtime.container.mounts.written_files import WrittenFileKeeper
@@ -142,6 +142,8 @@ class Containers:
         if config.stop_signal:
             parse_signal(config.stop_signal)
         settings_of(merged)
+        if config.layer_limit_bytes:
+            limited_layer.check_config(config.layer_limit_bytes)
         await self.persistent_volumes.make(record)
         # Another caller may have created it while the image was resolved. There is no await from here on.
         if (existing := self._existing(container_id, config)) is not None:
@@ -155,7 +157,18 @@ class Containers:
         )
         entry.spec = spec
         self.inventory.add(entry)
+        if layer := self.preparer.state.limited_layer(record):
+            await self.locks.run_shielded(self._create_layer(entry, layer))
         return entry
+
+    async def _create_layer(self, entry: Entry, layer: limited_layer.LimitedLayer) -> None:
+        try:
+            async with entry.lock:
+                self.inventory.check_present(entry)
+                await asyncio.to_thread(layer.mount)
+        except FailedPrecondition:
+            await self._remove_locked(entry, Request.REMOVE_BY_FORCE, with_volumes=True)
+            raise
 
     async def _mounted(self, reference: str) -> MountedImage:
         image = await self.images.resolve(reference)
@@ -303,6 +316,8 @@ class Containers:
             if entry.record.outcome is not None:
                 await entry.cleaned.wait()
             await self.written_files.keep(entry.record, is_last_chance=True)
+            if layer := self.preparer.state.limited_layer(entry.record):
+                await asyncio.to_thread(layer.unmount)
             leftovers = [self.preparer.state.discard(entry.record.id)]
             entry.detach_clients(None)
             entry.close()

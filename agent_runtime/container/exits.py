@@ -13,6 +13,7 @@ from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.launch import Launcher
 from pyswarm.agent_runtime.container.lifecycle import Action
+from pyswarm.agent_runtime.container.mounts.limited_layer import LimitedLayer
 from pyswarm.agent_runtime.container.oom_watch import OomWatch
 from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, ContainerOutcome, Exited, ExitRecord
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient
@@ -97,7 +98,9 @@ class ExitHandler:
         self.ooms.forget(container_id)
         if (kills := self.cgroups.oom_kills(container_id)) > entry.record.oom_kills:
             self.on_oom_kill(container_id, kills)
+        layer = self.state.limited_layer(entry.record)
         outcome = ContainerOutcome(
+            layer_full=layer is not None and await asyncio.to_thread(_close_layer, container_id, layer),
             exit_code=LOST_EXIT_CODE if status is None else exit_code(status),
             finished_at=record.finished_at if record else self.clock.now(),
             oom_killed=entry.record.oom_kills > 0,
@@ -133,6 +136,18 @@ class ExitHandler:
             # The next daemon will report it again.
             log.error("failed to record an OOM kill", container=container_id, error=error)
         self.inventory.apply(entry, OomKilled(kills))
+
+
+def _close_layer(container_id: str, layer: LimitedLayer) -> bool:
+    """Return whether an exited container has left its layer full, and make room for `cp` to mount it."""
+    is_full = False
+    try:
+        if is_full := layer.usage().is_full:
+            log.warning("a container has exited with its writable layer at its limit", container=container_id)
+        layer.release_spare()
+    except OSError as error:
+        log.error("an exited container's writable layer is unusable", container=container_id, error=error)
+    return is_full
 
 
 def _is_from_failed_start(entry: Entry) -> bool:

@@ -65,6 +65,7 @@ class ContainerOutcome(msgspec.Struct, frozen=True):
     finished_at: float
     oom_killed: bool = False
     error: str = ""
+    layer_full: bool = False
 
 
 class PreviousRun(msgspec.Struct, frozen=True):
@@ -218,6 +219,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
             finished_at=outcome.finished_at,
             exit_code=outcome.exit_code,
             oom_killed=outcome.oom_killed or self.oom_kills > 0,
+            layer_full=outcome.layer_full,
             error=outcome.error,
             image_id=self.created.image_id,
             removed=removed,

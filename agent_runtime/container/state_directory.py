@@ -14,6 +14,7 @@
         docker/              hard links to those three, at the path that Docker has
         upper/ work/         its writable layer
         image-mounts/        the writable layers of its image mounts (`mounts/image_mounts.py`)
+        layer/               with a limit, a file system that has these layers instead (`mounts/limited_layer.py`)
         stdin stdout stderr  FIFOs
         log/                 its output
 
@@ -36,6 +37,7 @@ from google.protobuf.message import DecodeError
 
 from pyswarm.agent_runtime.bundle.spec_inputs import writable_directory
 from pyswarm.agent_runtime.container.mounts import etc_mounts
+from pyswarm.agent_runtime.container.mounts.limited_layer import LimitedLayer
 from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord, Created, ExitRecord
 from pyswarm.agent_runtime.container.runs import files as run_files
 from pyswarm.agent_runtime.container.spawner.protocol import EXIT_FILE, PROCESS_FILE, publish_record, rewrite_record
@@ -111,6 +113,9 @@ class StateDirectory:
     def writable(self, record: ContainerRecord) -> str:
         """Return the directory with the container's `upper` and `work`."""
         return writable_directory(f"{self.root}/{record.id}", record.config)
+
+    def limited_layer(self, record: ContainerRecord) -> LimitedLayer | None:
+        return LimitedLayer(self.path(record.id), record) if record.config.layer_limit_bytes else None
 
     def _file(self, container_id: str, name: str) -> str:
         return f"{self.root}/{container_id}/{name}"

@@ -7,7 +7,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.agent_runtime.bundle.etc_files import LINKS, NAMES
+from pyswarm.agent_runtime.bundle.spec_inputs import writable_directory
 from pyswarm.agent_runtime.container.inventory import Inventory
+from pyswarm.agent_runtime.container.mounts.limited_layer import LimitedLayer
+from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.trees import tree_bytes
@@ -31,7 +34,7 @@ class Disk:
     async def usage(self, *, containers_only: bool, ids: Sequence[str] = ()) -> pb.DiskUsage:
         """Return the disk usage. If `ids` is given, only those containers are counted; unknown IDs are skipped."""
         entries = filter(None, map(self._inventory.find, ids)) if ids else self._inventory
-        usage = await asyncio.to_thread(_container_usage, {entry.record.id: entry.directory for entry in entries})
+        usage = await asyncio.to_thread(_container_usage, {entry.directory: entry.record for entry in entries})
         if not containers_only:
             usage.MergeFrom(await self._image_and_volume_usage())
         return usage
@@ -56,14 +59,15 @@ class Disk:
         )
 
 
-def _container_usage(directories: Mapping[str, Path]) -> pb.DiskUsage:
+def _container_usage(records: Mapping[Path, ContainerRecord]) -> pb.DiskUsage:
     usage = pb.DiskUsage()
-    for name, directory in directories.items():
-        upper = f"{directory}/upper"
-        written = tree_bytes(upper)
-        usage.containers[name] = written + tree_bytes(
-            str(directory), exclude=(upper, f"{directory}/{CONTAINER_VOLUMES}")
-        )
+    for directory, record in records.items():
+        name, upper = record.id, f"{writable_directory(directory, record.config)}/upper"
+        written, excluded = tree_bytes(upper), [upper, f"{directory}/{CONTAINER_VOLUMES}"]
+        if record.config.layer_limit_bytes:
+            layer = LimitedLayer(directory, record)
+            excluded += str(layer.image), str(layer.ballast)
+        usage.containers[name] = written + tree_bytes(str(directory), exclude=excluded)
         usage.log_bytes += tree_bytes(f"{directory}/log")
         # The runtime's entries in /etc do not count as written by the container. Earlier releases put content there.
         usage.written[name] = max(0, written - _generated_etc_bytes(upper))

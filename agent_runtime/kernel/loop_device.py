@@ -21,16 +21,20 @@ _ATTEMPTS, _RETRY_SECONDS = 500, 0.02
 
 
 @contextmanager
-def attached(image: Path) -> Iterator[str]:
+def attached(image: Path, *, discard: bool = False) -> Iterator[str]:
     """Yield the path of the file's loop device, which has the file's current size. Raises OSError.
 
     Two devices for one file would corrupt it, and a mount can live on unseen in a container. So the device holds a
-    lock on the file, and an existing device is reused.
+    lock on the file, and an existing device is reused. With `discard`, the device punches holes into the file, where
+    a later write could find the disk full.
     """
     with _open_device(image) as device:
         path = str(device.name)
-        # A discard would punch a hole into the file, and a later write there could find the disk full.
-        Path("/sys/block", Path(path).name, "queue/discard_max_bytes").write_text("0")
+        queue = Path("/sys/block", Path(path).name, "queue")
+        # The setting outlives the device's previous file, and must be a multiple of the block size.
+        discard_bytes = int((queue / "discard_max_hw_bytes").read_text()) >> 20 << 20 if discard else 0
+        if (int((queue / "discard_max_bytes").read_text()) > 0) != (discard_bytes > 0):  # a change freezes the queue
+            (queue / "discard_max_bytes").write_text(str(discard_bytes))
         fcntl.ioctl(device, _SET_CAPACITY)
         yield path
 

@@ -65,7 +65,7 @@ def _remove_iteratively(directory: str) -> None:
 
 def tree_bytes(directory: str, *, exclude: Collection[str] = ()) -> int:
     """Return the total file size of a tree, counting hard links once. Files that vanish meanwhile, are beyond PATH_MAX
-    or are below a directory in `exclude` are not counted. Raises OSError.
+    or are in or below `exclude` are not counted. Raises OSError.
     """
     total, pending = 0, [directory]
     linked: set[int] = set()
@@ -74,7 +74,7 @@ def tree_bytes(directory: str, *, exclude: Collection[str] = ()) -> int:
             if stat.S_ISDIR(status.st_mode):
                 if path not in exclude:
                     pending.append(path)
-            elif status.st_ino not in linked:
+            elif status.st_ino not in linked and path not in exclude:
                 total += status.st_size
                 if status.st_nlink > 1:
                     linked.add(status.st_ino)

@@ -16,7 +16,7 @@ Architecture: {architecture}
 Maintainer: pyswarm <pyswarm@localhost>
 Installed-Size: {kibibytes}
 Depends: python{python}, libc6 (>= {glibc}), libgcc-s1, libstdc++6, libnftables1, libseccomp2, mount
-Recommends: apparmor, btrfs-progs, ca-certificates, keepalived, restic
+Recommends: apparmor, btrfs-progs, ca-certificates, e2fsprogs, keepalived, restic
 Suggests: haproxy, busybox-static, docker-registry, drbd-utils, iproute2, procps, uidmap
 Section: admin
 Priority: optional

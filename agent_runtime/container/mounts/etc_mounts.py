@@ -14,6 +14,7 @@ import msgspec
 from pyswarm.agent_runtime.bundle import etc_files
 from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.container.record import ContainerRecord, check_id
+from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import small_files
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.rootfs_files import LARGEST_READ_BYTES
@@ -91,8 +92,11 @@ def write(calls: SyscallBatch, directory: int, contents: Mapping[str, str], *, m
 
 
 def needs_docker_path(config: pb.ContainerConfig) -> bool:
-    """A standalone container's files are in `containers/ID` anyway, which is enough for most programs."""
-    return TASK_LABEL in config.labels or any(mount.source.endswith("/docker.sock") for mount in config.mounts)
+    """A standalone container's files are in `containers/ID` anyway, which is enough for most programs. Those
+    in a limited layer are not.
+    """
+    is_elsewhere = TASK_LABEL in config.labels or config.layer_limit_bytes > 0
+    return is_elsewhere or any(mount.source.endswith("/docker.sock") for mount in config.mounts)
 
 
 def link_at_docker_path(calls: SyscallBatch, directory: int, container_id: str) -> str:
@@ -106,7 +110,7 @@ def link_at_docker_path(calls: SyscallBatch, directory: int, container_id: str) 
     for name in etc_files.NAMES:
         link = f"{path}/{name}".encode()
         calls.call("unlinkat", directory, link, 0, tolerated=errno.ENOENT)  # a copy of the node may have split the link
-        calls.call("linkat", directory, name.encode(), directory, link, 0)
+        calls.call("linkat", directory, name.encode(), directory, link, n.AT_SYMLINK_FOLLOW)
     return path
 
 

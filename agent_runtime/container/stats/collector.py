@@ -3,9 +3,11 @@
 import asyncio
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.lifecycle import Request, action_for
+from pyswarm.agent_runtime.container.mounts.limited_layer import LimitedLayer
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.stats.usage_cache import UsageCache
 from pyswarm.agent_runtime.kernel.cgroups import usage as cgroup_usage
@@ -44,6 +46,9 @@ class StatsCollector:
             response.stats.append(usages.get(record.id) or pb.ContainerStats(id=record.id))
             stats = response.stats[-1]
             stats.read_at = read_at
+            if record.config.layer_limit_bytes and (entry := self._inventory.find(record.id)):
+                with suppress(FileNotFoundError):  # it is being created or removed
+                    stats.layer.CopyFrom(LimitedLayer(entry.directory, record).usage())
             if record.id in detailed:
                 stats.details.CopyFrom(detailed[record.id])
                 # Without counters per device, the totals count as one device.

@@ -8,9 +8,11 @@ import asyncio
 import os
 import random
 import signal
+import subprocess
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -62,9 +64,9 @@ async def run(host: RuntimeHost) -> None:
     await host.stub.RunContainer(pb.RunContainerRequest(id="c", config=config, remove=True), timeout=60)
 
 
-async def run_twice(host: RuntimeHost) -> None:
+async def run_twice(host: RuntimeHost, layer_limit_bytes: int = 0) -> None:
     """Take a restartable container through a failed start and two runs."""
-    await host.create_standalone("c", "sh", "-c", LIVES, open_stdin=True)
+    await host.create_standalone("c", "sh", "-c", LIVES, open_stdin=True, layer_limit_bytes=layer_limit_bytes)
     with suppress(FailedPrecondition):
         await host.start_in("c", network_namespace=f"{host.root}/nowhere")
     for lifecycle in (1, 2):
@@ -220,6 +222,13 @@ async def test_a_daemon_killed_at_any_step_of_a_run_leaves_an_exit_status_or_not
 async def test_a_daemon_killed_at_any_step_of_two_runs_leaves_a_restartable_container(host: RuntimeHost) -> None:
     seen = await killed_at_any_step(host, run_twice, assert_it_can_run_again)
     assert {"CREATED", "CONTAINER_RUNNING"} <= seen
+
+
+@pytest.mark.long
+async def test_a_daemon_killed_at_any_step_leaves_a_usable_limited_layer_or_none(host: RuntimeHost) -> None:
+    seen = await killed_at_any_step(host, partial(run_twice, layer_limit_bytes=16 << 20), assert_it_can_run_again)
+    assert {"CREATED", "CONTAINER_RUNNING"} <= seen
+    await until(lambda: host.root.name not in subprocess.getoutput("losetup --all"))
 
 
 @pytest.mark.long
