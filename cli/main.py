@@ -48,7 +48,7 @@ _ALL: Mapping[str, Lazy] = {
     "container": Lazy(".containers.container:container", "Manage the containers on this node"),
     "image": Lazy(".images.image:image", "Manage the images on this node"),
     "build": Lazy(".images.build:build", "Build an image from a Dockerfile"),
-    "builder": Lazy(".images.build_cache:builder", "Manage the build cache of this node"),
+    "builder": Lazy(".images.build_cache:builder", "Manage builds and the build cache"),
     "volume": Lazy(".volumes.volume:volume", "Manage volumes, their backups and their moves"),
     "inspect": Lazy(".inspect:inspect", "Return low-level information on objects"),
     "user": Lazy(".user:user", "Manage users and their keys"),

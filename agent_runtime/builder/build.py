@@ -57,7 +57,7 @@ class Builder:
         if not request.is_relayed:
             return await self._build(request, session, scratch)
         request = confined(request, self.relayed.memory_bytes)
-        async with self.relayed.supervised(session) as take_turn:
+        async with self.relayed.supervised(session, request.scope) as take_turn:
             if request.HasField("dockerfile_text"):
                 return await self._build(request, session, scratch, before_running=take_turn)
             # Reading the Dockerfile locks its context, which the build that has the turn may need.

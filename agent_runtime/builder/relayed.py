@@ -110,9 +110,10 @@ class RelayedBuilds:
         self._make_room = make_room
         self._lock = asyncio.Lock()
         self._waiting = 0
+        self._running_scope = ""
 
     @asynccontextmanager
-    async def supervised(self, session: BuildSession) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+    async def supervised(self, session: BuildSession, scope: str = "") -> AsyncIterator[Callable[[], Awaitable[None]]]:
         """Yield a function that waits for the build's turn, which lasts until the block ends.
 
         Raises ResourceExhausted.
@@ -121,7 +122,7 @@ class RelayedBuilds:
         try:
             async with AsyncExitStack() as turn, time_limit, asyncio.TaskGroup() as tasks:
                 watch = tasks.create_task(self._watch_disks(), name="build-disk-watch")
-                yield partial(self._take_turn, session, turn, time_limit)
+                yield partial(self._take_turn, session, scope, turn, time_limit)
                 watch.cancel()
         except BaseExceptionGroup as failures:
             raise first_error(failures) from None
@@ -155,13 +156,16 @@ class RelayedBuilds:
         conditions = disk_conditions(disks, active=(DISK_FULL, INODES_EXHAUSTED))
         return next((condition for condition in conditions if condition.severity), None)
 
-    async def _take_turn(self, session: BuildSession, turn: AsyncExitStack, time_limit: asyncio.Timeout) -> None:
+    async def _take_turn(
+        self, session: BuildSession, scope: str, turn: AsyncExitStack, time_limit: asyncio.Timeout
+    ) -> None:
         time_limit.reschedule(None)
-        await turn.enter_async_context(self._turn(session))
+        await turn.enter_async_context(self._turn(session, scope))
+        self._running_scope = scope
         time_limit.reschedule(asyncio.get_running_loop().time() + self._timeout_seconds)
 
     @asynccontextmanager
-    async def _turn(self, session: BuildSession) -> AsyncIterator[None]:
+    async def _turn(self, session: BuildSession, scope: str) -> AsyncIterator[None]:
         if not self._lock.locked() and not self._waiting:
             async with self._lock:
                 yield
@@ -174,7 +178,10 @@ class RelayedBuilds:
         try:
             self._waiting += 1
             try:
-                async with session.step("[internal] waiting for another build on this node"):
+                # The other stack's name may be outside the user's scope.
+                whose = "this stack" if scope == self._running_scope else "another stack"
+                text = f"waiting for a build of {whose} on this node: see `pyswarm builder ps`"
+                async with session.step(f"[internal] {text}"):
                     has_lock = await self._acquire()
             finally:
                 self._waiting -= 1
@@ -190,5 +197,5 @@ class RelayedBuilds:
         except TimeoutError:
             raise ResourceExhausted(
                 "other builds have kept this node busy for an hour",
-                remedy="Try again later. An admin can see the running step with `pyswarm ps` on the node.",
+                remedy="`pyswarm builder ps` lists them, and `pyswarm builder cancel` ends one that hangs.",
             ) from None

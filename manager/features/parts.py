@@ -74,6 +74,7 @@ class ManagerParts:
             broker=self.broker,
             recorder=self.recorder,
             forwarder=self.forwarder,
+            open_channel=self.open_channel,
             dispatcher=self.dispatcher,
             **self.store_access,
         )

@@ -24,10 +24,14 @@ from pyswarm.proto.v1 import build_pb2 as pb
 
 _KINDS = ("regular", "source.local", "source.http", "source.git.checkout", "exec.cachemount")
 
-_LAZY = {"build": Lazy(".images.build:build", "Build an image from a Dockerfile.")}
+_LAZY = {
+    "build": Lazy(".images.build:build", "Build an image from a Dockerfile."),
+    "cancel": Lazy(".images.open_builds:cancel", "Cancel builds that run or wait in the cluster."),
+    "ps": Lazy(".images.open_builds:ps", "List the builds that run or wait in the cluster, oldest first."),
+}
 
 
-builder = CommandGroup("builder", lazy=_LAZY, help="Manage the build cache of this node.")
+builder = CommandGroup("builder", lazy=_LAZY, help="Manage the cluster's builds and this node's build cache.")
 
 
 @builder.command("du", help="Show build cache disk usage, most recently used first.")

@@ -19,6 +19,7 @@ from pyswarm.manager.api.audit.operations import shorten
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible_part
 from pyswarm.manager.api.logs import LISTENING_SECONDS_MAX, LogBroker
+from pyswarm.manager.api.relay.builds import ClusterBuilds
 from pyswarm.manager.api.relay.targets import check_node_is_up, choose_task
 from pyswarm.manager.core.tasks.names import task_name
 from pyswarm.manager.raft.port import Consensus
@@ -67,12 +68,13 @@ class Authorizer:
         return relayed
 
     async def authorize_image_operation(
-        self, stream_id: str, request: pb.RelayRequest, images: "RelayedImages"
+        self, stream_id: str, request: pb.RelayRequest, images: "RelayedImages", builds: ClusterBuilds
     ) -> pb.RelayedTask:
         """Like `authorize`, for a build or load: the managers choose the node."""
         address = self._relay_address()
         await self._consensus.read_barrier()
-        chosen, stack = images.admit(request)
+        chosen, stack = images.admit(request, await builds.placements() if request.HasField("build") else ())
+        builds.note_placement(stream_id, pb.RelayedTask(node_id=chosen.id, stack=stack))
         node = await self._connected_node(chosen.id)
         await self._recorder.record(audit_action_of(request), shorten(",".join(request.build.request.tags)))
         self._invite(node, stream_id, address)

@@ -2,10 +2,11 @@
 
 import hashlib
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Collection, Container
 from typing import Final
 
 from pyswarm.common.rules.agent_features import REMOTE_BUILDS
+from pyswarm.common.rules.kernel_support import USER_NAMESPACES
 from pyswarm.manager.api.relay.targets import is_down
 from pyswarm.manager.core.scheduler.node_info import capacity_of
 from pyswarm.manager.core.tasks.conditions import is_short_of_space
@@ -29,13 +30,16 @@ def choose_build_node(
     memory_bytes: int = 0,
     not_serving: Container[str] = (),
     full_node_id: str = "",
+    builds: Collection[tuple[str, str]] = (),
+    needs_user_namespace: bool = False,
 ) -> Node:
     """Return a healthy node, preferably the one with the stack's cache, or else a worker. Raises FailedPrecondition.
 
     Without an `architecture`, that of the stack's last build is preferred, and then the most common one. `not_serving`
     are the nodes from which others cannot fetch images. `full_node_id` is where this build has just run out of space.
+    `builds` are the node's id and the stack of each open build: a node that is busy with other stacks is avoided.
     """
-    obstacles = {node.id: _obstacle(node, architecture, not_serving) for node in snapshot.nodes()}
+    obstacles = {node.id: _obstacle(node, architecture, not_serving, needs_user_namespace) for node in snapshot.nodes()}
     nodes = [node for node in snapshot.nodes() if not obstacles[node.id]]
     if not nodes:
         counts = sorted(Counter(obstacles.values()).items())
@@ -47,12 +51,15 @@ def choose_build_node(
     built = (image for image in snapshot.all(ClusterImage) if image.stack == stack and image.built_on)
     last = max(built, key=lambda image: image.pushed_at, default=ClusterImage(""))
     architecture_counts = Counter(map(_architecture, nodes))
+    foreign_builds = Counter(node_id for node_id, other in builds if other != stack)
 
     def rank(node: Node) -> tuple[object, ...]:
         return (
             _architecture(node) != last.architecture,
             -architecture_counts[_architecture(node)],
             max((condition.severity for condition in node.status.conditions), default=Severity.NONE),
+            foreign_builds[node.id],
+            (node.id, stack) not in builds,  # so that one stack's builds occupy one node
             node.id == full_node_id,
             node.id != last.built_on,
             node.manager_status is not None,
@@ -67,7 +74,7 @@ def choose_build_node(
     return next((node for node in nodes if _unreserved_memory(snapshot, node) >= wanted_bytes), nodes[0])
 
 
-def _obstacle(node: Node, architecture: str, not_serving: Container[str]) -> str:
+def _obstacle(node: Node, architecture: str, not_serving: Container[str], needs_user_namespace: bool) -> str:
     description = node.description
     if is_down(node):
         return "down"
@@ -77,6 +84,8 @@ def _obstacle(node: Node, architecture: str, not_serving: Container[str]) -> str
         return "uses Docker Engine"
     if REMOTE_BUILDS not in description.features:
         return "runs an older version of pyswarm"
+    if needs_user_namespace and USER_NAMESPACES not in description.features:
+        return "cannot run user namespaces"
     if architecture not in ("", _architecture(node)):
         return f"is not {architecture}"
     return "does not serve images to other nodes" if node.id in not_serving else ""

@@ -21,6 +21,7 @@ from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.image_watch import ImageWatch
 from pyswarm.manager.core.operations.cluster_images import BuildOrigin, current_image, images_named, name_of, push_image
+from pyswarm.manager.core.ownership.name_collisions import check_image_name
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -44,7 +45,7 @@ class RelayedImages(StoreServicer):
         self._recorder = recorder
         self._dispatcher = dispatcher
 
-    def admit(self, request: pb.RelayRequest) -> tuple[Node, str]:
+    def admit(self, request: pb.RelayRequest, builds: Iterable[pb.RelayedTask] = ()) -> tuple[Node, str]:
         """Return the node for a build or load, and the stack whose cache a build uses. Raises SwarmError."""
         snapshot, rights, build = self._store.view, caller_rights(), request.build
         names = _normalized(build.request.tags) if request.HasField("build") else []
@@ -61,6 +62,8 @@ class RelayedImages(StoreServicer):
         except PermissionDenied as error:
             self._recorder.record_refusal(audit_action_of(request), ",".join(names), error)
             raise
+        for name, owner in owners.items():
+            check_image_name(snapshot, name, owner)
         stack = next(iter(owners.values()), "")
         node = choose_build_node(
             snapshot,
@@ -69,6 +72,8 @@ class RelayedImages(StoreServicer):
             memory_bytes=build.request.limits.memory_bytes,
             not_serving=self._image_watch().not_serving,
             full_node_id=build.full_node_id,
+            builds=[(other.node_id, other.stack) for other in builds],
+            needs_user_namespace=bool(build.request.user_namespace),
         )
         return node, stack
 

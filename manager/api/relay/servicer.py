@@ -17,9 +17,10 @@ from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.rpc.relay import STREAM_ID_KEY
 from pyswarm.manager.api.access.relay import KEPT_FILE_ACTIONS
 from pyswarm.manager.api.audit.auditor import current_call, note_request
-from pyswarm.manager.api.audit.recorder import Recorder
+from pyswarm.manager.api.audit.recorder import OpenChannel, Recorder
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.relay.authorizer import Authorizer
+from pyswarm.manager.api.relay.builds import ClusterBuilds
 from pyswarm.manager.api.relay.images import RelayedImages
 from pyswarm.manager.api.relay.relay import Relay
 from pyswarm.manager.api.servicer import StoreAccess
@@ -42,6 +43,7 @@ class RelayServicer:
         broker: LogBroker,
         recorder: Recorder,
         forwarder: LeaderForwarder,
+        open_channel: OpenChannel,
         dispatcher: Callable[[], Dispatcher | None],
         **access: Unpack[StoreAccess],
     ) -> None:
@@ -49,6 +51,9 @@ class RelayServicer:
         self._forwarder = forwarder
         self._relay = Relay(store=store, consensus=consensus, entropy=access["entropy"])
         self._authorizer = Authorizer(store=store, consensus=consensus, broker=broker, recorder=recorder)
+        self._builds = ClusterBuilds(
+            self._relay.streams, consensus=consensus, recorder=recorder, open_channel=open_channel
+        )
         self._images = RelayedImages(recorder=recorder, dispatcher=dispatcher, **access)
         self._authorize_handler = grpc.unary_unary_rpc_method_handler(
             self.Authorize, pb.AuthorizeRelayRequest.FromString, pb.RelayedTask.SerializeToString
@@ -68,6 +73,11 @@ class RelayServicer:
             "LocateImageForClient": _locate_handler(self.LocateImageForClient),
             "StoreImagesForClient": _store_handler(self.StoreImagesForClient),
         }
+        for name in ("ListBuilds", "CancelBuild", "RelayedBuilds"):
+            decode = getattr(pb, f"{name}Request").FromString
+            for_clients[name] = grpc.unary_unary_rpc_method_handler(
+                getattr(self._builds, name), decode, lambda response: response.SerializeToString()
+            )
         for_agents: dict[str, Any] = {
             "ReceiveInput": grpc.unary_stream_rpc_method_handler(self.ReceiveInput),
             "SendOutput": grpc.stream_unary_rpc_method_handler(self.SendOutput),
@@ -109,7 +119,9 @@ class RelayServicer:
 
     async def Authorize(self, request: pb.AuthorizeRelayRequest, _context: Any) -> pb.RelayedTask:
         if request.request.HasField("build") or request.request.HasField("load"):
-            return await self._authorizer.authorize_image_operation(request.stream_id, request.request, self._images)
+            return await self._authorizer.authorize_image_operation(
+                request.stream_id, request.request, self._images, self._builds
+            )
         if request.request.WhichOneof("operation") in KEPT_FILE_ACTIONS:
             return await self._authorizer.authorize_kept_files(request.stream_id, request.request)
         return await self._authorizer.authorize(request.stream_id, request.request)

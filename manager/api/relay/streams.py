@@ -34,6 +34,7 @@ class Stream:
         self.request = request
         self.inputs = inputs
         self.task = pb.RelayedTask()
+        self.opened_at = asyncio.get_running_loop().time()
         self.is_answered = asyncio.Event()
         """Set when the agent has made both of its calls, or the stream is closed."""
         self.is_closed = asyncio.Event()
@@ -141,6 +142,9 @@ class StreamTable:
         if stream.request.WhichOneof("operation") not in IMAGE_ACTIONS:
             raise unknown_stream()
         return stream
+
+    def builds(self) -> list[Stream]:
+        return [s for s in self._streams.values() if s.request.HasField("build") and not s.is_closed.is_set()]
 
     def _check_limits(self, user_id: str) -> None:
         remedy = "Close some exec sessions or forwarded connections, or connect to another manager."

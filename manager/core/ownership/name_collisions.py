@@ -7,6 +7,7 @@ client knows which names it has joined, and which the file spells out in order t
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from pyswarm.common.specs.volume_options import is_named_volume
+from pyswarm.manager.core.operations.cluster_images import current_image
 from pyswarm.manager.core.operations.secret_rotation import base_name
 from pyswarm.manager.core.ownership.volume_names import volumes_used
 from pyswarm.manager.core.ownership.volume_owners import is_named_after, owning_stacks
@@ -35,6 +36,16 @@ def check_joined_names(snapshot: Snapshot, stack: str, specs: Sequence[ServiceSp
             ),
             remedy="Give it another key in the file. To share it on purpose, declare it with `external: true` and "
             "its full `name:`. Nothing was changed.",
+        )
+
+
+def check_image_name(snapshot: Snapshot, name: str, stack: str) -> None:
+    """Raise AlreadyExists if a stack's build would replace the image of another stack that is deployed."""
+    image = current_image(snapshot, name)
+    if stack and image is not None and image.stack != stack and snapshot.stack(image.stack) is not None:
+        raise AlreadyExists(
+            f"image {name} belongs to stack {image.stack}, and stack {stack} would replace it",
+            remedy="Choose another name for the service or the stack.",
         )
 
 

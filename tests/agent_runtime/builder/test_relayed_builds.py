@@ -178,7 +178,7 @@ async def test_a_relayed_build_waits_for_the_one_before_it_unless_it_runs_nothin
         waiting = tasks.create_task(relayed_build(node, "FROM base\nRUN echo second", second))
         assert (await node.build("FROM base\nRUN echo local")).log_text == "local\n"
         await relayed_build(node, "FROM base\nCOPY <<END /shipped\ntext\nEND", BuildOutcome())
-        assert second.updates[-1].name == "[internal] waiting for another build on this node"
+        assert second.updates[-1].name.startswith("[internal] waiting for a build of this stack on this node")
         running.cancel()
         await waiting
     assert second.log_text == "second\n"

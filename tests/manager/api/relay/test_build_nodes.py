@@ -78,3 +78,19 @@ def test_a_node_that_lacks_disk_space_builds_only_if_no_other_can() -> None:
     short = replace(WORKER, status=replace(WORKER.status, conditions=(NodeCondition("DiskLow"),)))
     assert chosen(MANAGER, short, built_on(WORKER)) == chosen(MANAGER, WORKER, full_node_id="w1") == "m1"
     assert chosen(short) == chosen(WORKER, full_node_id="w1") == "w1"
+
+
+def test_an_idle_node_is_preferred_to_one_that_builds_for_another_stack() -> None:
+    cluster = (MANAGER, WORKER, built_on(WORKER))
+    assert chosen(*cluster, builds=[("w1", "blog")]) == "m1"
+    assert chosen(*cluster, builds=[("w1", "shop")]) == "w1"
+    assert chosen(*cluster, builds=[("w1", "blog"), ("m1", "bank")]) == "w1"
+    assert chosen(*cluster, builds=[("m1", "shop")]) == "m1"
+    assert chosen(WORKER, ARM_WORKER, built_on(WORKER), builds=[("w1", "blog")]) == "w1"
+
+
+def test_a_build_in_a_user_namespace_needs_a_node_that_has_them() -> None:
+    able = described(MANAGER, features=(REMOTE_BUILDS, "user-namespaces"))
+    assert chosen(able, WORKER, needs_user_namespace=True, builds=[("m1", "blog")]) == "m1"
+    with pytest.raises(FailedPrecondition, match="cannot run user namespaces"):
+        chosen(WORKER, needs_user_namespace=True)

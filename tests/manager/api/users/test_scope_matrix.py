@@ -151,8 +151,14 @@ WITHOUT_STACK = {
 NEED_TASKS = {"NodeStorage.GetNodeStorage", "Relay.Authorize", "Relay.ListProcesses", "Relay.Open"}
 """They need a running agent: tests/manager/api/relay/test_streams.py calls them in and out of a scope."""
 
-NEED_IMAGES = {"ClusterImages.RemoveClusterImage", "Relay.LocateImageForClient", "Relay.StoreImagesForClient"}
-"""tests/e2e/projects/remote_builds.py calls them in and out of a scope."""
+NEED_IMAGES = {
+    "Relay.ListBuilds",
+    "Relay.CancelBuild",
+    "ClusterImages.RemoveClusterImage",
+    "Relay.LocateImageForClient",
+    "Relay.StoreImagesForClient",
+}
+"""tests/e2e/projects/remote_builds.py and relay/test_open_builds.py call them in and out of a scope."""
 
 NEED_VOLUMES = {
     "Volumes.ListManagedVolumes",

@@ -7,10 +7,12 @@ from lib.access_api import AccessApi, stack_request
 from lib.builders import a_service_spec
 from lib.elevated import container, template, volume
 
+from pyswarm.manager.core.ownership.name_collisions import check_image_name
 from pyswarm.manager.core.ownership.volume_owners import owning_stacks
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec
-from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, ClusterImage, Stack
 from pyswarm.proto.model.spec import ConfigReference, ConfigSpec, SecretReference, SecretSpec
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -69,3 +71,12 @@ async def test_the_volume_of_a_removed_project_stays_its_own(name: str) -> None:
     await api.deploy("foo", *using("volume", "foo", name))  # as an older client does
     await api.record_volume_owners()
     assert owning_stacks(api.store.view, name) == {"foo_bar"}  # so `down --volumes` of foo spares it
+
+
+def test_a_build_does_not_replace_the_image_of_another_deployed_stack() -> None:
+    name = "foo_bar_web:latest"
+    image = ClusterImage(f"{name}@sha256:{'1' * 64}", name=name, stack="foo_bar")
+    check_image_name(Snapshot.of(image), name, "foo")
+    check_image_name(Snapshot.of(image, Stack("foo_bar")), name, "foo_bar")
+    with pytest.raises(AlreadyExists, match="belongs to stack foo_bar"):
+        check_image_name(Snapshot.of(image, Stack("foo_bar")), name, "foo")
