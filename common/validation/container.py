@@ -21,7 +21,7 @@ from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.common.values.signals import is_signal
 from pyswarm.common.values.volume_name import is_volume_name
 from pyswarm.proto.errors import InvalidReference
-from pyswarm.proto.model.confinement import AUTO, LAYER_LIMIT_MIN_BYTES, OF_THE_NODE
+from pyswarm.proto.model.confinement import AUTO, LAYER_LIMIT_MAX_BYTES, LAYER_LIMIT_MIN_BYTES, OF_THE_NODE
 from pyswarm.proto.model.spec import ContainerSpec, Mount, VolumeSpec, image_of_mount
 from pyswarm.proto.model.states import MountType
 
@@ -64,10 +64,10 @@ def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
         yield Problem(f"invalid domain name {spec.domainname!r}", "Use at most 253 letters, digits, `-`, `_` and dots.")
     if spec.user_namespace not in ("", AUTO, OF_THE_NODE):
         yield Problem(f"invalid userns mode: {spec.user_namespace[:80]}", f"Use {AUTO} or {OF_THE_NODE}.")
-    if spec.layer_limit_bytes and spec.layer_limit_bytes < LAYER_LIMIT_MIN_BYTES:
+    if spec.layer_limit_bytes and not LAYER_LIMIT_MIN_BYTES <= spec.layer_limit_bytes <= LAYER_LIMIT_MAX_BYTES:
         yield Problem(
-            f"the writable layer's size limit of {spec.layer_limit_bytes} bytes is too small",
-            "Give at least 16 MiB, with a unit, as in 1G.",
+            f"the writable layer's size limit of {spec.layer_limit_bytes} bytes is out of range",
+            "Give 16 MiB to 8 TiB, with a unit, as in 1G.",
         )
     if spec.confinement is not None:
         yield from confinement_problems(spec.confinement)

@@ -18,7 +18,8 @@ AUTO: Final = "auto"
 USER_NAMESPACE_IDS: Final = 65536
 """How many user IDs, and how many group IDs, such a namespace has."""
 
-LAYER_LIMIT_MIN_BYTES: Final = 16 * 1024 * 1024
+LAYER_LIMIT_MIN_BYTES: Final = 16 << 20
+LAYER_LIMIT_MAX_BYTES: Final = 8 << 40
 
 UNCONFINED: Final = "unconfined"
 DEFAULT_APPARMOR_PROFILE: Final = "pyswarm-default"

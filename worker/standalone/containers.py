@@ -72,7 +72,9 @@ class Containers:
             spec, owner_hostname = resolve_shared(spec, response.containers)
             id_range = shared_id_range(spec, response.containers)
         if spec.container_spec.user_namespace:
-            validate(spec)  # resolving an ID or another container may have led to the host's network
+            # Resolving an ID or another container may have led to the host's network.
+            joined = self._table.by_id.get(config.network_owner(spec))
+            validate(spec if joined is None else replace(spec, endpoints=joined.spec.endpoints))
         if (owner := self._table.by_name.get(name)) is not None and owner.state.phase is Phase.REMOVING:
             async with owner.lock:  # its destroy event precedes the release of its name
                 await self._reconcile_before_request(owner)

@@ -28,11 +28,10 @@ from pyswarm.agent_runtime.kernel.short_programs import run_program
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
-from pyswarm.proto.model.confinement import LAYER_LIMIT_MIN_BYTES
+from pyswarm.proto.model.confinement import LAYER_LIMIT_MAX_BYTES, LAYER_LIMIT_MIN_BYTES
 from pyswarm.proto.v1 import types_pb2 as types
 
 _MIB: Final = 1 << 20
-_LIMIT_BYTES_MAX: Final = 8 << 40
 _BLOCK_BYTES: Final = 4096
 _GROUP_BYTES: Final = 128 * _MIB
 _LAST_GROUP_BYTES_MIN: Final = 10 * _MIB
@@ -62,7 +61,7 @@ def missing_support() -> str:
 
 def check_config(limit_bytes: int) -> None:
     """Raise InvalidArgument or FailedPrecondition unless this node can create such a layer."""
-    if not LAYER_LIMIT_MIN_BYTES <= limit_bytes <= _LIMIT_BYTES_MAX:
+    if not LAYER_LIMIT_MIN_BYTES <= limit_bytes <= LAYER_LIMIT_MAX_BYTES:
         raise InvalidArgument(
             f"cannot limit a writable layer to {limit_bytes} bytes", remedy="Give a size from 16 MiB to 8 TiB."
         )

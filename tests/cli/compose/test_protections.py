@@ -52,7 +52,7 @@ def test_every_ignored_key_is_known_to_protect_nothing() -> None:
         ("userns_mode: keep-id", "must be one of auto, host", "auto"),
         ("storage_opt: {inodes: 9}", "storage_opt: unknown storage option 'inodes'", "size=1G"),
         ("storage_opt: {size: much}", "is not a size", "512m"),
-        ("storage_opt: {size: 20}", "20 bytes is too small", "16 MiB"),
+        ("storage_opt: {size: 20}", "20 bytes is out of range", "16 MiB"),
         ("security_opt: [seccomp=gone.json]", "gone.json: No such file", "default profile"),
         ("security_opt: [seccomp=broken.json]", "seccomp", "default profile"),
         ("security_opt: ['apparmor=a b']", "a b", "default profile"),

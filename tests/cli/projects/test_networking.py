@@ -157,6 +157,12 @@ def test_services_in_anothers_network_become_its_sidecars(tmp_path: Path) -> Non
     assert stack.warnings == ()
 
 
+@pytest.mark.parametrize("condition", ["service_started", "service_healthy"])
+def test_the_owners_user_namespace_is_the_tasks(tmp_path: Path, condition: str) -> None:
+    specs, _ = parse(tmp_path, (SHARED % condition).replace("cap_add: [NET_ADMIN]", "userns_mode: auto"))
+    assert specs["vpn"].task_template.container_spec.user_namespace == "auto"
+
+
 def test_an_owner_that_must_be_healthy_first_blocks_the_start_of_the_others(tmp_path: Path) -> None:
     specs, stack = parse(tmp_path, SHARED % "service_healthy")
     task = specs["vpn"].task_template

@@ -85,8 +85,9 @@ def test_a_sidecar_cannot_have_a_user_namespace_alone() -> None:
     ("fields", "message"),
     [
         ({"user_namespace": "stack:shop"}, "invalid userns mode"),
-        ({"layer_limit_bytes": (16 << 20) - 1}, "too small"),
-        ({"layer_limit_bytes": -1}, "too small"),
+        ({"layer_limit_bytes": (16 << 20) - 1}, "out of range"),
+        ({"layer_limit_bytes": 9 << 40}, "out of range"),
+        ({"layer_limit_bytes": -1}, "out of range"),
         ({"user_namespace": "auto", "user": "70000"}, "70000"),
     ],
 )
