@@ -16,6 +16,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.mounts import limited_layer
 from pyswarm.agent_runtime.container.record import ContainerRecord, Created
+from pyswarm.agent_runtime.kernel import loop_device
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
@@ -103,7 +104,10 @@ async def test_statistics_and_disk_usage_count_the_files(node: RuntimeHost) -> N
     assert (usage.written["c"], usage.containers["c"] // MIB) == (4 * MIB, 4)
 
 
-async def test_deleted_files_give_their_space_back_to_the_node(node: RuntimeHost) -> None:
+async def test_deleted_files_give_their_space_back_to_the_node(node: RuntimeHost, tmp_path: Path) -> None:
+    (tmp_path / "pool").write_bytes(bytes(MIB))
+    with loop_device.attached(tmp_path / "pool"):
+        pass  # the first free device has had its discards turned off
     script = f"[ -e /file ] && exec rm /file; head -c {12 * MIB} /dev/zero > /file"
     await node.create_standalone("c", "sh", "-c", script, layer_limit_bytes=LIMIT)
     await node.live("c")
