@@ -1,0 +1,94 @@
+"""User namespaces, layer limits and quotas with real programs, on the lab of `pyswarm up`."""
+
+import json
+from functools import partial
+from pathlib import Path
+
+import pytest
+from lib.awkward_app import IMAGE
+from lib.cluster import Cluster
+from lib.images.debian_image import debian_image, push_to_lab
+from lib.isolated_site import FIRST_MAPPED_ID, IsolatedSite
+from lib.project_lab import BUSYBOX, Developer
+
+pytestmark = pytest.mark.timeout(900)
+
+
+def as_root(host, script: str) -> str:
+    return host.run("bash", "-ec", script, timeout_seconds=300).stdout
+
+
+@pytest.fixture(scope="module")
+def target(project_cluster: Cluster):
+    directory = project_cluster.lab.directory
+    key = ("--key-file", str(directory / "isolation.key"))
+    project_cluster.pyswarm("volume", "target", "create", *key, "isolation", str(directory / "isolation"))
+    return "isolation"
+
+
+@pytest.mark.parametrize("driver", ["local", "cluster"])
+def test_a_site_is_backed_up_moved_and_switched_back(cluster: Cluster, target: str, driver: str) -> None:
+    image = push_to_lab(cluster.lab, debian_image(IMAGE), "awkward:1")
+    nodes = [partial(as_root, cluster.lab.host(name)) for name in ("m1", "w1")]
+    address = cluster.lab.host("m1").address
+    site = IsolatedSite(nodes, address, f"on-{driver}", image=image, driver=driver, port=8100)
+    volume = f"{site.name}_data"
+
+    def back_up_move_and_restore() -> None:
+        neighbour = ("run", "--rm", "--userns=auto", BUSYBOX, "cat", "/proc/self/uid_map")
+        assert FIRST_MAPPED_ID < int(cluster.pyswarm(*neighbour).split()[1]) != site.first_id()
+        site.pyswarm("volume", "backup", volume, "--target", target)
+        site.request("/3", "POST")
+        (task,) = cluster.running(f"{site.name}_db")
+        site.pyswarm("volume", "move", volume, "--to", "w1" if task.host == "m1" else "m1")
+        site.check_rows(1, 2, 3)
+        site.pyswarm("volume", "restore", "--yes", volume)
+        site.check_rows(1, 2)
+
+    try:
+        site.switch_on_and_off(back_up_move_and_restore)
+    finally:
+        cluster.pyswarm("stack", "rm", site.name)
+
+
+def test_one_scope_fills_its_disk_memory_and_quota_while_another_answers_and_deploys(
+    cluster: Cluster, developer: Developer, tmp_path: Path
+) -> None:
+    def deploy_site(version: str) -> None:
+        command = ["sh", "-c", f"echo {version} > /tmp/index.html; exec httpd -f -p 80 -h /tmp"]
+        web = {"image": BUSYBOX, "command": command, "ports": ["8002:80"], "init": True, "userns_mode": "auto"}
+        developer.write({"compose.yaml": json.dumps({"services": {"web": web}})})
+        developer.ok("up")
+        assert developer.get(developer.url(8002)) == f"{version}\n"
+
+    deploy_site("v1")
+    noisy = Developer(cluster, tmp_path / "other", "noisy")
+    limits = ("--quota-tasks=4", "--quota-memory=256M", "--default-memory-limit=64M", "--default-layer-limit=64M")
+    cluster.pyswarm("user", "update", "dev-noisy", "--require-userns", *limits)
+    scripts = {
+        "disk": "cat /dev/zero > /fill; exec sleep 100000",
+        "inodes": "mkdir /many; cd /many; seq 1000000 | xargs touch 2>&1 | head -1; exec sleep 100000",
+        "memory": "tail /dev/zero",
+    }
+    services = {name: {"image": BUSYBOX, "command": ["sh", "-c", s], "init": True} for name, s in scripts.items()}
+    noisy.write({"compose.yaml": json.dumps({"services": services})})
+    try:
+        noisy.ok("stack", "deploy", "--detach", "-c", "compose.yaml", "noisy")
+        for name in ("disk", "inodes"):
+            logs = partial(noisy.run, "service", "logs", f"noisy_{name}")
+            cluster.until(lambda logs=logs: "No space left" in (done := logs()).stdout + done.stderr, f"{name}: ENOSPC")
+        cluster.until(lambda: "memory" in noisy.run("why", "noisy_memory").stdout.replace("noisy_memory", ""), "a kill")
+        cluster.until(lambda: "writable layer" in noisy.run("why", "noisy_disk").stdout, "the full layer")
+        assert "quota" in noisy.fails("service", "scale", "noisy_disk=1000000")
+        assert "quota" in noisy.fails("service", "update", "--limit-memory=1G", "noisy_memory")
+        assert "user namespace" in noisy.fails("service", "update", "--userns=host", "noisy_disk")
+
+        first_ids = {
+            user.ok("service", "exec", service, "cat", "/proc/self/uid_map").split()[1]
+            for user, service in ((noisy, "noisy_disk"), (developer, f"{developer.name}_web"))
+        }
+        assert len(first_ids - {"0"}) == 2
+        assert developer.get(developer.url(8002)) == "v1\n"
+        deploy_site("v2")
+    finally:
+        noisy.ok("stack", "rm", "noisy")
