@@ -20,6 +20,7 @@ PROGRAM = (ECHO.command[0], "-S", "/shop.py")
 _PROXY_SCRIPT = f"""#!/bin/sh
 cat > /tmp/nginx.conf <<END
 pid /tmp/nginx.pid;
+${{WORKER_USER:+user $WORKER_USER;}}
 events {{}}
 http {{
     access_log off;

@@ -38,7 +38,7 @@ class IsolatedSite:
         writer = ["sh", "-c", "echo sidecar > /shared/file; chmod 600 /shared/file; exec sleep 100000"]
         services["proxy"] |= {
             "user": "0",
-            "environment": {"LISTEN": "80"},
+            "environment": {"LISTEN": "80", "WORKER_USER": "postgres"},
             "volumes": [shared],
             "stop_grace_period": "1s",
             "sidecars": {"writer": {"image": image, "user": "0", "entrypoint": writer, "volumes": [shared]}},
@@ -80,7 +80,7 @@ class IsolatedSite:
         first_id = self.first_id()
         assert first_id > FIRST_MAPPED_ID
         assert first_id + USER_ID in self.users_on_nodes("postgres")
-        assert first_id in self.users_on_nodes("nginx")
+        assert {first_id, first_id + USER_ID} <= self.users_on_nodes("nginx")
         assert self.request("/") == "v1 key"
         assert self.execute("web", "stat -c %u:%g /built") == ["7:8"]
         assert self.execute("proxy", "stat -c %u /shared/file; cat /shared/file") == ["0", "sidecar"]
