@@ -80,6 +80,13 @@ async def test_a_container_that_cannot_be_created_leaves_nothing(own: Standalone
     await own.create(a_spec(name="again"))
 
 
+async def test_a_user_namespace_is_refused_on_the_hosts_network_through_another_container(own: StandaloneClient):
+    owner = await own.create(a_spec(endpoints=(StandaloneEndpoint("host"),)))
+    joining = a_spec(container={"user_namespace": "auto"}, endpoints=(StandaloneEndpoint(f"container:{owner}"),))
+    with pytest.raises(InvalidArgument, match="cannot be combined with the host's network"):
+        await own.create(joining)
+
+
 async def test_removing_a_running_container_requires_force(own: StandaloneClient):
     id = await own.run(a_spec())
     assert (await own.start(id)).nothing_to_do
