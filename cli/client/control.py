@@ -71,6 +71,7 @@ class ControlClient:
         *,
         rotate_unlock_key: bool = False,
         floating_address: str | None = None,
+        default_user_namespace: str | None = None,
     ) -> None:
         """Write `spec`, unless the cluster object changed since `cluster` was read (OutOfSequence)."""
         request = pb.UpdateClusterRequest(
@@ -78,6 +79,7 @@ class ControlClient:
             spec=to_message(spec, types_pb2.ClusterSpec),
             rotate_unlock_key=rotate_unlock_key,
             floating_address=floating_address,
+            default_user_namespace=default_user_namespace,
         )
         await self._stub.UpdateCluster(request, timeout=CALL_TIMEOUT_SECONDS)
 

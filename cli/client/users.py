@@ -5,11 +5,11 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
+from pyswarm.cli.client.older_managers import explaining_unknown_fields, requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import check_understood, from_message, to_message
-from pyswarm.proto.model.users import User, UserSpec
+from pyswarm.proto.model.users import Quota, User, UserSpec
 from pyswarm.proto.v1 import users_pb2 as pb
 
 if TYPE_CHECKING:
@@ -38,10 +38,16 @@ class UsersClient:
         return [from_message(message, User) for message in response.users]
 
     async def user(self, user: str) -> User:
-        (message,) = (await _call(self._stub.ListUsers, pb.ListUsersRequest(users=[user]))).users
+        return (await self.user_with_usage(user))[0]
+
+    async def user_with_usage(self, user: str) -> tuple[User, Quota | None]:
+        """The usage is None for a user without a scope, and with older managers."""
+        response = await _call(self._stub.ListUsers, pb.ListUsersRequest(users=[user]))
+        (message,) = response.users
         # The caller may write the spec back, which would drop any restriction that this version does not know.
         check_understood(message.spec)
-        return from_message(message, User)
+        usage = from_message(response.usage[message.id], Quota) if message.id in response.usage else None
+        return from_message(message, User), usage
 
     async def update(self, user: User, spec: UserSpec) -> None:
         request = pb.UpdateUserRequest(user=user.id, version=user.version, spec=to_message(spec, pb.UserSpec))
@@ -61,5 +67,8 @@ async def connect_users(settings: Settings) -> AsyncIterator[UsersClient]:
 
 
 async def _call(method: Callable[..., Awaitable[T]], request: Any) -> T:
-    with requiring_upgraded_managers("users are not available until all managers are upgraded"):
+    with (
+        requiring_upgraded_managers("users are not available until all managers are upgraded"),
+        explaining_unknown_fields("the user"),
+    ):
         return await method(request, timeout=CALL_TIMEOUT_SECONDS)

@@ -1,6 +1,6 @@
 """`pyswarm user …`: manage the users who are not root, and their keys."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -18,6 +18,7 @@ from pyswarm.cli.commands.shared import (
     echo_list,
     echo_objects,
     echo_stderr,
+    echo_warnings,
     filter_option,
     format_option,
     object_format_option,
@@ -25,17 +26,25 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
     run_for_each,
 )
+from pyswarm.cli.flags.types import BYTES, COUNT, CPUS
 from pyswarm.cli.flags.users import USER_ROLE, parse_domains, parse_expiry, parse_list, parse_port_ranges, parse_stacks
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster import users as view
+from pyswarm.cli.view.cluster.quotas import overlap_warnings, quota_warnings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.validation.users import validate_user_spec
+from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.users import User, UserRole, UserSpec
+from pyswarm.proto.model.users import Quota, User, UserRole, UserSpec
 from pyswarm.proto.v1 import users_pb2 as pb
 
 _EXPIRES_HELP = "When the user expires: a duration (90d, 12h), a date, or `never`"
-
+_SCOPE_PARSERS: Mapping[str, Callable[[Sequence[str]], object]] = {
+    "stacks": parse_stacks,
+    "networks": parse_list,
+    "ports": parse_port_ranges,
+    "domains": parse_domains,
+}
 
 user = CommandGroup("user", help="Manage users and their keys.")
 
@@ -51,6 +60,30 @@ def _scope_options(command: Command) -> Command:
     return command
 
 
+def _quota_options(command: Command) -> Command:
+    command = click.option(
+        "--require-userns",
+        "requires_user_namespace",
+        type=bool,
+        is_flag=False,
+        flag_value="true",
+        default=None,
+        metavar="[true|false]",
+        help="With --stack: run the stacks' services and builds in user namespaces",
+    )(command)
+    for flag, name, value_type, text in (
+        ("--default-layer-limit", "default_layer_bytes", BYTES, "writable-layer limit of containers that set none"),
+        ("--default-memory-limit", "default_memory_bytes", BYTES, "memory limit of containers that set none"),
+        ("--quota-store", "store_bytes", BYTES, "most that the managers store: specs, secrets and configs"),
+        ("--quota-disk", "disk_bytes", BYTES, "most that layer limits and cluster volumes may add up to"),
+        ("--quota-cpus", "nano_cpus", CPUS, "most that CPU reservations may add up to"),
+        ("--quota-memory", "memory_bytes", BYTES, "most that memory limits may add up to"),
+        ("--quota-tasks", "tasks", COUNT, "most tasks that the stacks may run"),
+    ):
+        command = click.option(flag, name, type=value_type, help=f"With --stack: the {text} (0: no limit)")(command)
+    return command
+
+
 def _enrollment_options(command: Command) -> Command:
     text = "Register a new key and print it for PYSWARM_CREDENTIALS, instead of an invitation"
     command = click.option("-q", "--quiet", is_flag=True, help="Only display the invitation")(command)
@@ -60,6 +93,7 @@ def _enrollment_options(command: Command) -> Command:
 @user.command(help="Create a user, and print an invitation or the credentials for a CI job.")
 @click.option("--role", type=USER_ROLE, required=True, help="What the user may do")
 @_scope_options
+@_quota_options
 @click.option("--expires", default="365d", metavar="WHEN", help=f"{_EXPIRES_HELP} (default 365d)")
 @_enrollment_options
 @click.argument("name")
@@ -72,11 +106,21 @@ def create(
     credentials: bool,
     quiet: bool,
     name: str,
-    **scope: Sequence[str],
+    **flags: Any,
 ) -> None:
-    spec = UserSpec(name, role, expires_at=parse_expiry(expires, now=SYSTEM_CLOCK.now()), **_scope_fields(**scope))
+    before = UserSpec(name, role, expires_at=parse_expiry(expires, now=SYSTEM_CLOCK.now()))
+    spec = _changed(before, _given_fields(flags))
     validate_user_spec(spec)
-    _enroll(settings, lambda client, key: client.create(spec, key), credentials=credentials, quiet=quiet)
+
+    async def create_user(client: UsersClient, key: pb.KeyRequest | None) -> pb.Enrollment:
+        # Nothing may fail after the write, or the invitation would be lost.
+        users = await client.users() if spec.is_scoped else ()
+        enrollment = await client.create(spec, key)
+        usage = from_message(enrollment.usage, Quota)
+        echo_warnings([*overlap_warnings(spec, users), *quota_warnings(before, spec, usage)])
+        return enrollment
+
+    _enroll(settings, create_user, credentials=credentials, quiet=quiet)
 
 
 @user.command(help="Let a user register another key. A new invitation replaces an open one.")
@@ -105,22 +149,24 @@ def list_users(settings: Settings, filters: Sequence[str], format_: str, quiet: 
 @click.argument("names", metavar="USER...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]) -> None:
-    users, failures = query_with(connect_users(settings), lambda client: run_for_each(names, client.user))
+    users, failures = query_with(connect_users(settings), lambda client: run_for_each(names, client.user_with_usage))
     now = SYSTEM_CLOCK.now()
     if not pretty:
-        echo_objects([view.user_json(u, now=now) for u in users], format_)
+        echo_objects([view.user_json(u, usage, now=now) for u, usage in users], format_)
     elif users:
-        click.echo("\n\n".join(view.user_pretty(u, now=now) for u in users))
+        click.echo("\n\n".join(view.user_pretty(u, usage, now=now) for u, usage in users))
     echo_each_failure(failures)
 
 
 @user.command(
-    help="Update a user's role, scope or expiry. --stack, --network, --ports and --domain each replace their whole "
-    "list; '' empties the last three."
+    help="Update a user's role, scope, quota or expiry. --stack, --network, --ports and --domain each replace their "
+    "whole list; '' empties the last three."
 )
 @click.option("--role", type=USER_ROLE, help="What the user may do")
 @_scope_options
-@click.option("--all-stacks", is_flag=True, help="Stop limiting the user to stacks")
+@_quota_options
+@click.option("--no-quota", is_flag=True, help="Remove the quota and the default limits, except those given now")
+@click.option("--all-stacks", is_flag=True, help="Stop limiting the user to stacks, and remove the quota")
 @click.option("--expires", metavar="WHEN", help=_EXPIRES_HELP)
 @click.argument("name", metavar="USER")
 @pass_settings
@@ -128,16 +174,19 @@ def update(
     settings: Settings,
     /,
     role: UserRole | None,
+    no_quota: bool,
     all_stacks: bool,
     expires: str | None,
     name: str,
-    **scope: Sequence[str],
+    **flags: Any,
 ) -> None:
-    changes = _scope_fields(**scope)
+    changes = _given_fields(flags)
     if all_stacks:
         if changes:
-            raise click.UsageError("--all-stacks cannot be combined with --stack, --network, --ports or --domain")
-        changes = dict.fromkeys(scope, ())
+            raise click.UsageError("--all-stacks cannot be combined with options for a scope, such as --stack")
+        changes = dict.fromkeys(_SCOPE_PARSERS, ()) | {"requires_user_namespace": False}
+    if no_quota or all_stacks:
+        changes = dict.fromkeys(Quota.__struct_fields__, 0) | changes
     if role is not None:
         changes["role"] = role
     if expires is not None:
@@ -146,10 +195,15 @@ def update(
         raise click.UsageError("nothing to update: give at least one option")
 
     async def change(client: UsersClient) -> None:
-        async def write(current: User) -> None:
-            await client.update(current, replace(current.spec, **changes))
+        async def write(current: User) -> User:
+            await client.update(current, _changed(current.spec, changes))
+            return current
 
-        await update_with_retry(partial(client.user, name), write)
+        before = await update_with_retry(partial(client.user, name), write)
+        after, usage = await client.user_with_usage(before.id)
+        if "stacks" in changes or after.spec.restricts_stacks:
+            echo_warnings(overlap_warnings(after.spec, await client.users()))
+        echo_warnings(quota_warnings(before.spec, after.spec, usage or Quota()))
 
     run_with(connect_users(settings), change)
     click.echo(name)
@@ -178,15 +232,17 @@ def remove(settings: Settings, names: Sequence[str]) -> None:
     change_each(connect_users(settings), names, UsersClient.remove)
 
 
-def _scope_fields(**flags: Sequence[str]) -> dict[str, Any]:
-    """Return the `UserSpec` fields for the scope flags that were given."""
-    parsers: dict[str, Callable[[Sequence[str]], object]] = {
-        "stacks": parse_stacks,
-        "networks": parse_list,
-        "ports": parse_port_ranges,
-        "domains": parse_domains,
-    }
-    return {name: parsers[name](values) for name, values in flags.items() if values}
+def _given_fields(flags: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of `UserSpec` and `Quota` for the flags that were given."""
+    given = {name: value for name, value in flags.items() if value not in (None, ())}
+    return {name: _SCOPE_PARSERS[name](value) if name in _SCOPE_PARSERS else value for name, value in given.items()}
+
+
+def _changed(spec: UserSpec, changes: Mapping[str, Any]) -> UserSpec:
+    figures = {name: value for name, value in changes.items() if name in Quota.__struct_fields__}
+    quota = replace(spec.quota or Quota(), **figures)
+    others = {name: value for name, value in changes.items() if name not in figures}
+    return replace(spec, quota=None if quota == Quota() else quota, **others)
 
 
 def _enroll(

@@ -4,14 +4,21 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
+from msgspec.structs import astuple
+
 from pyswarm.common.problems import Problem, raise_if_any
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
-from pyswarm.proto.model.users import UserRole, UserSpec
+from pyswarm.common.values.units import format_bytes
+from pyswarm.proto.model.confinement import LAYER_LIMIT_MIN_BYTES
+from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES
+from pyswarm.proto.model.users import Quota, UserRole, UserSpec
 
 GRANTS_MAX: Final = 100
 """The maximum number of stacks, networks, port ranges or domains of one user."""
 
 LABEL_CHARACTERS_MAX: Final = 64
+
+STORE_QUOTA_MIN_BYTES: Final = 16 * 1024
 
 EXPIRES_AT_MAX: Final = 253_370_764_800.0
 """The start of the year 9999, so that every expiry can be printed as a date."""
@@ -54,12 +61,34 @@ def _problems(spec: UserSpec) -> Iterator[Problem]:
             "networks, ports and domains only apply to a user who is limited to stacks",
             "Give --stack too, or no --network, --ports and --domain.",
         )
+    if not spec.is_scoped and spec.restricts_stacks:
+        yield Problem(
+            "quotas, default limits and --require-userns only apply to a user who is limited to stacks",
+            "Give --stack too.",
+        )
+    yield from _quota_problems(spec.quota or Quota())
     if max(map(len, (spec.stacks, spec.networks, spec.ports, spec.domains))) > GRANTS_MAX:
         yield Problem(
             f"more than {GRANTS_MAX} stacks, networks, port ranges or domains", "Use patterns such as 'review-*'."
         )
     else:
         yield from _grant_problems(spec)
+
+
+def _quota_problems(quota: Quota) -> Iterator[Problem]:
+    if min(astuple(quota)) < 0:
+        yield Problem("the quota has a negative figure", "Give 0 for no limit.")
+    for flag, size, least, most in (
+        ("--quota-memory", quota.memory_bytes, MEMORY_LIMIT_MIN_BYTES, 0),
+        ("--quota-disk", quota.disk_bytes, LAYER_LIMIT_MIN_BYTES, 0),
+        ("--quota-store", quota.store_bytes, STORE_QUOTA_MIN_BYTES, 0),
+        ("--default-memory-limit", quota.default_memory_bytes, MEMORY_LIMIT_MIN_BYTES, quota.memory_bytes),
+        ("--default-layer-limit", quota.default_layer_bytes, LAYER_LIMIT_MIN_BYTES, quota.disk_bytes),
+    ):
+        if 0 < size < least:
+            yield Problem(f"{flag} is less than {format_bytes(least)}", "Give a size with its unit, such as 512m.")
+        elif 0 < most < size:
+            yield Problem(f"{flag} is more than the whole quota, {format_bytes(most)}", "Give a smaller default.")
 
 
 def _grant_problems(spec: UserSpec) -> Iterator[Problem]:

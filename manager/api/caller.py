@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from pyswarm.common.rpc.identity import current_caller, current_user, is_in_call
 from pyswarm.manager.api.access.checks import authorize
 from pyswarm.manager.api.access.managed_objects import check_callers_changes
+from pyswarm.manager.api.access.quotas import check_quotas
 from pyswarm.manager.api.access.rights import Rights, rights_of
 from pyswarm.manager.api.access.view import EventFilter, view_of
 from pyswarm.manager.store.changes import Change
@@ -40,6 +41,7 @@ def authorize_caller(snapshot: Snapshot, changes: Sequence[Change]) -> None:
         authorize(rights_of(user), snapshot, changes)
     if is_in_call():
         check_callers_changes(snapshot, changes)
+        check_quotas(snapshot, changes)
 
 
 def commit_filter(rights: Rights) -> Callable[[Commit], Commit]:

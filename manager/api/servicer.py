@@ -1,13 +1,17 @@
 """The base class of the servicers that read and write the store."""
 
+from collections.abc import Mapping
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TypedDict
 
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
+from pyswarm.manager.core.operations.defaults import restricting_users
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.model.objects import STACK_LABEL
 
 
 class StoreAccess(TypedDict):
@@ -40,3 +44,10 @@ class StoreServicer:
         """Return a snapshot with every write that was acknowledged before this call."""
         await self._consensus.read_barrier()
         return self._store.view
+
+    def _serialized_if(
+        self, *, depends_on_others: bool = False, labels: Mapping[str, str] | None = None
+    ) -> AbstractAsyncContextManager[None]:
+        """Serialize a write if it needs it, or if the `labels` of its object name a stack with a quota."""
+        has_quota = labels and restricting_users(self._store.view, labels.get(STACK_LABEL, ""))
+        return self._writer.serialized() if depends_on_others or has_quota else nullcontext()

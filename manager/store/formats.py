@@ -128,12 +128,16 @@ SINCE: Final[Mapping[str, int]] = {
     "OperationVolume.new_device": 5,
     "OperationVolume.old_device": 5,
     "VolumeCopy.device_id": 5,
+    "Cluster.default_user_namespace": 5,
+    "UserSpec.quota": 5,
+    "UserSpec.requires_user_namespace": 5,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.
 """
 
 _DESCRIPTIONS: Final[Mapping[str, str]] = {
+    "Cluster.default_user_namespace": "--default-userns",
     "Cluster.floating_address": "a floating address",
     "ClusterVolume.snapshot_attempted_at": "the option snapshot-schedule",
     "ContainerSpec.post_start": "a post_start hook",
@@ -162,6 +166,8 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "ServiceSpec.time_limit_seconds": "a job's time limit",
     "Stack.replaced_payloads": "changing the content of a stack's secret or config in a deploy",
     "TaskSpec.one_off": "`compose run`",
+    "UserSpec.quota": "a quota",
+    "UserSpec.requires_user_namespace": "--require-userns",
 }
 """User-facing descriptions of the names in SINCE that no more specific check rejects first."""
 

@@ -17,6 +17,7 @@ from pyswarm.manager.store.interning import intern_spec, intern_template
 from pyswarm.proto.model.notifications import Destination, Incident, Silence
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import (
+    STACK_LABEL,
     VERSION_OF_LABEL,
     Attachment,
     Cluster,
@@ -87,6 +88,7 @@ By = Literal[
     "routed",
     "challenge",
     "project",
+    "stack",
 ]
 """Lookup keys: "" selects all objects of a kind, "id" selects one, and the others name indexes."""
 
@@ -232,6 +234,23 @@ def _credential_digests(user: User) -> frozenset[str]:
     return frozenset([key.id for key in user.keys] + invited)
 
 
+def _restricted_stacks(user: User) -> frozenset[str]:
+    return frozenset(user.spec.stacks) if user.spec.restricts_stacks else _NO_KEYS
+
+
+def _stack_label(object: Any) -> str:
+    stack: str = object.spec.labels.get(STACK_LABEL, "")
+    return stack
+
+
+def stacks_of(object: Object) -> frozenset[str]:
+    """Return the keys in the index "stack". A cluster volume `a_b_data` is listed under `a` and `a_b`."""
+    if isinstance(object, ManagedVolume):
+        name = object.name if object.cluster is not None else ""
+        return frozenset([name[:at] for at, character in enumerate(name) if at and character == "_"])
+    return frozenset([object.id if isinstance(object, Stack) else _stack_label(object)])
+
+
 def nodes_with_data(volume: ManagedVolume) -> frozenset[str]:
     node_ids = [volume.node_id, *[copy.node_id for copy in volume.copies]]
     if (cluster := volume.cluster) is not None:
@@ -269,6 +288,8 @@ def _running_service_id(task: Task) -> str:
     return ""
 
 
+_BY_STACK: Final = Index("stack", _stack_label)
+
 KINDS: Final[tuple[StoredKind, ...]] = (
     StoredKind("cluster", Cluster, is_single=True),
     StoredKind(
@@ -287,6 +308,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("going", lambda network: YES if network.is_going else ""),
             Index("encrypted", lambda network: YES if network.spec.is_encrypted else ""),
             Index("base", lambda network: name_key(network.spec.config_from)),
+            _BY_STACK,
         ),
         claims=Claims(attrgetter("subnets"), lambda network: tuple([pool.subnet for pool in network.subnets])),
         since=2,
@@ -298,6 +320,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         indexes=(
             Index("routed", lambda service: YES if service.spec.endpoint_spec.routes else ""),
             Index("project", lambda service: project_stack(service.spec)),
+            _BY_STACK,
         ),
         multi_indexes=(
             MultiIndex("port", _published_port_keys),
@@ -328,9 +351,9 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         ordered_by=attrgetter("slot", "created_at"),
         claims=Claims(attrgetter("addresses"), addresses_held),
     ),
-    StoredKind("secret", Secret, name_of=_spec_name, indexes=(Index("base", _base_name_key),)),
-    StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base_name_key),)),
-    StoredKind("stack", Stack),
+    StoredKind("secret", Secret, name_of=_spec_name, indexes=(Index("base", _base_name_key), _BY_STACK)),
+    StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base_name_key), _BY_STACK)),
+    StoredKind("stack", Stack, indexes=(Index("stack", attrgetter("id")),)),
     StoredKind(
         "home",
         VolumeHome,
@@ -352,14 +375,20 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         multi_indexes=(MultiIndex("node", lambda image: frozenset(image.keepers)),),
         since=2,
     ),
-    StoredKind("user", User, name_of=_spec_name, multi_indexes=(MultiIndex("digest", _credential_digests),), since=3),
+    StoredKind(
+        "user",
+        User,
+        name_of=_spec_name,
+        multi_indexes=(MultiIndex("digest", _credential_digests), MultiIndex("stack", _restricted_stacks)),
+        since=3,
+    ),
     StoredKind("scale", Scale, since=3),
     StoredKind("target", BackupTarget, since=3),
     StoredKind(
         "volume",
         ManagedVolume,
         indexes=(Index("volume", attrgetter("name")),),
-        multi_indexes=(MultiIndex("node", nodes_with_data),),
+        multi_indexes=(MultiIndex("node", nodes_with_data), MultiIndex("stack", stacks_of)),
         since=3,
     ),
     StoredKind(

@@ -95,6 +95,10 @@ class Snapshot:
         result: Collection[str] = self.tables[position_of_index(KIND_OF[record].name, by)].get(value, ())
         return result
 
+    def keys_of(self, record: type[Object], by: By) -> Collection[str]:
+        """Return the keys under which the index `by` has objects, unordered and without copying."""
+        return self.tables[position_of_index(KIND_OF[record].name, by)]
+
     def holder_of(self, address: str) -> str:
         """Return the id of the task, service or attachment that holds an address, "" when it is free."""
         holder: str = self.tables[HOLDERS].get(address, "")

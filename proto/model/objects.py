@@ -563,6 +563,8 @@ class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
     """Not in `spec`, because older clients refuse a spec with a field that they do not know."""
     is_floating_address_paused: bool = False
     """From a restore until an admin sets the address again, only nodes that have reported on it take part."""
+    default_user_namespace: str = ""
+    """AUTO if services get a user namespace unless they opt out. Not in `spec`, like `floating_address`."""
 
 
 class Secret(Struct, frozen=True, omit_defaults=True, gc=False, tag="secret"):

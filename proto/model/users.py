@@ -35,11 +35,24 @@ class PortRange(Struct, frozen=True, omit_defaults=True, gc=False):
 DEFAULT_PORTS: Final = (PortRange(30000, 32767),)
 
 
+class Quota(Struct, frozen=True, omit_defaults=True, gc=False):
+    """What a scope's stacks may use together, and the limits of their containers that have none. 0 means no limit."""
+
+    tasks: int = 0
+    memory_bytes: int = 0
+    nano_cpus: int = 0
+    disk_bytes: int = 0
+    store_bytes: int = 0
+    default_memory_bytes: int = 0
+    default_layer_bytes: int = 0
+
+
 class UserSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     """`stacks` is the scope: names, or prefixes followed by `*`. Without any, the role applies to the whole cluster.
 
     A scoped user may also attach to the shared `networks` (names), publish `ports`, and route `domains` (host names, or
-    `*.` followed by one). An `expires_at` of 0 means never.
+    `*.` followed by one). An `expires_at` of 0 means never. `quota` and `requires_user_namespace` apply to the
+    stacks, whoever writes to them.
     """
 
     name: str = ""
@@ -49,10 +62,16 @@ class UserSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     ports: tuple[PortRange, ...] = ()
     domains: tuple[str, ...] = ()
     expires_at: float = 0.0
+    quota: Quota | None = None
+    requires_user_namespace: bool = False
 
     @property
     def is_scoped(self) -> bool:
         return bool(self.stacks)
+
+    @property
+    def restricts_stacks(self) -> bool:
+        return self.quota is not None or self.requires_user_namespace
 
     @property
     def allowed_ports(self) -> tuple[PortRange, ...]:

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.floating_address import set_floating_address
+from pyswarm.cli.client.older_managers import explaining_unknown_fields
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_warnings
@@ -16,10 +17,14 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.membership import how_to_unlock
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.floating_address import parse_floating_address
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.model.confinement import AUTO, OF_THE_NODE
 from pyswarm.proto.model.notifications import CLUSTER_NAME_LABEL
+from pyswarm.proto.model.resources import WINDOWS
+from pyswarm.proto.model.spec import spec_fields
 
 
 @click.command(cls=Command, help="Update the cluster's settings.")
@@ -34,6 +39,11 @@ from pyswarm.proto.model.notifications import CLUSTER_NAME_LABEL
 )
 @click.option(
     "--cert-expiry", type=DURATION, default=None, help="Validity period for node certificates issued from now on"
+)
+@click.option(
+    "--default-userns",
+    type=click.Choice([AUTO, OF_THE_NODE]),
+    help="Whether services get a user namespace unless they opt out (auto), or only if they ask (host)",
 )
 @click.option("--dispatcher-heartbeat", type=DURATION, default=None, help="Dispatcher heartbeat period")
 @external_ca_option
@@ -69,6 +79,7 @@ def update(
     context: click.Context,
     autolock: bool | None,
     cert_expiry: float | None,
+    default_userns: str | None,
     dispatcher_heartbeat: float | None,
     external_ca: Sequence[str],
     floating_address: str | None,
@@ -88,7 +99,7 @@ def update(
         "hidden_from_workers": None if worker_reads is None else not worker_reads,
     }
     changes = {field: value for field, value in options.items() if value is not None}
-    if not changes and not external_ca and name is None and floating_address is None:
+    if not changes and not external_ca and name is None and floating_address is None and not default_userns:
         click.echo(context.get_help())
         return
     if floating_address:
@@ -100,6 +111,8 @@ def update(
         click.echo("Swarm updated.")
         if key is not None:
             click.echo(f"\n{how_to_unlock(key)}")
+    if default_userns:
+        run(_update_default_userns(settings, AUTO if default_userns == AUTO else ""))
     if floating_address is not None:
         run(_update_floating_address(settings, floating_address))
 
@@ -110,6 +123,23 @@ def _constraints(texts: Sequence[str]) -> tuple[str, ...]:
     for text in constraints:
         parse_constraint(text)
     return constraints
+
+
+async def _update_default_userns(settings: Settings, value: str) -> None:
+    async with connect(settings) as client:
+        cluster, nodes = await client.cluster(with_tokens=False), await client.nodes() if value else ()
+        with explaining_unknown_fields("--default-userns"):
+            await client.update_cluster(cluster, cluster.spec, default_user_namespace=value)
+    feature = spec_fields()["ContainerSpec.user_namespace"].agent
+    linux_nodes = (node for node in nodes if node.description.platform.os != WINDOWS)
+    if names := [node_name(node) for node in linux_nodes if feature not in node.description.features]:
+        listed = ", ".join(names[:10]) + ", …" * (len(names) > 10)
+        echo_warnings([f"services with a user namespace stay off the nodes that cannot provide one: {listed}"])
+    click.echo(
+        f"New services get a user namespace {'unless they opt out' if value else 'only if they ask'}. Nothing was "
+        "restarted: existing ones follow with the next deploy of their stack, or with "
+        f"`pyswarm service update --userns {value or OF_THE_NODE} SERVICE`."
+    )
 
 
 async def _update_floating_address(settings: Settings, address: str) -> None:

@@ -29,6 +29,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER, RELOADED
 from pyswarm.common.rules.platforms import has_same_images, with_platforms
 from pyswarm.common.specs.constraint import preference_warnings
+from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.route_options import lost_protection
 from pyswarm.common.values.routes import format_address, route_key
@@ -158,7 +159,8 @@ async def _write(
         # The replica count and update order affect which tasks write a volume, but not a task's node requirements.
         echo_warnings(await unmet_needs(client, [spec], only_volumes=spec.task_template == service.spec.task_template))
     goal = await _goal(client, service, detach=detach)
-    await client.update_service(service, spec, logins=logins)
+    written = await client.update_service(service, spec, logins=logins)
+    echo_warnings(default_warnings(stored=service.spec, requested=spec, written=written.spec))
     return goal, _has_changed_routes(service.spec, spec)
 
 
@@ -186,7 +188,10 @@ async def _roll_back(settings: Settings, name: str, *, with_logins: bool = False
         logins = await logins_to_send(settings, client, [service.previous_spec]) if with_logins else {}
         echo_warnings(_opened_routes(service.spec, service.previous_spec))
         await afterwards.enter_async_context(warning_about_kept_files(client, () if detach else [service]))
-        await client.update_service(service, service.previous_spec, rollback=True, logins=logins)
+        written = await client.update_service(service, service.previous_spec, rollback=True, logins=logins)
+        echo_warnings(
+            default_warnings(stored=service.previous_spec, requested=service.previous_spec, written=written.spec)
+        )
         if service.previous_spec.replicas_max == 0 and (replicas := service.spec.replicas_max):
             scale = f"`pyswarm service scale {service.spec.name}={replicas}` starts it again"
             echo_warnings([f"service {service.spec.name} stops, because its previous version has 0 replicas. {scale}."])

@@ -3,12 +3,13 @@
 from collections.abc import Sequence
 from typing import Any, Final
 
+from pyswarm.cli.view.cluster.quotas import figures_json, quota_fields, quota_json
 from pyswarm.cli.view.pretty import render_fields
 from pyswarm.cli.view.table import SHORT_ID, Row, column, natural_key
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago, utc_time
-from pyswarm.proto.model.users import User
+from pyswarm.proto.model.users import Quota, User
 
 USER_COLUMNS: Final = (
     column("ID", "ID"),
@@ -62,7 +63,7 @@ def user_row(user: User, *, now: float) -> Row:
     }
 
 
-def user_json(user: User, *, now: float) -> dict[str, Any]:
+def user_json(user: User, usage: Quota | None, *, now: float) -> dict[str, Any]:
     """Return the user in the style of Docker's swarm objects."""
     spec, invited_until = user.spec, _invited_until(user, now)
     return {
@@ -78,14 +79,16 @@ def user_json(user: User, *, now: float) -> dict[str, Any]:
             "Ports": _ports(user),
             "Domains": list(spec.domains),
             "ExpiresAt": rfc3339_micros(spec.expires_at) if spec.expires_at else None,
+            **quota_json(spec),
         },
+        "Usage": figures_json(usage),
         "Status": user_status(user, now=now),
         "Keys": [{"ID": key.id, "Label": key.label, "AddedAt": rfc3339_micros(key.added_at)} for key in user.keys],
         "Invitation": {"ExpiresAt": rfc3339_micros(invited_until)} if invited_until else None,
     }
 
 
-def user_pretty(user: User, *, now: float) -> str:
+def user_pretty(user: User, usage: Quota | None, *, now: float) -> str:
     spec, invited_until = user.spec, _invited_until(user, now)
     keys = [f"{key.id[:SHORT_ID]}  added {_format_time(key.added_at)}  {key.label}".rstrip() for key in user.keys]
     return render_fields(
@@ -97,6 +100,7 @@ def user_pretty(user: User, *, now: float) -> str:
             ("Networks", ", ".join(spec.networks)),
             ("Ports", ", ".join(_ports(user))),
             ("Domains", ", ".join(spec.domains)),
+            *quota_fields(spec, usage),
             ("Status", user_status(user, now=now)),
             ("Expires", _format_time(spec.expires_at)),
             ("Invitation", f"open until {_format_time(invited_until)}" if invited_until else ""),

@@ -21,6 +21,7 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.specs.constraint import preference_warnings
 from pyswarm.common.specs.log_settings import log_driver_warnings
 from pyswarm.common.specs.newer_fields import removes_newer_fields
+from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.engine.docker_json.docker_form import PYSWARM_FIELDS, as_sent_of, at
@@ -135,7 +136,8 @@ async def update(request: Request) -> Response:
             rpc_request.removes_newer_fields = removes_newer_fields(service.spec, spec)
             notes += [*log_driver_warnings(spec), *await _manager_warnings(request, spec)]
             async with docker_port_conflict(request.node, spec, service.id):
-                await _write(control.UpdateService, rpc_request, spec, body)
+                written = from_message((await _write(control.UpdateService, rpc_request, spec, body)).spec, ServiceSpec)
+            notes += default_warnings(stored=service.spec, requested=spec, written=written)
         elif service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
             # This is how Docker resumes a paused update.
             rpc_request.hold = pb.UPDATE_RESUME

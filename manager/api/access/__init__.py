@@ -10,6 +10,7 @@ The auth interceptor (common/rpc) has already checked each method's minimum role
     volumes.py      the rules for volume mounts
     images.py       the rules for cluster images: which names an operator writes, and which it reads
     elevation.py    which settings of a service need an admin
+    quotas.py       what a scope uses, and the check of its quota, which binds admins too
     networks.py     the rules for networks
     requests.py     early checks of a scoped user's request, so that later errors reveal nothing about other stacks
     view.py         the snapshot and the events that a scoped user sees

@@ -15,6 +15,7 @@ from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import Internal, InvalidArgument
+from pyswarm.proto.model.confinement import AUTO
 from pyswarm.proto.model.objects import Cluster
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import Role
@@ -36,6 +37,8 @@ class ClusterMethods(StoreServicer):
     async def UpdateCluster(self, request: pb.UpdateClusterRequest, context: Any) -> types_pb2.Cluster:
         spec = from_message(request.spec, ClusterSpec)
         validate_cluster_spec(spec)
+        if request.default_user_namespace not in ("", AUTO):
+            raise InvalidArgument("the default user namespace is not valid", remedy='Send "auto", or "" for none.')
         fresh_key = self._entropy.bytes(UNLOCK_KEY_BYTES)
 
         def update(snapshot: Snapshot) -> Plan:
@@ -44,6 +47,8 @@ class ClusterMethods(StoreServicer):
                 check_floating_address(snapshot, request.floating_address)
             if request.HasField("floating_address"):
                 cluster = replace(cluster, floating_address=request.floating_address, is_floating_address_paused=False)
+            if request.HasField("default_user_namespace"):
+                cluster = replace(cluster, default_user_namespace=request.default_user_namespace)
             return update_cluster(
                 cluster,
                 request.version,

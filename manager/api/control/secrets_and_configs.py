@@ -103,7 +103,8 @@ class PayloadMethods(StoreServicer):
 
     async def UpdateSecret(self, request: pb.UpdateSecretRequest, context: Any) -> types_pb2.Secret:
         rights = caller_rights()
-        version, plan = await self._writer.update(secret_update_decision(request, rights))
+        async with self._serialized_if(labels=request.labels):
+            version, plan = await self._writer.update(secret_update_decision(request, rights))
         # If nothing changed, return the secret as currently stored.
         written = plan.written(Secret, version) or one_secret(self._store.view, request.id, rights.can_see)
         return to_message(written, types_pb2.Secret)
@@ -123,7 +124,8 @@ class PayloadMethods(StoreServicer):
 
     async def UpdateConfig(self, request: pb.UpdateConfigRequest, context: Any) -> types_pb2.Config:
         rights = caller_rights()
-        version, plan = await self._writer.update(config_update_decision(request, rights))
+        async with self._serialized_if(labels=request.labels):
+            version, plan = await self._writer.update(config_update_decision(request, rights))
         # If nothing changed, return the config as currently stored.
         written = plan.written(Config, version) or one_config(self._store.view, request.id, rights.can_see)
         return to_message(written, types_pb2.Config)
@@ -202,7 +204,8 @@ class PayloadMethods(StoreServicer):
         return plan
 
     async def _create(self, spec: SecretSpec | ConfigSpec) -> Secret | Config:
-        version, plan = await self._writer.update(create_decision(spec, self._entropy.new_id, caller_rights()))
+        async with self._serialized_if(labels=spec.labels):
+            version, plan = await self._writer.update(create_decision(spec, self._entropy.new_id, caller_rights()))
         created = plan.written(Secret, version) or plan.written(Config, version)
         assert created is not None
         return created

@@ -9,10 +9,12 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.differences import differences
 from pyswarm.common.specs.newer_fields import check_keeps_inheritance, check_keeps_route_options
+from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, check_stack_request
 from pyswarm.manager.api.access.managed_objects import check_callers_changes
+from pyswarm.manager.api.access.quotas import check_quotas
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import check_new_stack
 from pyswarm.manager.api.caller import caller_rights, check_caller_waits, in_callers_thread
@@ -83,6 +85,7 @@ class StackMethods(StoreServicer):
                 plan, outcome = decide(snapshot)
                 authorize(rights, snapshot, plan.changes)
                 check_callers_changes(snapshot, plan.changes)
+                check_quotas(snapshot, plan.changes)
             return _plan_message(snapshot, plan, outcome, self._clock, rights, self._features)
 
         return await in_callers_thread(dry_run)
@@ -151,6 +154,10 @@ class StackMethods(StoreServicer):
         self, snapshot: Snapshot, write: StackWrite, outcome: tuple[StackChange, ...]
     ) -> tuple[StackChange, ...]:
         warnings = [text for f in self._features if f.stack_warnings for text in f.stack_warnings(snapshot, write)]
+        requested = {spec.name: spec for spec in write.specs}
+        for new in (change.object for change in write.plan.changes if isinstance(change, Update)):
+            if isinstance(new, Service) and new.spec.name in requested and (old := snapshot.service(new.id)):
+                warnings += default_warnings(stored=old.spec, requested=requested[new.spec.name], written=new.spec)
         if not warnings:
             return outcome
         first, *rest = outcome

@@ -6,7 +6,7 @@ A write that is rejected or conflicts is decided again on its own, exactly as in
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
+from contextlib import aclosing
 from functools import partial
 from typing import Any, cast
 
@@ -20,6 +20,7 @@ from pyswarm.common.specs.newer_fields import (
 )
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.checks import check_request
+from pyswarm.manager.api.access.quotas import has_quotas
 from pyswarm.manager.api.access.rights import Rights, storable_as_sent
 from pyswarm.manager.api.audit.auditor import note_request
 from pyswarm.manager.api.caller import caller_rights
@@ -55,7 +56,9 @@ class WriteMethods(StoreServicer):
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> types_pb2.Service:
         rights = caller_rights()
         create = service_create_decision(request, self._entropy.new_id, self._clock, rights, self._features)
-        async with self._serialized_if(spec_depends_on_others(request.spec)):
+        async with self._serialized_if(
+            depends_on_others=spec_depends_on_others(request.spec), labels=request.spec.labels
+        ):
             with rights.masking_errors():
                 version, plan = await self._writer.update(create)
         created = plan.written(Service, version)
@@ -65,7 +68,7 @@ class WriteMethods(StoreServicer):
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> types_pb2.Service:
         rights = caller_rights()
         update = service_update_decision(request, self._clock, rights, self._features)
-        async with self._serialized_if(update_depends_on_others(request)):
+        async with self._serialized_if(depends_on_others=update_depends_on_others(request), labels=request.spec.labels):
             with rights.masking_errors():
                 version, plan = await self._writer.update(update)
         # If nothing changed, return the service as currently stored.
@@ -96,7 +99,9 @@ class WriteMethods(StoreServicer):
 
     async def _write_each(self, writes: Sequence[pb.ClusterWrite], results: list[pb.WriteResult]) -> None:
         """Append each write's result to `results`, so that the caller has the earlier ones if this raises."""
-        async with self._serialized_if(any(map(_depends_on_others, writes))):
+        async with self._serialized_if(
+            depends_on_others=has_quotas(self._store.view) or any(map(_depends_on_others, writes))
+        ):
             drivers = (w.create_secret.spec.template_driver or w.create_config.spec.template_driver for w in writes)
             rights = caller_rights()
             decisions = await payloads.off_loop_for_templates(
@@ -109,9 +114,6 @@ class WriteMethods(StoreServicer):
                 rest = slice(len(results), None)
                 written = await self._write_batched(writes[rest], decisions[rest])
                 results += written or [await self._write_alone(writes[rest.start], decisions[rest.start])]
-
-    def _serialized_if(self, uses_shared_resources: bool) -> AbstractAsyncContextManager[None]:
-        return self._writer.serialized() if uses_shared_resources else nullcontext()
 
     async def _write_batched(
         self, writes: Sequence[pb.ClusterWrite], decisions: Sequence[Decide]

@@ -1,5 +1,6 @@
 """The Users service: admins manage users, and every caller can ask who it is."""
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from typing import Any
@@ -7,6 +8,7 @@ from typing import Any
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.invitation import SECRET_BYTES, make_invitation
 from pyswarm.common.rpc.identity import current_caller, current_user
+from pyswarm.manager.api.access.quotas import scope_usage
 from pyswarm.manager.api.access.scope import check_scope
 from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.identity.user_certificates import cluster_contact, requested_key
@@ -33,6 +35,8 @@ class UsersServicer(StoreServicer, users_pb2_grpc.UsersServicer):
             return plan
 
         enrollment = await self._enroll(request, create)
+        if spec.restricts_stacks:
+            enrollment.usage.CopyFrom(await _usage_message(self._store.view, spec))
         log.info("user created", user=spec.name, role=spec.role.name.lower())
         return enrollment
 
@@ -66,8 +70,9 @@ class UsersServicer(StoreServicer, users_pb2_grpc.UsersServicer):
     async def ListUsers(self, request: pb.ListUsersRequest, context: Any) -> pb.ListUsersResponse:
         snapshot = await self._read()
         users = [decide.find_user(snapshot, reference) for reference in request.users]
+        usage = {user.id: await _usage_message(snapshot, user.spec) for user in users if user.spec.is_scoped}
         users = users or sorted(snapshot.all(User), key=lambda user: user.spec.name.casefold())
-        return pb.ListUsersResponse(users=[to_message(user, pb.User) for user in users])
+        return pb.ListUsersResponse(users=[to_message(user, pb.User) for user in users], usage=usage)
 
     async def UpdateUser(self, request: pb.UpdateUserRequest, context: Any) -> pb.User:
         spec = from_message(request.spec, UserSpec)
@@ -108,7 +113,10 @@ class UsersServicer(StoreServicer, users_pb2_grpc.UsersServicer):
         return pb.RemoveUserResponse()
 
     async def WhoAmI(self, request: pb.WhoAmIRequest, context: Any) -> pb.WhoAmIResponse:
-        return self._describe_caller()
+        response, user = self._describe_caller(), current_user()
+        if request.with_usage and user is not None and user.spec.quota is not None:
+            response.usage.CopyFrom(await _usage_message(self._store.view, user.spec))
+        return response
 
     async def WatchCaller(self, request: pb.WhoAmIRequest, context: Any) -> AsyncIterator[pb.WhoAmIResponse]:
         sent_roots = None
@@ -130,3 +138,7 @@ class UsersServicer(StoreServicer, users_pb2_grpc.UsersServicer):
             cluster=cluster_contact(self._store.view),
             time=self._clock.now(),
         )
+
+
+async def _usage_message(snapshot: Snapshot, spec: UserSpec) -> pb.Quota:
+    return to_message(await asyncio.to_thread(scope_usage, snapshot, spec), pb.Quota)

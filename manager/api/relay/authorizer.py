@@ -78,7 +78,8 @@ class Authorizer:
         node = await self._connected_node(chosen.id)
         await self._recorder.record(audit_action_of(request), shorten(",".join(request.build.request.tags)))
         self._invite(node, stream_id, address)
-        return pb.RelayedTask(node_id=node.id, node_name=node_name(node), stack=stack)
+        user_namespace = request.build.request.user_namespace  # `admit` sets it if the stack requires one
+        return pb.RelayedTask(node_id=node.id, node_name=node_name(node), stack=stack, user_namespace=user_namespace)
 
     async def authorize_kept_files(self, stream_id: str, request: pb.RelayRequest) -> pb.RelayedTask:
         """Like `authorize`, for a set of kept files on the node that the request names."""

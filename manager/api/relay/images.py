@@ -10,6 +10,7 @@ from typing import Final, Unpack
 from pyswarm.common.dockerfile.flags import Platform, parse_platform
 from pyswarm.common.specs.refusals import raise_refusals
 from pyswarm.manager.api.access.images import is_foreign, owner_of, write_refusals
+from pyswarm.manager.api.access.quotas import requires_user_namespace
 from pyswarm.manager.api.access.relay import audit_action_of
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.services import ServiceRules
@@ -65,6 +66,8 @@ class RelayedImages(StoreServicer):
         for name, owner in owners.items():
             check_image_name(snapshot, name, owner)
         stack = next(iter(owners.values()), "")
+        if requires_user_namespace(snapshot, owners.values()):
+            build.request.user_namespace = True
         node = choose_build_node(
             snapshot,
             stack=stack,

@@ -197,6 +197,7 @@ class Relay:
         first.request.target, first.request.container = stream.task.task_id, stream.task.container
         if first.request.HasField("build"):
             first.request.build.stack = stream.task.stack
+            first.request.build.request.user_namespace |= stream.task.user_namespace
         yield first.SerializeToString()
         if stream.inputs is None:
             return

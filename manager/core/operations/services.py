@@ -19,6 +19,7 @@ from pyswarm.common.values.image_reference import parse_reference, without_diges
 from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
+from pyswarm.manager.core.operations.defaults import with_defaults
 from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
@@ -64,7 +65,7 @@ def create_service(
     snapshot: Snapshot, spec: ServiceSpec, *, new_id: NewId, hooks: Sequence[Hooks], as_sent: AsSent | None = None
 ) -> Plan:
     """Raises AlreadyExists when the name or a port is taken."""
-    spec = with_networks(snapshot, with_references(snapshot, spec))
+    spec = with_defaults(snapshot, with_networks(snapshot, with_references(snapshot, spec)))
     existing = snapshot.service_by_name(spec.name)
     if existing is not None:
         raise AlreadyExists(
@@ -133,9 +134,10 @@ def update_service(
         spec = without_proxy_network(spec)
     pending, restored = restore_removed_networks(snapshot, service, spec) if rollback else (snapshot, ())
     spec = with_networks(pending, with_references(snapshot, spec), is_rollback=rollback)
+    check_immutable_fields(service, spec)
+    spec = with_defaults(snapshot, spec, is_edit=True, is_rollback=rollback)
     if is_on_proxy_network and has_routes_after(snapshot, (spec,)):
         spec = with_proxy_network_kept(service, spec)
-    check_immutable_fields(service, spec)
     if (as_sent is not None or has_login) and spec == service.spec and not rollback:
         if as_sent is not None and not service.is_stopped:
             return record_repeated_update(snapshot, service.id, version, is_repeated=True)

@@ -14,6 +14,7 @@ from pyswarm.common.rules.platforms import admits_platform, has_same_images, reu
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.common.specs.loopback_ports import check_keeps_loopback_ports
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
+from pyswarm.manager.core.operations.defaults import with_defaults
 from pyswarm.manager.core.operations.networks import NetworkStep
 from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import base_name
@@ -59,7 +60,7 @@ from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgum
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Deployment, Service, Stack
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.states import TaskState, UpdateState
 
 
 class StackChange(Struct, frozen=True):
@@ -120,7 +121,7 @@ def apply_stack(
     if not can_store(snapshot, "ServiceSpec.depends_on"):
         # While older managers remain, all services start at once.
         specs = [replace(spec, depends_on=()) for spec in specs]
-    specs = [_with_stable_platforms(snapshot, spec) for spec in specs]
+    specs = [with_defaults(snapshot, _with_stable_platforms(snapshot, spec)) for spec in specs]
     if not leaves_networks:
         check_no_implicit_detach(snapshot, name, specs)
     if not options.may_open_loopback_ports:
@@ -128,7 +129,7 @@ def apply_stack(
             if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == name:
                 check_keeps_loopback_ports(service.spec, spec)
     desired = {service_name.casefold() for service_name in (*(spec.name for spec in specs), *options.retained_services)}
-    members = (s for s in snapshot.services() if s.stack == name and s.spec.task_template.one_off is None)
+    members = (s for s in snapshot.found_by(Service, "stack", name) if s.spec.task_template.one_off is None)
     to_remove = [s for s in members if s.spec.name.casefold() not in desired] if prune else []
     if is_one_off := any(spec.task_template.one_off is not None for spec in specs):
         _check_one_off(snapshot, specs, prune=prune)
@@ -187,11 +188,8 @@ def rollback_stack(
         )
     previous_names = {spec.name.casefold() for spec in stack.previous}
     added_names = {spec.name.casefold() for spec in stack.services} - previous_names
-    to_remove = [s for s in snapshot.services() if s.stack == name and s.spec.name.casefold() in added_names]
-    specs = [
-        with_current_count(snapshot, service, spec) if (service := snapshot.service_by_name(spec.name)) else spec
-        for spec in stack.previous
-    ]
+    to_remove = [s for s in snapshot.found_by(Service, "stack", name) if s.spec.name.casefold() in added_names]
+    specs = [_restored(snapshot, spec, undo=undo) for spec in stack.previous]
     for each in hooks if undo else ():
         specs = list(each.revert_stack(snapshot, name, specs)) if each.revert_stack else specs
     steps = list(restore_payloads(snapshot, stack.replaced_payloads, new_id=new_id))
@@ -209,12 +207,21 @@ def rollback_stack(
     return Plan(with_preconditions(snapshot, changes), why=f"stack {name} was rolled back"), tuple(outcome)
 
 
+def _restored(snapshot: Snapshot, spec: ServiceSpec, *, undo: bool) -> ServiceSpec:
+    """Undoing an update that has not completed restores what ran, since the scope's rules may be why it failed."""
+    if (service := snapshot.service_by_name(spec.name)) is not None:
+        spec = with_current_count(snapshot, service, spec)
+        if undo and service.update_status.state is not UpdateState.COMPLETED:
+            return spec
+    return with_defaults(snapshot, spec, is_rollback=True)
+
+
 def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
     """Remove a stack. Secrets tied to its volumes stay, unless they are all that is left of the stack.
 
     Raises NotFound when nothing belongs to the stack.
     """
-    services = [service for service in snapshot.services() if service.stack == name]
+    services = snapshot.found_by(Service, "stack", name)
     payloads = payloads_of_stack(snapshot, name, STACK_LABEL)
     networks = networks_of_stack(snapshot, name)
     stack = snapshot.stack(name)

@@ -36,7 +36,7 @@ from pyswarm.worker.agent.relay.outbox import Outbox
 _CLIENT_FIELDS: Final = frozenset(
     """context named_contexts dockerfile dockerfile_text target arguments labels platform no_cache no_cache_stages pull
     pull_if_possible network extra_hosts shm_bytes ulimits secrets ssh may_have_any one_at_a_time
-    is_classic""".split()  # noqa: SIM905
+    is_classic user_namespace""".split()  # noqa: SIM905
 )
 """The fields of BuildRequest that a client decides. A new field is dropped until it is listed here."""
 
@@ -75,7 +75,7 @@ class ImageOperations:
     async def build(self, build: pb.RemoteBuild, inputs: Inputs, outbox: Outbox) -> None:
         """`build.stack` comes from the managers. Raises SwarmError."""
         request = trusted_request(build)
-        await self._check_runtime()
+        await self._check_runtime(with_user_namespace=request.user_namespace)
         try:
             async with AsyncExitStack() as cleanup:
                 result = await self._run_build(request, inputs, outbox, cleanup)
@@ -100,13 +100,13 @@ class ImageOperations:
             )
         await self._store(loaded.images, outbox)
 
-    async def _check_runtime(self) -> None:
-        """An older runtime would ignore `is_relayed`, and build with the rights of root on this node."""
+    async def _check_runtime(self, *, with_user_namespace: bool = False) -> None:
+        """An older runtime would ignore `is_relayed` or `user_namespace`, and build with the rights of root on this node."""
         # After a boot, the node is ready before its runtime listens.
         version = await runtime_pb2_grpc.RuntimeStub(self._runtime).GetVersion(
             runtime_pb2.GetVersionRequest(), timeout=_RUNTIME_START_SECONDS, wait_for_ready=True
         )
-        if RELAYED_BUILDS not in version.features:
+        if RELAYED_BUILDS not in version.features or (with_user_namespace and "user_namespace" not in version.features):
             raise FailedPrecondition(
                 "the runtime on the build node is an older version, which cannot build or load images for a client",
                 remedy="Restart pyswarmd on that node to finish its upgrade.",

@@ -1,0 +1,200 @@
+"""What a quota counts, and which defaults a written spec gets."""
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from pyswarm.manager.api.access.quotas import check_quotas, requires_user_namespace, scope_usage
+from pyswarm.manager.core.operations.defaults import with_defaults
+from pyswarm.manager.core.operations.stacks import rollback_stack
+from pyswarm.manager.store.changes import Create, Delete, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import PermissionDenied
+from pyswarm.proto.model.confinement import Confinement
+from pyswarm.proto.model.objects import STACK_LABEL, Cluster, Node, Service, Stack, UpdateStatus
+from pyswarm.proto.model.resources import ResourceRequirements, Resources
+from pyswarm.proto.model.spec import (
+    Autoscale,
+    Companion,
+    ContainerSpec,
+    CronSchedule,
+    GlobalMode,
+    NodeSpec,
+    Placement,
+    ReplicatedJob,
+    ReplicatedMode,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+)
+from pyswarm.proto.model.states import CompanionKind, Concurrency, UpdateState
+from pyswarm.proto.model.users import Quota, User, UserRole, UserSpec
+from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume
+
+GLOBAL = ServiceMode(global_mode=GlobalMode())
+JOB = ServiceMode(replicated_job=ReplicatedJob(max_concurrent=2, total_completions=50))
+PRIVILEGED = Confinement(privileged=True)
+DEFAULT_ON = Cluster("c", format=5, default_user_namespace="auto")
+
+
+def user(name: str = "alice", stack: str = "shop*", *, requires: bool = False, **quota: int) -> User:
+    spec = UserSpec(name, UserRole.OPERATOR, (stack,), quota=Quota(**quota), requires_user_namespace=requires)
+    return User(name, spec=spec)
+
+
+def memory(limit: int, nano_cpus: int = 0) -> ResourceRequirements:
+    return ResourceRequirements(Resources(memory_bytes=limit), Resources(nano_cpus=nano_cpus))
+
+
+def service(task: TaskSpec = TaskSpec(), *, stack: str = "shop", replicas: int = 1, **fields: Any) -> Service:  # noqa: B008
+    fields = {"mode": ServiceMode(ReplicatedMode(replicas)), **fields}
+    return Service(f"{stack}_web", spec=ServiceSpec(f"{stack}_web", {STACK_LABEL: stack}, task, **fields))
+
+
+def with_container(**fields: Any) -> Service:
+    return service(TaskSpec(ContainerSpec("web", **fields)))
+
+
+def volume(name: str, **options: str) -> ManagedVolume:
+    return ManagedVolume(name, name=name, cluster=ClusterVolume({f"{key}-bytes": v for key, v in options.items()}))
+
+
+@pytest.mark.parametrize(
+    ("counted", "tasks"),
+    [
+        (service(replicas=4), 4),
+        (replace(service(replicas=4), is_stopped=True), 4),
+        (service(autoscale=Autoscale(max_replicas=9)), 9),
+        (service(mode=GLOBAL), 3),
+        (service(TaskSpec(placement=Placement(("node.labels.zone==1",))), mode=GLOBAL), 1),
+        (service(mode=JOB), 2),
+        (service(mode=ServiceMode(replicated_job=ReplicatedJob(0, 50))), 50),
+        (service(stack="shop-review"), 1),
+        (service(stack="blog"), 0),
+    ],
+)
+def test_a_service_counts_with_the_most_tasks_that_it_can_run(counted: Service, tasks: int):
+    nodes = [Node(f"n{n}", spec=NodeSpec(labels={"zone": str(n)})) for n in range(3)]
+    assert scope_usage(Snapshot.of(counted, *nodes), user().spec).tasks == tasks
+
+
+def test_sidecars_add_up_init_containers_count_at_their_peak_and_volumes_count_as_disk():
+    container = ContainerSpec(layer_limit_bytes=10)
+    init, sidecar = (
+        Companion("", kind, container, memory(limit, 1))
+        for kind, limit in ((CompanionKind.INIT, 120), (CompanionKind.SIDECAR, 50))
+    )
+    web = service(TaskSpec(container, memory(100, 4), companions=(init, sidecar)), replicas=2)
+    snapshot = Snapshot.of(web, volume("shop_a_b", limit="1m"), volume("blog_a", limit="1m"))
+    usage = scope_usage(snapshot, user().spec)
+    assert (usage.memory_bytes, usage.nano_cpus, usage.disk_bytes) == (300, 10, 60 + 1024**2)
+
+
+def test_an_unfinished_update_counts_with_its_larger_version():
+    web = replace(service(TaskSpec(resources=memory(10))), previous_spec=service(TaskSpec(resources=memory(90))).spec)
+    for state, expected in ((UpdateState.PAUSED, 90), (UpdateState.COMPLETED, 10)):
+        snapshot = Snapshot.of(replace(web, update_status=UpdateStatus(state)))
+        assert scope_usage(snapshot, user().spec).memory_bytes == expected
+
+
+@pytest.mark.parametrize(
+    ("limited", "unbounded", "message"),
+    [
+        (user(memory_bytes=100), service(), "service shop_web: it needs a memory limit"),
+        (user(memory_bytes=100), service(TaskSpec(resources=memory(1), companions=(Companion(),))), "memory limit"),
+        (user(disk_bytes=100), service(), "writable layer"),
+        (user(disk_bytes=100), volume("shop_data"), "volume shop_data: it needs a size"),
+        (user(tasks=9), service(mode=JOB, schedule=CronSchedule(concurrency=Concurrency.ALLOW)), "may overlap"),
+        (user(requires=True), service(), "without a user namespace"),
+    ],
+)
+def test_what_has_no_bound_is_refused_unless_it_predates_the_quota(limited: User, unbounded: Any, message: str):
+    with pytest.raises(PermissionDenied, match=message):
+        check_quotas(Snapshot.of(limited), [Create(unbounded)])
+    check_quotas(Snapshot.of(limited, unbounded), [Update(unbounded)])
+
+
+def test_a_write_is_judged_by_its_sum_and_by_every_quota_that_covers_it():
+    old, new = service(replicas=3), service(stack="shop2", replicas=3)
+    check_quotas(Snapshot.of(user(tasks=3), old), [Delete("service", old.id), Create(new)])
+    with pytest.raises(PermissionDenied, match=r"quota of bob .* 0 used, 3 more requested, 2 allowed"):
+        check_quotas(Snapshot.of(user(tasks=9), user("bob", "shop2", tasks=2), old), [Create(new)])
+
+
+def test_relabelling_a_service_into_a_scope_counts():
+    outside = replace(service(stack="blog", replicas=2), id="shop_web")
+    with pytest.raises(PermissionDenied, match="2 more requested"):
+        check_quotas(Snapshot.of(user(tasks=1), outside), [Update(service(replicas=2))])
+
+
+def test_a_spec_is_untouched_without_a_setting():
+    spec = service().spec
+    assert with_defaults(Snapshot.of(Cluster("c"), user(stack="blog", default_memory_bytes=9)), spec) is spec
+
+
+def test_each_container_without_a_limit_gets_the_smallest_default_but_at_least_its_reservation():
+    reserving = Companion(resources=ResourceRequirements(reservations=Resources(memory_bytes=70)))
+    spec = service(TaskSpec(companions=(reserving, Companion(resources=memory(5))))).spec
+    snapshot = Snapshot.of(user(default_memory_bytes=60), user("bob", "shop", default_memory_bytes=50))
+    task = with_defaults(snapshot, spec).task_template
+    assert [member.resources.limits.memory_bytes for member in (task, *task.companions)] == [50, 70, 5]
+
+
+@pytest.mark.parametrize(
+    ("is_on", "stored", "requested", "options", "expected"),
+    [
+        (False, None, "host", {}, ""),
+        (False, "", "host", {}, ""),
+        (False, "host", "host", {}, "host"),
+        (False, "auto", "", {}, ""),
+        (True, None, "", {}, "auto"),
+        (True, None, "host", {}, "host"),
+        (True, "", "host", {}, ""),
+        (True, "", "", {}, "auto"),
+        (True, "auto", "host", {}, "host"),
+        (True, "", "", {"is_edit": True}, ""),
+        (True, "auto", "", {"is_edit": True}, "auto"),
+        (True, "auto", "", {"is_rollback": True}, ""),
+    ],
+)
+def test_the_clusters_default(is_on: bool, stored: str | None, requested: str, options: Any, expected: str):
+    existing = [] if stored is None else [with_container(user_namespace=stored)]
+    snapshot = Snapshot.of(DEFAULT_ON if is_on else Cluster("c"), *existing)
+    spec = with_defaults(snapshot, with_container(user_namespace=requested, dir="/new").spec, **options)
+    assert spec.task_template.container_spec.user_namespace == expected
+
+
+@pytest.mark.parametrize("fields", [{"confinement": PRIVILEGED}, {"user_namespace": "host"}, {"dir": "C:\\app"}])
+def test_what_is_exempt_from_the_default_is_refused_under_a_requirement(fields: Any):
+    spec = with_container(**fields).spec
+    assert with_defaults(Snapshot.of(DEFAULT_ON), spec).task_template.container_spec.user_namespace != "auto"
+    with pytest.raises(PermissionDenied, match="must use user namespaces"):
+        with_defaults(Snapshot.of(user(requires=True)), spec)
+
+
+def test_a_privileged_service_that_predates_the_requirement_does_not_block_its_stack():
+    agent = with_container(confinement=PRIVILEGED)
+    assert with_defaults(Snapshot.of(user(requires=True), agent), agent.spec) == agent.spec
+
+
+@pytest.mark.parametrize(
+    ("undo", "state", "expected"),
+    [(False, UpdateState.PAUSED, "auto"), (True, UpdateState.COMPLETED, "auto"), (True, UpdateState.PAUSED, "")],
+)
+def test_only_undoing_a_failed_update_returns_to_no_user_namespace(undo: bool, state: UpdateState, expected: str):
+    old, new = with_container(), with_container(user_namespace="auto", dir="/new")
+    web = replace(new, previous_spec=old.spec, update_status=UpdateStatus(state))
+    stack = Stack("shop", services=(new.spec,), previous=(old.spec,), deploys=2)
+    snapshot = Snapshot.of(user(requires=True), web, stack)
+    plan, _ = rollback_stack(snapshot, "shop", undo=undo, new_id=lambda: "id", hooks=())
+    check_quotas(snapshot, plan.changes)
+    written = plan.written(Service, 1)
+    assert written is not None
+    assert written.spec.task_template.container_spec.user_namespace == expected
+
+
+def test_a_build_needs_a_user_namespace_if_any_of_its_stacks_does():
+    snapshot = Snapshot.of(user(requires=True), user("bob", "blog", tasks=1))
+    assert requires_user_namespace(snapshot, ["blog", "shop-x"])
+    assert not requires_user_namespace(snapshot, ["blog", ""])
