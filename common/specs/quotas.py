@@ -29,8 +29,8 @@ FIGURES: Final = (
 def default_warnings(*, stored: ServiceSpec, requested: ServiceSpec, written: ServiceSpec) -> list[str]:
     """Return a warning if a write has changed a service's main container in a way that its caller did not request."""
     settings = zip(_settings(stored), _settings(requested), _settings(written), strict=True)
-    added = " and ".join(new for old, asked, new in settings if new and not asked and new != old)
-    return [f"service {written.name} now gets {added}, as an admin has set for its cluster or stack"] if added else []
+    added = ", ".join(new for old, asked, new in settings if new and not asked and new != old)
+    return [f"service {written.name} now gets what an admin has prescribed for it: {added}"] if added else []
 
 
 def _settings(spec: ServiceSpec) -> tuple[str, ...]:

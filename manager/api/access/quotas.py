@@ -37,6 +37,9 @@ _BLOCK_BYTES: Final = 4096
 _TASK_BYTES: Final = 1024
 _SETTLED: Final = (UpdateState.UNSET, UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
 
+_APPLY_DEFAULTS: Final = (
+    "Deploy its stack again, or add --force to `service update`: that applies the stack's defaults."
+)
 _GAPS: Final = {
     "no_memory_limit": (
         "it needs a memory limit for each container, because its stack has a memory quota",
@@ -56,7 +59,7 @@ _GAPS: Final = {
     ),
     "no_user_namespace": (
         "it would get more tasks without a user namespace, which its stack must use",
-        "Deploy its stack again, or add --userns auto.",
+        _APPLY_DEFAULTS,
     ),
 }
 """What would escape a scope's rules. These are counted like figures, so what predates a rule may stay but not grow."""
@@ -127,7 +130,9 @@ def _refusals(snapshot: Snapshot, user: UserSpec, growths: Mapping[str, Usage]) 
         "overlapping_runs": any(getattr(quota, figure.field) for figure in FIGURES),
         "no_user_namespace": user.requires_user_namespace,
     }
-    for gap, (message, remedy) in _GAPS.items():
+    defaults = {"no_memory_limit": quota.default_memory_bytes, "no_layer_limit": quota.default_layer_bytes}
+    for gap, (message, own_remedy) in _GAPS.items():
+        remedy = _APPLY_DEFAULTS if defaults.get(gap) else own_remedy
         subjects = (subject for subject, growth in growths.items() if is_closed[gap] and growth[gap] > 0)
         yield from (Refusal("", subject, "", message, remedy) for subject in subjects)
     usage = None

@@ -135,7 +135,8 @@ def update_service(
     pending, restored = restore_removed_networks(snapshot, service, spec) if rollback else (snapshot, ())
     spec = with_networks(pending, with_references(snapshot, spec), is_rollback=rollback)
     check_immutable_fields(service, spec)
-    spec = with_defaults(snapshot, spec, is_edit=True, is_rollback=rollback)
+    if not (rollback and service.update_status.state is UpdateState.PAUSED):  # the defaults may be why it failed
+        spec = with_defaults(snapshot, spec, is_edit=True, is_rollback=rollback)
     if is_on_proxy_network and has_routes_after(snapshot, (spec,)):
         spec = with_proxy_network_kept(service, spec)
     if (as_sent is not None or has_login) and spec == service.spec and not rollback:

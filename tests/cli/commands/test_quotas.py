@@ -125,8 +125,8 @@ def test_defaults_restart_nothing_until_a_change_that_says_so(shop: Shop):
     shop.update("--replicas=1")
     assert shop.task == plain
     assert "more tasks without a user namespace" in shop.update("--replicas=2", fails=True)
-    assert "now gets a user namespace and a layer limit of 32MiB" in shop.update(f"--image={IMAGE}b")
-    assert "now gets a user namespace" in shop.run("service", "rollback", "-d", shop.web)
+    assert "for it: a user namespace, a layer limit of 32MiB" in shop.update(f"--image={IMAGE}b")
+    assert "for it: a user namespace" in shop.run("service", "rollback", "-d", shop.web)
     assert shop.task.container_spec == ContainerSpec(IMAGE, labels=plain.container_spec.labels, **DEFAULTS)
     shop.deploy()
     version = shop.cluster.snapshot.stack(shop.name)
@@ -141,7 +141,7 @@ def test_the_clusters_default_survives_other_updates_and_applies_with_the_next_d
         shop.run("update", "--task-history-limit=4", as_root=True)
         shop.update(f"--image={IMAGE}b")
         assert shop.task.container_spec.user_namespace == ""
-        assert "now gets a user namespace" in shop.deploy()
+        assert "for it: a user namespace" in shop.deploy()
         assert shop.task.container_spec.user_namespace == "auto"
     finally:
         shop.run("update", "--default-userns=host", as_root=True)

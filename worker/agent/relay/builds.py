@@ -101,12 +101,12 @@ class ImageOperations:
         await self._store(loaded.images, outbox)
 
     async def _check_runtime(self, *, with_user_namespace: bool = False) -> None:
-        """An older runtime would ignore `is_relayed` or `user_namespace`, and build with the rights of root on this node."""
+        """An older runtime would ignore `is_relayed` or `user_namespace`, and build as root of this node."""
         # After a boot, the node is ready before its runtime listens.
         version = await runtime_pb2_grpc.RuntimeStub(self._runtime).GetVersion(
             runtime_pb2.GetVersionRequest(), timeout=_RUNTIME_START_SECONDS, wait_for_ready=True
         )
-        if RELAYED_BUILDS not in version.features or (with_user_namespace and "user_namespace" not in version.features):
+        if not {RELAYED_BUILDS, *["user_namespace"] * with_user_namespace}.issubset(version.features):
             raise FailedPrecondition(
                 "the runtime on the build node is an older version, which cannot build or load images for a client",
                 remedy="Restart pyswarmd on that node to finish its upgrade.",

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.api.access.quotas import check_quotas, requires_user_namespace, scope_usage
 from pyswarm.manager.core.operations.defaults import with_defaults
+from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.core.operations.stacks import rollback_stack
 from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -188,6 +189,17 @@ def test_only_undoing_a_failed_update_returns_to_no_user_namespace(undo: bool, s
     stack = Stack("shop", services=(new.spec,), previous=(old.spec,), deploys=2)
     snapshot = Snapshot.of(user(requires=True), web, stack)
     plan, _ = rollback_stack(snapshot, "shop", undo=undo, new_id=lambda: "id", hooks=())
+    check_quotas(snapshot, plan.changes)
+    written = plan.written(Service, 1)
+    assert written is not None
+    assert written.spec.task_template.container_spec.user_namespace == expected
+
+
+@pytest.mark.parametrize(("state", "expected"), [(UpdateState.COMPLETED, "auto"), (UpdateState.PAUSED, "")])
+def test_a_service_rolls_back_to_no_user_namespace_only_from_a_failed_update(state: UpdateState, expected: str):
+    old, new = with_container(), with_container(user_namespace="auto", dir="/new")
+    snapshot = Snapshot.of(user(requires=True), replace(new, previous_spec=old.spec, update_status=UpdateStatus(state)))
+    plan = update_service(snapshot, new.id, 0, old.spec, hooks=(), rollback=True)
     check_quotas(snapshot, plan.changes)
     written = plan.written(Service, 1)
     assert written is not None
