@@ -192,11 +192,11 @@ class ControlClient:
         )
         return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
-    async def restart_service(self, service: Service) -> None:
+    async def restart_service(self, service: Service) -> Service:
         """Replace its tasks, as `service update --force` does."""
         task = service.spec.task_template
         task = replace(task, force_update=task.force_update + 1)
-        await self.update_service(service, replace(service.spec, task_template=task))
+        return await self.update_service(service, replace(service.spec, task_template=task))
 
     async def set_stopped(self, service: Service, *, is_stopped: bool) -> None:
         """Stop the service's tasks or start them again, without changing its spec."""

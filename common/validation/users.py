@@ -9,7 +9,7 @@ from msgspec.structs import astuple
 from pyswarm.common.problems import Problem, raise_if_any
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.common.values.units import format_bytes
-from pyswarm.proto.model.confinement import LAYER_LIMIT_MIN_BYTES
+from pyswarm.proto.model.confinement import LAYER_LIMIT_MAX_BYTES, LAYER_LIMIT_MIN_BYTES
 from pyswarm.proto.model.resources import MEMORY_LIMIT_MIN_BYTES
 from pyswarm.proto.model.users import Quota, UserRole, UserSpec
 
@@ -78,17 +78,20 @@ def _problems(spec: UserSpec) -> Iterator[Problem]:
 def _quota_problems(quota: Quota) -> Iterator[Problem]:
     if min(astuple(quota)) < 0:
         yield Problem("the quota has a negative figure", "Give 0 for no limit.")
+    layer_bytes_max = min(quota.disk_bytes or LAYER_LIMIT_MAX_BYTES, LAYER_LIMIT_MAX_BYTES)
     for flag, size, least, most in (
         ("--quota-memory", quota.memory_bytes, MEMORY_LIMIT_MIN_BYTES, 0),
         ("--quota-disk", quota.disk_bytes, LAYER_LIMIT_MIN_BYTES, 0),
         ("--quota-store", quota.store_bytes, STORE_QUOTA_MIN_BYTES, 0),
         ("--default-memory-limit", quota.default_memory_bytes, MEMORY_LIMIT_MIN_BYTES, quota.memory_bytes),
-        ("--default-layer-limit", quota.default_layer_bytes, LAYER_LIMIT_MIN_BYTES, quota.disk_bytes),
+        ("--default-layer-limit", quota.default_layer_bytes, LAYER_LIMIT_MIN_BYTES, layer_bytes_max),
     ):
         if 0 < size < least:
             yield Problem(f"{flag} is less than {format_bytes(least)}", "Give a size with its unit, such as 512m.")
         elif 0 < most < size:
-            yield Problem(f"{flag} is more than the whole quota, {format_bytes(most)}", "Give a smaller default.")
+            yield Problem(
+                f"{flag} is more than the {format_bytes(most)} that a container can get", "Give a smaller default."
+            )
 
 
 def _grant_problems(spec: UserSpec) -> Iterator[Problem]:

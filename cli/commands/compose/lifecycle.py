@@ -23,6 +23,7 @@ from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.members import members_of
 from pyswarm.cli.projects.selection import in_dependency_order, with_dependencies, with_restarted_dependents
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Service
 
@@ -157,7 +158,8 @@ async def _start_again(client: ControlClient, service: Service) -> None:
     if service.is_stopped:
         await client.set_stopped(service, is_stopped=False)
     else:
-        await update_with_retry(lambda: client.service(service.id), client.restart_service)
+        written = await update_with_retry(lambda: client.service(service.id), client.restart_service)
+        echo_warnings(default_warnings(stored=service.spec, requested=service.spec, written=written.spec))
     click.echo(f"{'Starting' if service.is_stopped else 'Restarting'} service {service.spec.name}")
 
 

@@ -151,7 +151,8 @@ def test_the_clusters_default_survives_other_updates_and_applies_with_the_next_d
     ("flags", "message"),
     [
         (["--quota-memory=512"], "--quota-memory is less than 6MiB"),
-        (["--quota-disk=1g", "--default-layer-limit=2g"], "more than the whole quota, 1GiB"),
+        (["--quota-disk=1g", "--default-layer-limit=2g"], "more than the 1GiB that a container can get"),
+        (["--default-layer-limit=9t"], "more than the 8TiB"),
         (["--quota-tasks=-1"], "not a non-negative integer"),
         (["--all-stacks", "--quota-tasks=1"], "cannot be combined"),
     ],
