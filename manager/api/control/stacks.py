@@ -23,6 +23,7 @@ from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loo
 from pyswarm.manager.api.explain.preview import ServicePreview, changed_specs, forecast
 from pyswarm.manager.api.feature import Feature, StackWrite
 from pyswarm.manager.api.servicer import StoreServicer
+from pyswarm.manager.core.operations.name_collisions import check_joined_names
 from pyswarm.manager.core.operations.registry_logins import with_service_logins
 from pyswarm.manager.core.operations.stack_history import check_unchanged_since
 from pyswarm.manager.core.operations.stacks import (
@@ -34,7 +35,6 @@ from pyswarm.manager.core.operations.stacks import (
     rollback_stack,
 )
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
-from pyswarm.manager.core.ownership.name_collisions import check_joined_names
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import as_requested
 from pyswarm.manager.store.changes import Create, Plan, Update

@@ -22,7 +22,7 @@ from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.image_watch import ImageWatch
 from pyswarm.manager.core.operations.cluster_images import BuildOrigin, current_image, images_named, name_of, push_image
-from pyswarm.manager.core.ownership.name_collisions import check_image_name
+from pyswarm.manager.core.operations.name_collisions import check_image_name
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot

@@ -7,7 +7,7 @@ from lib.access_api import AccessApi, stack_request
 from lib.builders import a_service_spec
 from lib.elevated import container, template, volume
 
-from pyswarm.manager.core.ownership.name_collisions import check_image_name
+from pyswarm.manager.core.operations.name_collisions import check_image_name
 from pyswarm.manager.core.ownership.volume_owners import owning_stacks
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists
