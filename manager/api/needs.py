@@ -36,7 +36,7 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
         self._queries = queries
 
     async def ListUnmetNeeds(self, request: pb.ListUnmetNeedsRequest, context: Any) -> pb.ListUnmetNeedsResponse:
-        specs, rights = _validated_specs(request.services), caller_rights()
+        specs, rights = await in_callers_thread(_validated_specs, request.services), caller_rights()
         snapshot = await visible_part(self._store.view, rights)
         volume_texts = await in_callers_thread(volume_warnings, snapshot, specs)
         # These warnings are also returned with `only_volumes`, which Docker's API always sets.
@@ -58,7 +58,8 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
 
     async def ListPassedOver(self, request: pb.ListPassedOverRequest, context: Any) -> pb.ListPassedOverResponse:
         snapshot = await visible_part(self._store.view, caller_rights())
-        services = await in_callers_thread(_node_policy_exclusions, _validated_specs(request.services), snapshot)
+        specs = await in_callers_thread(_validated_specs, request.services)
+        services = await in_callers_thread(_node_policy_exclusions, specs, snapshot)
         return pb.ListPassedOverResponse(services=services)
 
     async def ListHostFolders(self, request: pb.ListHostFoldersRequest, context: Any) -> pb.ListHostFoldersResponse:

@@ -77,7 +77,7 @@ class StackMethods(StoreServicer):
         return pb.RemoveStackResponse(changes=removed.changes)
 
     async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
-        decide = await self._validated_decision(request)
+        decide = await in_callers_thread(self._apply_decision, request)
         snapshot, rights = await self._read(), caller_rights()
 
         def dry_run() -> pb.StackPlan:

@@ -25,6 +25,8 @@ from pyswarm.proto.model.states import StableSlots, TaskState
 ROUNDS_MAX = 600
 NEW_TASKS_MAX = 5_000
 """How many more tasks than they have now are simulated for all services together."""
+JOB_BATCHES_MAX = 150
+"""Each batch of a job takes rounds of its own, which go through all its slots."""
 UPDATE_STEPS = 12
 """A large update is simulated in about this many batches, whatever its real parallelism."""
 
@@ -94,6 +96,8 @@ class _Simulation:
         growths = sorted((_replicas(snapshot, s) - len(snapshot.tasks_of_service(s.id)), s.id, s) for s in services)
         for position, (growth, id, service) in enumerate(growths):
             share = allowed // (len(growths) - position)
+            if (job := service.spec.mode.replicated_job) is not None and job.max_concurrent:
+                share = min(share, job.max_concurrent * JOB_BATCHES_MAX)
             allowed -= min(max(growth, 0), share)
             if growth > share:
                 omitted[id] = growth - share

@@ -84,3 +84,10 @@ async def test_a_users_abandoned_reads_keep_only_that_users_threads() -> None:
     api.act_as(OPERATOR)
     assert await caller.in_callers_thread(len, runs) == caller.THREADS_PER_USER
     release.set()
+
+
+async def test_a_plan_simulates_only_the_first_batches_of_a_long_job(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(preview, "JOB_BATCHES_MAX", 5)
+    job = replace(in_stack("shop_job"), mode=ServiceMode(replicated_job=ReplicatedJob(2, MANY)))
+    plan = await (await AccessApi.start()).control.PlanStack(stack_request("shop", job), None)
+    assert len(plan.services[0].tasks) == 10
