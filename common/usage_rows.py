@@ -4,15 +4,18 @@ A task is one row of little-endian 32-bit floats, so the leader can join rows as
 The row is part of the protocol: any new metric needs its own field in `NodeSample`.
 """
 
+import heapq
 import struct
 import sys
 from array import array
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final, NamedTuple
 
+from pyswarm.common.rules.layer_usage import fullness
 from pyswarm.proto.v1 import usage_pb2 as pb
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
+from pyswarm.proto.v1.types_pb2 import LayerUsage
 
 MEAN_SECONDS: Final = 30.0
 """The averaging window of the `mean_` fields."""
@@ -48,6 +51,7 @@ ROW_WIDTH: Final = len(TaskRow._fields)
 _ROW: Final = struct.Struct(f"<{ROW_WIDTH}f")
 ROW_BYTES: Final = _ROW.size
 
+LAYERS_MAX: Final = 1_000
 RESTARTING_CONTAINERS_MAX: Final = 10
 _NAME_MAX: Final = 128
 
@@ -68,8 +72,9 @@ def pack_sample(
     rows: Mapping[str, TaskRow],
     restarting_containers: Sequence[pb.RestartingContainer] = (),
     kept_files: Sequence[KeptFileSet] = (),
+    layers: Iterable[tuple[str, LayerUsage]] = (),
 ) -> bytes:
-    """Return a serialized `NodeSample`. `rows` are by task id."""
+    """Return a serialized `NodeSample`. `rows` and `layers` are by task id."""
     task_ids = list(islice(rows, SAMPLE_TASKS_MAX))
     packed = b"".join([_ROW.pack(*[min(max(0.0, value), METRIC_MAX) for value in rows[id]]) for id in task_ids])
     sample = pb.NodeSample(
@@ -79,6 +84,7 @@ def pack_sample(
         task_rows=packed,
         restarting_containers=bounded_containers(restarting_containers),
         kept_files=kept_files,
+        layers=dict(heapq.nlargest(LAYERS_MAX, layers, key=lambda item: fullness(item[1]))),
     )
     return sample.SerializeToString()
 

@@ -123,7 +123,7 @@ def _echo(request: pb.GetUsageRequest, response: pb.GetUsageResponse, format_: s
         rows, columns, total = view.task_rows(response), view.TASK_COLUMNS, response.total_tasks
     else:
         rows, columns, total = view.node_rows(response), view.NODE_COLUMNS, response.total_nodes
-    echo_list(rows, columns, format_=format_, quiet=False)
+    echo_list(*view.with_layer_column(rows, columns), format_=format_, quiet=False)
     if len(rows) < total:
         echo_stderr(f"Showing {len(rows)} of {total}.")
     for note in view.notes(response):

@@ -79,6 +79,8 @@ METRICS: Final[Mapping[str, Definition]] = {
     "service_tasks_sampled": _gauge("Running tasks with a recent sample, which the usage figures cover", *_SERVICE),
     "service_cpu_cores": _gauge("CPU used by the service's tasks", *_SERVICE),
     "service_memory_bytes": _gauge("Memory used by the service's tasks", *_SERVICE),
+    "service_layer_bytes": _gauge("The fullest writable layer with a limit: used and limit", *_SERVICE, "kind"),
+    "service_layer_full": _gauge("1 if a task's writable layer is full, or a task has failed so in 15m", *_SERVICE),
     "service_network_bytes_per_second": _gauge("Traffic of the tasks: receive and transmit", *_SERVICE, "direction"),
     "service_autoscale_at_max": _gauge("1 if an autoscaled service has its maximum of replicas", *_SERVICE),
     "service_job_last_success_timestamp_seconds": _gauge("When a run of the job last completed", *_SERVICE),
@@ -117,6 +119,7 @@ METRICS: Final[Mapping[str, Definition]] = {
     "route_certificate_expiry_timestamp_seconds": _gauge("When the host's certificate expires", "host", "source"),
     "task_cpu_cores": _gauge("CPU used by the slot's tasks", *_TASK),
     "task_memory_bytes": _gauge("Memory used by the slot's tasks", *_TASK),
+    "task_layer_bytes": _gauge("The writable layer of the slot's tasks: used and limit", *_TASK, "kind"),
     "task_network_bytes_per_second": _gauge("Traffic of the slot's tasks: receive and transmit", *_TASK, "direction"),
     "task_usage_omitted": _gauge("Running tasks that were left out because there are more than 10,000"),
 }

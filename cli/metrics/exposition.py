@@ -42,6 +42,7 @@ def render(readings: Readings) -> bytes:
             _add_task_usage(series, readings.usage)
         if readings.cluster is not None:
             _add_oom_kills(series, readings.cluster, readings.usage)
+            _add_full_layers(series, readings.cluster, readings.usage)
     if readings.external_cas is not None:
         for url, problem in {ca.url: ca.problem for ca in readings.external_cas.external_cas}.items():
             series.add("external_ca_up", not problem, url)
@@ -251,6 +252,14 @@ def _add_oom_kills(series: _Series, cluster: metrics_pb2.ClusterMetrics, usage: 
             series.add("service_oom_kills_total", kills, service.stack, service.name)
 
 
+def _add_full_layers(series: _Series, cluster: metrics_pb2.ClusterMetrics, usage: usage_pb2.GetUsageResponse) -> None:
+    layers = {service.service_id: service.usage.layer for service in usage.services if service.usage.HasField("layer")}
+    for service in cluster.services:
+        if service.has_layer_failures or service.id in layers:
+            is_full = service.has_layer_failures or layers[service.id].is_full
+            series.add("service_layer_full", is_full, service.stack, service.name)
+
+
 def _add_usage(series: _Series, usage: usage_pb2.GetUsageResponse) -> None:
     for node in usage.nodes:
         _add_node_usage(series, node)
@@ -301,6 +310,9 @@ def _add_task_usage(series: _Series, usage: usage_pb2.GetUsageResponse) -> None:
 def _add_resource_usage(series: _Series, subject: str, usage: usage_pb2.ResourceUsage, *labels: str) -> None:
     series.add(f"{subject}_cpu_cores", usage.cpu_cores, *labels)
     series.add(f"{subject}_memory_bytes", usage.memory_bytes, *labels)
+    if usage.HasField("layer"):
+        series.add(f"{subject}_layer_bytes", usage.layer.used_bytes, *labels, "used")
+        series.add(f"{subject}_layer_bytes", usage.layer.limit_bytes, *labels, "limit")
     if usage.HasField("network"):
         name = f"{subject}_network_bytes_per_second"
         series.add(name, usage.network.received_bytes_per_second, *labels, "receive")

@@ -4,8 +4,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from pyswarm.cli.view.table import SHORT_ID, Column, Row, column
+from pyswarm.common.rules.layer_usage import describe_layer
 from pyswarm.common.values.human import binary_size, size
 from pyswarm.proto.v1 import usage_pb2 as pb
+from pyswarm.proto.v1.types_pb2 import LayerUsage
 
 UNKNOWN: Final = "--"
 NOTES_MAX: Final = 5
@@ -77,6 +79,20 @@ def task_rows(response: pb.GetUsageResponse) -> list[Row]:
     ]
 
 
+def layer_fields(layer: LayerUsage) -> Row:
+    """Only a container with a limit has these fields, so that other output stays as it was."""
+    fields = {"Layer": describe_layer(layer), "LayerBytes": layer.used_bytes, "LayerLimitBytes": layer.limit_bytes}
+    return fields if layer.limit_bytes else {}
+
+
+def with_layer_column(rows: Sequence[Row], columns: Sequence[Column]) -> tuple[Sequence[Row], Sequence[Column]]:
+    """Add the column of writable layers if any row has one."""
+    if not any("Layer" in row for row in rows):
+        return rows, columns
+    unlimited = {"Layer": UNKNOWN, "LayerBytes": None, "LayerLimitBytes": None}
+    return [{**unlimited, **row} for row in rows], (*columns, column("LAYER / LIMIT", "Layer"))
+
+
 def node_rows(response: pb.GetUsageResponse) -> list[Row]:
     return [_node_row(node) for node in response.nodes]
 
@@ -146,6 +162,7 @@ def _usage_fields(usage: pb.ResourceUsage | None) -> Row:
         "NetRxBytesPerSecond": received if has_network else None,
         "NetTxBytesPerSecond": sent if has_network else None,
         "OOMKills": usage.oom_kills,
+        **layer_fields(usage.layer),
     }
 
 

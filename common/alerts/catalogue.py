@@ -246,6 +246,16 @@ _RULES: Final = (
         resolution="Service {name} no longer runs out of memory.",
     ),
     AlertRule(
+        "PyswarmWritableLayerFull",
+        "warning",
+        "pyswarm_service_layer_full == 1",
+        "1m",
+        "A task of service {service} has filled its writable layer up to its limit.",
+        _WHY_SERVICE,
+        hold_seconds=60,
+        resolution="Service {name} no longer has a full writable layer.",
+    ),
+    AlertRule(
         "PyswarmUpdatePaused",
         "warning",
         "pyswarm_service_update_paused == 1",

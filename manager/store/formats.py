@@ -115,6 +115,7 @@ SINCE: Final[Mapping[str, int]] = {
     "Service.pulled_images": 5,
     "Service.is_update_repeated": 5,
     "TaskStatus.is_checked": 5,
+    "ContainerStatus.layer_full": 5,
     "Revision.merge_images_since": 5,
     "TaskStatus.folders": 5,
     "Task.required_folders": 5,

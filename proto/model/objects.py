@@ -206,6 +206,7 @@ class ContainerStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     pid: int = 0
     exit_code: int = 0
     oom_killed: bool = False
+    layer_full: bool = False
 
 
 class Listeners(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -17,6 +17,7 @@ from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.alerts.catalogue import is_due
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.pem_files import certificate_to_pem
+from pyswarm.common.rules.layer_usage import fullest
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.core.ca.root import new_key, self_signed_root
 from pyswarm.manager.core.leader.failures import FailureLog
@@ -29,7 +30,7 @@ from pyswarm.manager.features.metrics.servicer import ca_metrics
 from pyswarm.manager.features.routes.proxy_plan import plan_proxy
 from pyswarm.manager.features.routes.servicer import RoutesServicer
 from pyswarm.manager.features.usage.samples import daemon_memory_threshold
-from pyswarm.manager.features.usage.summary import NodeSummary
+from pyswarm.manager.features.usage.summary import NodeSummary, ServiceSummary
 from pyswarm.manager.features.volumes.api.volumes import list_volumes
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.store.changes import Create, Update
@@ -45,6 +46,7 @@ from pyswarm.proto.model.states import NodeState, Role, TaskState
 from pyswarm.proto.model.volumes import BackupTarget
 from pyswarm.proto.v1 import ca_pb2, metrics_pb2, raft_pb2, usage_pb2, volumes_pb2
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
+from pyswarm.proto.v1.types_pb2 import LayerUsage
 
 START = 1_800_000_000.0
 DAY = 86_400
@@ -72,6 +74,8 @@ class AlertWorld:
         self.restarting_containers: dict[str, tuple[usage_pb2.RestartingContainer, ...]] = {}
         self.daemons: dict[str, list[dict[str, Any]]] = {}
         self.kept_files: dict[str, tuple[KeptFileSet, ...]] = {}
+        self.layers: dict[str, LayerUsage] = {}
+        """Of the tasks of web."""
         self.unsampled: set[str] = set()
         self.follower_failures: dict[str, int] = {}
         self._supervised = ExitStack()
@@ -136,10 +140,10 @@ class AlertWorld:
         message = "heartbeat failure" if state is NodeState.DOWN else ""
         self.change(id, status=replace(self.objects[id].status, state=state, message=message, changed_at=self.now))
 
-    def crash(self, *, err: str = "", is_oom: bool = False, restarts: bool = True) -> None:
+    def crash(self, *, err: str = "", is_oom: bool = False, layer_full: bool = False, restarts: bool = True) -> None:
         """Fail the newest task of web, replace it, and delete the tasks beyond the history limit."""
         tasks = sorted(self.view.tasks_of_service("web"), key=lambda task: task.attempt)
-        container = ContainerStatus(exit_code=137 if is_oom else 3, oom_killed=is_oom)
+        container = ContainerStatus(exit_code=137 if is_oom else 3, oom_killed=is_oom, layer_full=layer_full)
         status = replace(tasks[-1].status, state=TaskState.FAILED, timestamp=self.now, err=err)
         self.change(tasks[-1].id, status=replace(status, container_status=container), desired_state=TaskState.SHUTDOWN)
         self.outcomes.failures["web"] += 1
@@ -210,7 +214,13 @@ class AlertWorld:
                 }
                 for id, node in (await self._usage()).nodes.items()
             ],
-            services=[{"service_id": "web", "oom_kills_total": self.survived_oom_kills["web"]}],
+            services=[
+                {
+                    "service_id": "web",
+                    "oom_kills_total": self.survived_oom_kills["web"],
+                    "usage": {"layer": fullest(self.layers.values())},
+                }
+            ],
         )
         request = volumes_pb2.ListManagedVolumesRequest()
         volumes = volume_reports(list_volumes(self.view, UNRESTRICTED, request, self.now, self.pools))
@@ -248,7 +258,9 @@ class AlertWorld:
             )
             for id, machine in machines.items()
         }
-        return SimpleNamespace(nodes=nodes | dict.fromkeys(self.unsampled, NodeSummary(None, 1, 0.0, 0, 0, 0)))
+        nodes |= dict.fromkeys(self.unsampled, NodeSummary(None, 1, 0.0, 0, 0, 0))
+        missing = [task for task in self.view.tasks_of_service("web") if task.node_id in self.unsampled]
+        return SimpleNamespace(nodes=nodes, services={"web": ServiceSummary(missing=missing, layers=self.layers)})
 
     async def _raft_status(self) -> raft_pb2.RaftStatusResponse:
         if self.manager_error is not None:

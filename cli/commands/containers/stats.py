@@ -24,6 +24,7 @@ from pyswarm.cli.view.containers.container_stats import (
     top_rows,
 )
 from pyswarm.cli.view.table import render_list
+from pyswarm.cli.view.usage import with_layer_column
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -70,7 +71,8 @@ def stats(
     ) -> None:
         if not no_stream and sys.stdout.isatty():
             write_raw(sys.stdout, _CLEAR)
-        echo_list(stats_rows(before, after, names_by_id, no_trunc=no_trunc), columns, format_=format_, quiet=False)
+        rows = stats_rows(before, after, names_by_id, no_trunc=no_trunc)
+        echo_list(*with_layer_column(rows, columns), format_=format_, quiet=False)
 
     async def watch() -> None:
         async with connect_containers(settings) as client:

@@ -4,6 +4,7 @@ import time
 from collections.abc import Mapping, Sequence
 
 from pyswarm.cli.view.table import Row, column
+from pyswarm.cli.view.usage import layer_fields
 from pyswarm.common.values.human import binary_size, size
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -69,6 +70,7 @@ def _stats_row(before: pb.ContainerStats | None, after: pb.ContainerStats, name:
         "CPUPressure": _pressure(after, "cpu_pressure"),
         "MemPressure": _pressure(after, "memory_pressure"),
         "IOPressure": _pressure(after, "io_pressure"),
+        **layer_fields(after.layer),
     }
 
 

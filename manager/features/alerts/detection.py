@@ -31,7 +31,7 @@ from pyswarm.manager.features.alerts.predicates.findings import (
 )
 from pyswarm.manager.features.alerts.predicates.kept_files import kept_file_alerts
 from pyswarm.manager.features.alerts.predicates.routes import proxies_to_ask, request_counters, route_alerts
-from pyswarm.manager.features.alerts.predicates.services import service_alerts
+from pyswarm.manager.features.alerts.predicates.services import full_layer_alerts, service_alerts
 from pyswarm.manager.features.alerts.predicates.stuck import overdue_run_alerts, restarting_container_alerts
 from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
 from pyswarm.manager.features.alerts.sources import AlertSources
@@ -59,7 +59,9 @@ _ROUTE_RULES: Final = _rules("Proxy", "Route")
 _NODE_RULES: Final = _rules("Node", "Disk")
 _SERVICE_RULES: Final = _rules("Replicas", "Port", "Tasks", "OutOfMemory", "Update", "CronRunFailed", "Autoscaler")
 _METRIC_RULES: Final = (
-    _NODE_RULES + _SERVICE_RULES + _rules("RootCA", "LeaderChanges", "Container", "FilesKept", "Daemon")
+    _NODE_RULES
+    + _SERVICE_RULES
+    + _rules("RootCA", "LeaderChanges", "Container", "FilesKept", "Daemon", "WritableLayer")
 )
 
 SNAPSHOT_RULES: Final[tuple[tuple[str, tuple[str, ...], Callable[[Snapshot, float], Findings]], ...]] = (
@@ -184,6 +186,9 @@ class Detector:
             ),
             _isolated("the daemons", _rules("Daemon"), lambda: daemon_alerts(snapshot, usage.nodes, firing)),
             _isolated("the kept files", _rules("FilesKept"), lambda: kept_file_alerts(snapshot, usage.nodes)),
+            _isolated(
+                "the layers", _rules("WritableLayer"), lambda: full_layer_alerts(snapshot, metrics, usage.services)
+            ),
             _isolated("the root CA", _rules("RootCA"), lambda: cluster.root_ca_alerts(snapshot, metrics, now=now)),
             _isolated(
                 "the leader changes",

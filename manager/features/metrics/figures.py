@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Final
 
 from pyswarm.common.rules.health import Assessment, last_ended_run
+from pyswarm.common.rules.layer_usage import failed_with_full_layer
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
@@ -100,6 +101,7 @@ def _service_row(
         tasks_pending=tasks_by_state.get("new", 0) + tasks_by_state.get("pending", 0),
         task_failures=outcomes.failures[service.id],
         oom_killed_tasks=outcomes.oom_kills[service.id],
+        has_layer_failures=any(map(failed_with_full_layer, assessment.recent_failures)),
         is_update_paused=service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED),
         is_autoscale_at_max=None if autoscale is None else counts.desired >= autoscale.max_replicas,
         job_succeeded_at=outcomes.succeeded_at(service),

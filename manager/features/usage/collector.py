@@ -15,7 +15,7 @@ from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.features.usage.history import STEP_SECONDS, History
 from pyswarm.manager.features.usage.oom_kills import OomKillCounter
 from pyswarm.manager.features.usage.port import MeanUsage
-from pyswarm.manager.features.usage.samples import EvaluationTime, ReceivedSample
+from pyswarm.manager.features.usage.samples import RECENT_PERIODS, EvaluationTime, ReceivedSample, Sample, decode_sample
 from pyswarm.manager.features.usage.summary import ServiceSummary, Steps, Summary, summarize
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.time_slices import run_sliced
@@ -50,6 +50,9 @@ class LeaderUsage:
             raise Unavailable("this manager is not currently the leader", remedy="Try again in a moment.")
         return self._collector
 
+    def sample_of(self, node_id: str) -> Sample | None:
+        return None if self._collector is None else self._collector.sample_of(node_id)
+
     async def mean_usage(self, service_id: str) -> Mapping[str, MeanUsage]:
         return await self.collector.mean_usage(service_id)
 
@@ -74,6 +77,14 @@ class UsageCollector:
         self._samples[node_id] = ReceivedSample(
             packed if len(packed) <= SAMPLE_BYTES_MAX else b"", self._clock.monotonic()
         )
+
+    def sample_of(self, node_id: str) -> Sample | None:
+        """Return a node's sample if it is recent and valid. Thread-safe."""
+        received = self._samples.get(node_id)
+        recent_seconds = RECENT_PERIODS * sample_period_seconds(self._heartbeat_period_seconds())
+        if received is None or self._clock.monotonic() - received.at > recent_seconds:
+            return None
+        return decode_sample(received.packed)
 
     async def run(self) -> None:
         """Record the history until cancelled."""

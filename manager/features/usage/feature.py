@@ -6,6 +6,7 @@ from pyswarm.manager.api.feature import Feature, Term
 from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.features.parts import ManagerParts
 from pyswarm.manager.features.usage.collector import LeaderUsage
+from pyswarm.manager.features.usage.full_layers import explain_full_layers
 from pyswarm.manager.features.usage.servicer import UsageServicer
 from pyswarm.proto.v1.usage_pb2_grpc import add_UsageServicer_to_server
 
@@ -21,5 +22,6 @@ def usage(parts: ManagerParts, samples: LeaderUsage) -> Feature:
         name="usage",
         services=[partial(add_UsageServicer_to_server, servicer)],
         leader_loops=leader_loops,
+        explain=lambda snapshot, explanation, _now: explain_full_layers(snapshot, explanation, samples.sample_of),
         end_term=samples.end_term,
     )

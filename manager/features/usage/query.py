@@ -7,6 +7,7 @@ from math import inf
 from operator import add
 from typing import Final, NamedTuple, TypeVar
 
+from pyswarm.common.rules.layer_usage import fullest
 from pyswarm.common.usage_rows import TaskRow, unpack_columns, unpack_row
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.selection import one_node, one_service
@@ -16,6 +17,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.v1 import usage_pb2 as pb
+from pyswarm.proto.v1.types_pb2 import LayerUsage
 
 T = TypeVar("T")
 
@@ -146,7 +148,7 @@ class UsageQuery:
                 stack=service.stack,
                 running_tasks=tasks.running_tasks,
                 sampled_tasks=len(tasks.sampled),
-                usage=_resource_usage(tasks.total) if tasks.sampled else None,
+                usage=_resource_usage(tasks.total, fullest(tasks.layers.values())) if tasks.sampled else None,
                 oom_kills_total=min(self._oom_kills.get(service.id, 0), _COUNT_MAX),
             )
             yield
@@ -223,6 +225,7 @@ class UsageQuery:
             yield [(0.0 if order == pb.USAGE_ORDER_NAME else _UNKNOWN, -1, task)] if self._is_selected(task) else []
 
     def _add_task(self, service: Service, task: Task, row: int) -> None:
+        tasks = self._tasks_of(service)
         self._response.tasks.add(
             task_id=task.id,
             name=f"{service.spec.name}.{task.slot or task.node_id}",
@@ -232,7 +235,7 @@ class UsageQuery:
             slot=task.slot,
             node_id=task.node_id,
             hostname=self._hostname(task.node_id),
-            usage=_resource_usage(unpack_row(self._tasks_of(service).rows, row)) if row >= 0 else None,
+            usage=_resource_usage(unpack_row(tasks.rows, row), tasks.layers.get(task.id)) if row >= 0 else None,
             missing_reason=pb.MISSING_REASON_NONE if row >= 0 else self._summary.why_missing(task),
         )
 
@@ -261,7 +264,7 @@ def _check(request: pb.GetUsageRequest) -> None:
         )
 
 
-def _resource_usage(row: TaskRow) -> pb.ResourceUsage:
+def _resource_usage(row: TaskRow, layer: LayerUsage | None) -> pb.ResourceUsage:
     """Convert one task's row, or the sum of several rows, to a protobuf message."""
     usage = pb.ResourceUsage(
         cpu_cores=row.cpu_cores,
@@ -269,6 +272,7 @@ def _resource_usage(row: TaskRow) -> pb.ResourceUsage:
         oom_kills=min(int(row.oom_kills), _COUNT_MAX),
         cpu_limit_cores=row.cpu_limit_cores,
         memory_limit_bytes=min(int(row.memory_limit_bytes), _COUNT_MAX),
+        layer=layer,
     )
     if row.has_network:
         usage.network.received_bytes_per_second = row.received_bytes_per_second

@@ -1,16 +1,19 @@
 """Decode and validate a node's usage sample, or explain why it has none (pure). Nodes are not trusted."""
 
+from collections.abc import Mapping
+from itertools import islice
 from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
 from pyswarm.common.rules.agent_features import USAGE_SAMPLES
 from pyswarm.common.rules.kept_files import bounded_sets
-from pyswarm.common.usage_rows import METRIC_MAX, ROW_BYTES, are_valid_rows, bounded_containers
+from pyswarm.common.usage_rows import LAYERS_MAX, METRIC_MAX, ROW_BYTES, are_valid_rows, bounded_containers
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import usage_pb2 as pb
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
+from pyswarm.proto.v1.types_pb2 import LayerUsage
 
 RECENT_PERIODS: Final = 3
 """A sample that is older than this many periods counts as missing."""
@@ -51,6 +54,7 @@ class Sample(NamedTuple):
     rows: bytes
     restarting_containers: tuple[pb.RestartingContainer, ...] = ()
     kept_files: tuple[KeptFileSet, ...] = ()
+    layers: Mapping[str, LayerUsage] = {}
 
 
 def is_usable(node: Node, received: ReceivedSample, moment: EvaluationTime) -> bool:
@@ -85,7 +89,11 @@ def decode_sample(packed: bytes) -> Sample | None:
     machine_copy = pb.MachineUsage.FromString(machine.SerializeToString())
     offsets = dict(zip(task_ids.split(" "), range(0, len(rows), ROW_BYTES), strict=False))
     containers, kept_files = bounded_containers(message.restarting_containers), bounded_sets(message.kept_files)
-    return Sample(machine_copy, message.mean_cpu_cores, offsets, rows, containers, kept_files)
+    layers = {
+        task_id: LayerUsage(used_bytes=layer.used_bytes, limit_bytes=layer.limit_bytes, is_full=layer.is_full)
+        for task_id, layer in islice(message.layers.items(), LAYERS_MAX)
+    }
+    return Sample(machine_copy, message.mean_cpu_cores, offsets, rows, containers, kept_files, layers)
 
 
 def daemon_memory_threshold(node: Node) -> int:

@@ -24,6 +24,7 @@ from pyswarm.proto.model.spec import reservations_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import usage_pb2 as pb
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
+from pyswarm.proto.v1.types_pb2 import LayerUsage
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
@@ -45,6 +46,8 @@ class ServiceSummary:
     """The sums of the rows. A limit is 0 unless every row has one."""
     reservations: dict[int, tuple[int, int]] = field(default_factory=dict)
     """The nano-CPUs and bytes that a task reserves, by spec version."""
+    layers: dict[str, LayerUsage] = field(default_factory=dict)
+    """The writable layers of the tasks in `sampled` that have a limit, by task id."""
 
     @property
     def running_tasks(self) -> int:
@@ -120,7 +123,7 @@ def _add_tasks(
     services: dict[str, ServiceSummary], snapshot: Snapshot, node_id: str, sample: Sample
 ) -> tuple[int, int, int]:
     """Add a node's tasks to their services. Return how many run, and the nano-CPUs and bytes that all reserve."""
-    tasks, offsets, rows = snapshot.tables.of("task"), sample.offsets, sample.rows
+    tasks, offsets, rows, layers = snapshot.tables.of("task"), sample.offsets, sample.rows, sample.layers
     running = nano_cpus = memory_bytes = 0
     for task_id in snapshot.ids_by(Task, "node", node_id):
         task: Task = tasks[task_id]
@@ -140,6 +143,8 @@ def _add_tasks(
             else:
                 service.sampled.append(task)
                 service.rows += rows[offset : offset + ROW_BYTES]
+                if task_id in layers:
+                    service.layers[task_id] = layers[task_id]
     return running, nano_cpus, memory_bytes
 
 

@@ -137,4 +137,5 @@ def exit_description(label: str, container: pb.Container | None) -> str:
         return f"{label} is gone"
     if container.error:
         return f"{label}: {container.error}"
-    return f"{label} exited with code {container.exit_code}{' (out of memory)' if container.oom_killed else ''}"
+    cause = " (out of memory)" if container.oom_killed else " (writable layer full)" if container.layer_full else ""
+    return f"{label} exited with code {container.exit_code}{cause}"

@@ -196,6 +196,7 @@ def _container_status(container: pb.Container | None) -> ContainerStatus | None:
         pid=container.pid,
         exit_code=container.exit_code,
         oom_killed=container.oom_killed,
+        layer_full=container.layer_full,
     )
 
 

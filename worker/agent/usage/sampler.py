@@ -93,6 +93,7 @@ class UsageSampler:
             rows=rows,
             restarting_containers=self._restarting_containers(),
             kept_files=self._kept_files,
+            layers=self._tasks.layers.items() if self._tasks is not None else (),
         )
 
     async def _update_kept_files(self) -> None:

@@ -5,7 +5,7 @@ the tasks of the current spec count as failures, so the alert ends as soon as a 
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from itertools import chain
 from typing import Final
 
@@ -19,6 +19,7 @@ from pyswarm.common.alerts.catalogue import (
 )
 from pyswarm.common.rules.constraints import satisfies
 from pyswarm.common.rules.health import Assessment, last_ended_run
+from pyswarm.common.rules.layer_usage import describe_layer, fullest
 from pyswarm.common.rules.task_waits import task_error
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import service_counts
@@ -32,6 +33,7 @@ from pyswarm.manager.features.alerts.predicates.findings import (
     node_down_key,
     route_down_key,
 )
+from pyswarm.manager.features.usage.summary import ServiceSummary
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert, alert_key
 from pyswarm.proto.model.health import FAILURES_MAX, HealthReason
@@ -44,6 +46,8 @@ from pyswarm.proto.v1 import metrics_pb2 as pb
 
 PROGRESS_SECONDS: Final = 300.0
 """An update that has started a task within this time is not stuck, so its missing replicas are no problem."""
+
+_LAYER_FULL: Final = "PyswarmWritableLayerFull"
 
 _VALUE_LENGTH_MIN: Final = 6
 """Shorter values of variables, such as `1` or `true`, also occur in unrelated errors."""
@@ -80,6 +84,21 @@ def service_alerts(
         yield from _replica_alerts(snapshot, service, assessment, is_failing, now)
         yield from _operation_alerts(service, row, assessment, now)
         yield None
+
+
+def full_layer_alerts(snapshot: Snapshot, metrics: pb.ClusterMetrics, usage: Mapping[str, ServiceSummary]) -> Findings:
+    """The samples show the tasks that keep running, and the store those that have failed, sampled or not."""
+    for row in metrics.services:
+        service, tasks = snapshot.service(row.id), usage.get(row.id)
+        layer = fullest(tasks.layers.values()) if tasks else None
+        if service is None or service.spec.task_template.one_off is not None:
+            continue
+        if layer is not None and layer.is_full:
+            yield service_alert(_LAYER_FULL, service, cause=f"it holds {describe_layer(layer)}")
+        elif row.has_layer_failures:
+            yield service_alert(_LAYER_FULL, service, cause="the task has failed")
+        else:
+            yield Unknown(_LAYER_FULL, service.id) if tasks and tasks.missing else None
 
 
 def absent_node_key(snapshot: Snapshot, service: Service, assessment: Assessment) -> str:

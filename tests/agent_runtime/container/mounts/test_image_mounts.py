@@ -186,11 +186,21 @@ async def kept_files(host: RuntimeHost, service: str) -> dict[str, dict[str, byt
     return files
 
 
+@pytest.mark.parametrize("limit_bytes", [0, 16 << 20])
 @pytest.mark.parametrize("is_requested", [True, False])
-async def test_written_files_are_kept_once(shared_host: RuntimeHost, image: str, is_requested: bool) -> None:
+async def test_written_files_are_kept_once(
+    shared_host: RuntimeHost, image: str, is_requested: bool, limit_bytes: int
+) -> None:
     script = "cd /site; mkdir up; echo row > up/db; echo x >> index; mv lib/a a; rm lib/b; echo key > /conf"
     mounts = mounted(image, "/site", "site", writable=True), mounted(image, "/conf", "site/lib/a", writable=True)
-    await output(shared_host, "c", script, *mounts, labels={**TASK, "pyswarm.service.name": "keeper"})
+    await output(
+        shared_host,
+        "c",
+        script,
+        *mounts,
+        labels={**TASK, "pyswarm.service.name": "keeper"},
+        layer_limit_bytes=limit_bytes,
+    )
     expected = {"/site": {"./index": b"new\nx\n", "./up/db": b"row\n"}, "/conf": {"./a": b"key\n"}}
     if is_requested:
         assert (await shared_host.stub.ListWrittenFiles(pb.ListWrittenFilesRequest(task_id="t1", keep=True))).is_kept

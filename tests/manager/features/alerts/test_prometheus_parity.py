@@ -31,6 +31,7 @@ from pyswarm.proto.model.volumes import (
     ManagedVolume,
     VolumeCopy,
 )
+from pyswarm.proto.v1.types_pb2 import LayerUsage
 from pyswarm.proto.v1.usage_pb2 import RestartingContainer
 from pyswarm.proto.v1.volume_jobs_pb2 import PoolReport
 
@@ -166,6 +167,10 @@ SCENARIOS: list[tuple[str, Step]] = [
     ("", at((30,), lambda world: world.crash(is_oom=True))),
     ("OutOfMemory", at((26, 28), lambda world: world.crash(is_oom=True))),
     ("OutOfMemory", at((26, 28), lambda world: world.survived_oom_kills.update(["web"]))),
+    ("", at((0,), lambda world: world.layers.update(t0=LayerUsage(used_bytes=9, limit_bytes=10)))),
+    ("WritableLayerFull", at((0,), lambda world: world.layers.update(t0=LayerUsage(limit_bytes=10, is_full=True)))),
+    ("", at((2,), lambda world: world.crash(layer_full=True))),
+    ("WritableLayerFull", at((26,), lambda world: world.crash(layer_full=True))),
     ("UpdatePaused", at((0,), lambda world: world.change("web", update_status=UpdateStatus(UpdateState.PAUSED)))),
     ("UpdateRolledBack", at((0,), roll_back)),
     ("", at((0,), lambda world: roll_back(world, hours_ago=12))),

@@ -13,18 +13,22 @@ from lib.scale.sessions import AgentSession, Leader, LoopClock, leader_of, time_
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
+from pyswarm.cli.view import usage as view
 from pyswarm.common.rules.agent_features import USAGE_SAMPLES
 from pyswarm.common.usage_rows import SAMPLE_BYTES_MAX, SAMPLE_TASKS_MAX, TaskRow, pack_sample
 from pyswarm.manager import time_slices
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
+from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.core.dispatcher.serving import node_watch
 from pyswarm.manager.features.usage import servicer
 from pyswarm.manager.features.usage.collector import LeaderUsage
+from pyswarm.manager.features.usage.full_layers import explain_full_layers
 from pyswarm.manager.features.usage.port import MeanUsage
 from pyswarm.manager.features.usage.samples import decode_sample
 from pyswarm.manager.features.usage.servicer import UsageServicer
 from pyswarm.manager.store.formats import FORMAT
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ClusterSpec
@@ -32,6 +36,7 @@ from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import dispatcher_pb2
 from pyswarm.proto.v1 import usage_pb2 as pb
+from pyswarm.proto.v1.types_pb2 import LayerUsage
 
 WEB = a_service("web", labels={STACK_LABEL: "shop"}, reserve_cpus=0.5, reserve_memory_bytes=GIB)
 DB = a_service("db", labels={STACK_LABEL: "bank"})
@@ -266,3 +271,37 @@ async def test_summing_lets_other_work_run(monkeypatch: pytest.MonkeyPatch):
             await asyncio.sleep(0)
             turns += 1
         assert turns > 3
+
+
+FULL = LayerUsage(used_bytes=GIB, limit_bytes=GIB, is_full=True)
+
+
+def with_layers(**layers: LayerUsage) -> bytes:
+    return pack_sample(MACHINE, mean_cpu_cores=0, rows=dict.fromkeys(layers, TaskRow()), layers=layers.items())
+
+
+@on_a_virtual_clock
+async def test_a_service_shows_its_fullest_layer_and_a_node_speaks_only_for_its_own_tasks():
+    async with running_cluster() as cluster:
+        half = LayerUsage(used_bytes=2 * GIB, limit_bytes=4 * GIB)
+        cluster.samples = {"n1": with_layers(web1=half), "n2": with_layers(web2=FULL, db1=FULL)}
+        await cluster.run(10)
+        response = await cluster.usage()
+        rows, columns = view.with_layer_column(view.service_rows(response), view.SERVICE_COLUMNS)
+        assert [columns[-1].cell(row) for row in rows] == ["--", "1GiB / 1GiB (full)"]
+        assert [row.get("LayerBytes") for row in view.task_rows(response)] == [None, 2 * GIB, GIB]
+        unlimited = view.service_rows(await cluster.usage(services=["db"]))
+        assert view.with_layer_column(unlimited, view.SERVICE_COLUMNS) == (unlimited, view.SERVICE_COLUMNS)
+
+
+@pytest.mark.parametrize("subject", ["web", "web1"])
+def test_why_names_a_running_task_whose_layer_is_full(subject: str):
+    template = WEB.spec.task_template
+    template = replace(template, container_spec=replace(template.container_spec, layer_limit_bytes=GIB))
+    web = replace(WEB, spec=replace(WEB.spec, task_template=template))
+    snapshot = Snapshot.of(web, a_revision(web), a_task("web1", service=web, node="n1"))
+    plain = Explanation("", subject, "", "")
+    explained = explain_full_layers(snapshot, plain, lambda _: decode_sample(with_layers(web1=FULL)))
+    assert explained.facts == ("web.1 gets ENOSPC: its writable layer holds 1GiB / 1GiB (full)",)
+    assert "--storage-opt size=SIZE web" in explained.remedies[0]
+    assert explain_full_layers(snapshot, plain, lambda _: None) == plain

@@ -78,3 +78,8 @@ def test_the_exit_of_a_container_determines_the_final_status():
         final_status(pb.Container(exit_code=127, error="no such file: /x"), was_requested=False)[2]
         == "no such file: /x"
     )
+
+
+def test_a_task_that_fails_with_a_full_layer_says_so():
+    container = pb.Container(exit_code=1, layer_full=True, config={"layer_limit_bytes": 32 << 20})
+    assert final_status(container, was_requested=False)[2] == "writable layer full (32MiB): task: non-zero exit (1)"
