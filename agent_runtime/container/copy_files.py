@@ -9,7 +9,7 @@ import os
 import posixpath
 import stat
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager, nullcontext
 from functools import partial
 from tempfile import TemporaryFile
 from typing import IO
@@ -79,7 +79,8 @@ class FileCopier:
             except OSError as error:
                 raise disk_error(error, "the files", self._preparer.state.root) from error
             async with self._root(container_id, to_write=True) as (root, ids):
-                with _translate_errors(container_id, directory):
+                layer = self._preparer.state.limited_layer(record)
+                with _translate_errors(container_id, directory), layer.reporting_limit() if layer else nullcontext():
                     await run_to_completion(partial(_unpack, root, ids, record, request, archive))
 
     @asynccontextmanager
@@ -116,10 +117,10 @@ class FileCopier:
             if record.outcome is not None:
                 await entry.cleaned.wait()
             await self._volumes.hold(record.id, record.config.mounts)
+        view = partial(view_of_files, self._preparer, record, descriptors, to_write=to_write)
+        layer = self._preparer.state.limited_layer(record)
         try:
-            yield await run_to_completion(
-                partial(view_of_files, self._preparer, record, descriptors, to_write=to_write)
-            )
+            yield await run_to_completion(partial(layer.with_room, view) if layer else view)
         finally:
             await run_to_completion(partial(close_all, descriptors))
             if mounts_volumes:

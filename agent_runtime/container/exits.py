@@ -139,7 +139,7 @@ class ExitHandler:
 
 
 def _close_layer(container_id: str, layer: LimitedLayer) -> bool:
-    """Return whether an exited container has left its layer full, and make room for `cp` to mount it."""
+    """Return whether an exited container has left its layer full, and make room for mounting it again."""
     is_full = False
     try:
         if is_full := layer.usage().is_full:

@@ -12,13 +12,11 @@ start.
 
 import asyncio
 import os
-from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 
 from pyswarm.agent_runtime.bundle.drop_privileges import ProgramSteps, explain_failure
 from pyswarm.agent_runtime.container.entry import Entry, HeldProcess
-from pyswarm.agent_runtime.container.mounts.limited_layer import LimitedLayer
 from pyswarm.agent_runtime.container.mounts.volume_setup import needs_setup_at_start
 from pyswarm.agent_runtime.container.prepare import PreparedContainer, Preparer, can_be_held
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, Started, StartFailed
@@ -198,7 +196,7 @@ class Launcher:
             stdin = entry.attached_clients.open_input() if record.closes_stdin else None
             prepare = partial(self._preparer.prepare, record, spec, held=held, stdin=stdin)
             if layer := self._preparer.state.limited_layer(record):
-                prepare = partial(_prepare_on_layer, layer, prepare)
+                prepare = partial(layer.with_room, prepare)
             if record.config.fs_group:
                 # Applying fs_group to a large volume takes minutes, and must not block other starts or execs.
                 prepared = await run_in_dedicated_thread(prepare, name="fs-group")
@@ -244,13 +242,6 @@ class Launcher:
             raise _cannot_start(ProgramSteps.of(prepared.program), prepared.spec.process.args[0], error) from error
         finally:
             prepared.close()
-
-
-def _prepare_on_layer(layer: LimitedLayer, prepare: Callable[[], PreparedContainer]) -> PreparedContainer:
-    layer.mount()
-    prepared = prepare()
-    layer.take_spare()
-    return prepared
 
 
 def _node_condition_of(cause: BaseException) -> str:

@@ -6,7 +6,7 @@
             upper/ work/ image-mounts/
             hosts hostname resolv.conf docker/   the container may write these too; its directory links to them
             ballast          takes the blocks beyond the limit, and no space on the node's disk
-            spare/           holds blocks and inodes while the container runs, so that a full layer can be mounted again
+            spare/           holds back blocks and inodes, so that a full layer can be mounted again
 
 The mount is an ordinary one, because kernels before 6.15 take no detached mount as a layer of an overlay. The loop
 device detaches itself after the unmount.
@@ -15,9 +15,10 @@ device detaches itself after the unmount.
 import errno
 import os
 import shutil
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from pyswarm.agent_runtime.bundle import etc_files
 from pyswarm.agent_runtime.bundle.spec_inputs import writable_directory
@@ -26,10 +27,13 @@ from pyswarm.agent_runtime.kernel import loop_device, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.short_programs import run_program
 from pyswarm.agent_runtime.kernel.trees import remove_tree
+from pyswarm.common.rules.layer_usage import describe_layer
 from pyswarm.common.stored_paths import path_exists
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
 from pyswarm.proto.model.confinement import LAYER_LIMIT_MAX_BYTES, LAYER_LIMIT_MIN_BYTES
 from pyswarm.proto.v1 import types_pb2 as types
+
+T = TypeVar("T")
 
 _MIB: Final = 1 << 20
 _BLOCK_BYTES: Final = 4096
@@ -136,11 +140,27 @@ class LimitedLayer:
             is_full=free_bytes < _FULL_BELOW_BYTES or not disk.f_favail,
         )
 
-    def take_spare(self) -> None:
-        """Call once the overlays are mounted, before the container runs. A layer that is still full gives less."""
-        with suppress(OSError):
+    @contextmanager
+    def reporting_limit(self) -> Iterator[None]:
+        """Raise ResourceExhausted for an ENOSPC that is due to the limit, and not to the node's disk."""
+        try:
+            yield
+        except OSError as error:
+            if error.errno != errno.ENOSPC or not (usage := self.usage()).is_full:
+                raise
+            raise ResourceExhausted(
+                f"no space left in the container's writable layer: {describe_layer(usage)}",
+                remedy="Delete files in the container, or create it again with a larger `--storage-opt size`.",
+            ) from error
+
+    def with_room(self, mount_overlays: Callable[[], T]) -> T:
+        """Call `mount_overlays` with the spare released, and take it again before anything else writes."""
+        self.mount()
+        result = mount_overlays()
+        with suppress(OSError):  # the overlays may have used some of it
             for number in range(_SPARE_DIRECTORIES):
                 (self.root / f"spare/{number}").mkdir(parents=True, exist_ok=True)
+        return result
 
     def release_spare(self) -> None:
         with suppress(FileNotFoundError):

@@ -28,7 +28,7 @@ def full_readings(**changes: object) -> Readings:
     manager = {"node_id": "n1", "memory_bytes": 1, "requests": {"OK": 1}, "failures": {"routes": 1}}
     manager |= dict.fromkeys(("commit", "fsync", "loop_lag"), histogram)
     member = {"member": {"node_id": "n1"}, "lag": 0, "report": {"role": raft_pb2.LEADER, "has_quorum": True}}
-    usage = {"cpu_cores": 0.5, "memory_bytes": 10, "network": {}}
+    usage = {"cpu_cores": 0.5, "memory_bytes": 10, "network": {}, "layer": {"limit_bytes": 8}}
     task = {"service_name": "shop_web", "stack": "shop", "slot": 1, "usage": usage}
     node = {
         "hostname": HOSTNAME,

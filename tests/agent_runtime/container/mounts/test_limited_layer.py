@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 from lib.runtime_host import RuntimeHost, runtime_host
-from lib.runtime_process import OLD_KERNEL
 from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.mounts import limited_layer
@@ -126,6 +125,14 @@ async def test_a_full_layer_can_be_read_and_started_again(node: RuntimeHost, fil
     assert (ended.exit_code, ended.layer_full) == (0, False)
 
 
+async def test_a_copy_beyond_the_limit_does_not_blame_the_node(node: RuntimeHost, tmp_path: Path) -> None:
+    (tmp_path / "large").write_bytes(b"x" * 2 * LIMIT)
+    await node.create_standalone("c", "rm", "/large", layer_limit_bytes=LIMIT)
+    status, _, errors = await node.command("cp", str(tmp_path / "large"), "c:/large")
+    assert (status, b"no space left in the container's writable layer" in errors) == (1, True), errors
+    assert (await node.live("c")).exit_code == 0
+
+
 async def test_programs_still_find_their_id_in_mountinfo(node: RuntimeHost) -> None:
     _, lines = await node.shell("grep /etc/hostname /proc/self/mountinfo", layer_limit_bytes=LIMIT)
     assert f"/docker/containers/{shown_id('shell')}/hostname" in lines[0]
@@ -150,7 +157,6 @@ async def test_a_layer_outlives_its_daemon_and_a_shutdown(layer: Path) -> None:
         await host.start_in("c")
         await host.follow_until("c", "1")
         await host.kill_daemon()
-        host.environment[OLD_KERNEL] = "1"
         await host.start_daemon()
         await host.stop("c")
         await host.start_in("c")

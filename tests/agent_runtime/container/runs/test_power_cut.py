@@ -41,13 +41,14 @@ async def boot(host: RuntimeHost, disk: Path) -> None:
 
 
 @pytest.mark.skipif(not Path("/dev/loop-control").exists(), reason="the kernel lacks loop devices")
-async def test_synced_data_survives_a_power_cut(layer: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("limit_bytes", [0, 16 << 20], ids=["unlimited", "limited layer"])
+async def test_synced_data_survives_a_power_cut(layer: Path, tmp_path: Path, limit_bytes: int) -> None:
     before, after = tmp_path / "before", tmp_path / "after"
     await asyncio.to_thread(run, "mkfs.ext4", "-q", before, "32M")
     async with runtime_host(layer, prefix=HOST_OF_ITS_OWN) as host:
         await boot(host, before)
         mounts = [types.Mount(type=types.VOLUME, target=target) for target in ("/v", "/etc")]
-        await host.create_standalone("c", "sh", "-c", WRITES, mounts=mounts)
+        await host.create_standalone("c", "sh", "-c", WRITES, mounts=mounts, layer_limit_bytes=limit_bytes)
         await host.stub.RenameContainer(pb.RenameContainerRequest(id="c", name="renamed"))
         await host.start_in("c")
         await host.follow_until("c", "synced")
