@@ -126,7 +126,7 @@ test-platforms: test-prerequisites xterm
 	@deploy/install-prerequisites.sh slirp4netns $(VM_PACKAGES)
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/platforms/build_packages.py $(PLATFORM_PACKAGES)
 	@PYSWARM_PACKAGES=$(PLATFORM_PACKAGES) $(PYTEST) -v tests/platforms tests/package/test_distribution_upgrade.py \
-	  tests/vm/test_debian_13.py tests/vm/test_arm_worker.py -k "not short_run" $(OPTIONS)
+	  tests/vm/test_debian_13.py tests/vm/test_isolation.py tests/vm/test_arm_worker.py -k "not short_run" $(OPTIONS)
 
 test-platforms-short: test-prerequisites
 	@deploy/install-prerequisites.sh mmdebstrap slirp4netns

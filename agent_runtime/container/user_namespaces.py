@@ -28,8 +28,8 @@ from pyswarm.common.specs.runtime_config import spec_from_config
 from pyswarm.common.validation.user_namespace import user_namespace_problems
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, ResourceExhausted
 from pyswarm.proto.model.confinement import AUTO, USER_NAMESPACE_IDS
-from pyswarm.proto.model.networks import HOST
-from pyswarm.proto.model.spec import NetworkReference, TaskSpec
+from pyswarm.proto.model.networks import HOST, NetworkReference
+from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _FIRST_IDS: Final = range(0x7000_0000, 0x7FFE_0000, USER_NAMESPACE_IDS)

@@ -32,7 +32,7 @@ class IsolatedSite:
         shared = {"type": "task", "source": "shared", "target": "/shared", "task": {"memory": True}}
         token = {"source": "token", "target": "/token/value", "uid": str(USER_ID), "mode": 0o400}
         del services["web"]["image"]
-        services["web"] |= {"build": "web", "volumes": [f"./settings:{SETTINGS}"]}
+        services["web"] |= {"build": "web", "volumes": [f"./settings:{SETTINGS}"], "storage_opt": {"size": "64m"}}
         services["db"]["secrets"] = [token | {"propagation": "in-place"}]
         services["db"]["healthcheck"] = {"test": ["CMD", "cat", "/token/value"], "interval": "5s", "timeout": "60s"}
         writer = ["sh", "-c", "echo sidecar > /shared/file; chmod 600 /shared/file; exec sleep 100000"]

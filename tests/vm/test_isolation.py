@@ -44,6 +44,7 @@ def node(request: pytest.FixtureRequest, given: Path) -> CabledMachine:
     machine = request.getfixturevalue(request.param)
     machine.check("pyswarm", "init", "--advertise-addr", machine.address, "--dispatcher-heartbeat", HEARTBEAT)
     machine.check("pyswarm", "image", "load", "-i", str(given / "awkward.tar"), seconds=900)
+    machine.check("pyswarm", "image", "push", "--cluster", IMAGE, seconds=900)
     assert machine.shell("findmnt -n -o FSTYPE -t cgroup,cgroup2") == "cgroup2\n"
     return machine
 
