@@ -26,6 +26,7 @@ ALLOWED = {
     "host name, domain, drain delay and grace period, which are the whole task's": """
         cli/commands/projects/options.py
         cli/commands/task_waits.py common/rules/agent_features.py manager/core/dispatcher/networks/task_names.py
+        manager/api/access/dns_names.py
         manager/core/orchestrator/updates/connection_draining.py manager/core/orchestrator/reconcile.py""",
     "the check of the main program, which a sidecar's does not replace": "cli/progress/watch.py",
     "Engine nodes, which run no companions": "common/rules/engine_features.py",

@@ -29,7 +29,7 @@ ON_THIS_MACHINE = (
     "container wait c1",
 )  # fmt: skip
 
-THROUGH_MANAGERS = (
+THROUGH_MANAGERS = ("builder ps", "builder cancel",
     "volume backup", "volume cancel", "volume discard", "volume forget", "volume history", "volume move",
     "volume restore", "volume target", "volume update", "volume verify", "volume ls", "volume inspect", "volume rm",
     "volume snapshot", "volume failover", "volume protect", "volume unprotect", "volume kept",
