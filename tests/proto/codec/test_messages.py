@@ -116,8 +116,8 @@ def test_records_in_other_files_have_the_fields_of_their_messages(record: type[S
 
 
 def test_every_message_of_the_model_has_a_record() -> None:
-    of_logs = {"LogLines"}
-    assert set(types_pb2.DESCRIPTOR.message_types_by_name) - of_logs == set(RECORDS)
+    never_stored = {"LogLines", "LayerUsage"}
+    assert set(types_pb2.DESCRIPTOR.message_types_by_name) - never_stored == set(RECORDS)
 
 
 @pytest.mark.parametrize("name", sorted(ENUMS))

@@ -5,13 +5,13 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
 from lib.runtime_host import RuntimeHost, runtime_host
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.timeouts import eventually
 
 from pyswarm.agent_runtime.container.mounts import limited_layer
 from pyswarm.agent_runtime.container.record import ContainerRecord, Created
@@ -36,12 +36,6 @@ FILL = "cat /dev/zero >> {}"
 FILL_INODES = "mkdir /many; i=0; while true > /many/$i; do i=$((i+1)); done"
 
 
-async def until(holds: Callable[[], bool]) -> None:
-    async with asyncio.timeout(TIMEOUT_SECONDS):
-        while not holds():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-
-
 def loop_devices_of(directory: Path) -> str:
     listed = subprocess.run(["losetup", "--all"], capture_output=True, text=True, check=True).stdout
     return "".join(line for line in listed.splitlines() if directory.name in line)
@@ -56,7 +50,7 @@ def allocated_bytes(host: RuntimeHost, name: str) -> int:
 async def node(shared_host: RuntimeHost) -> AsyncIterator[RuntimeHost]:
     yield shared_host
     assert await shared_host.clear() == []
-    await until(lambda: not loop_devices_of(shared_host.root))
+    await eventually(lambda: not loop_devices_of(shared_host.root))
 
 
 @pytest.mark.parametrize("limit_bytes", [LIMIT, 100_000_001, 113 * MIB, 1 << 30, 100 << 30])
@@ -112,7 +106,7 @@ async def test_deleted_files_give_their_space_back_to_the_node(node: RuntimeHost
     await node.live("c")
     assert allocated_bytes(node, "c") > 12 * MIB
     await node.live("c")
-    await until(lambda: allocated_bytes(node, "c") < 3 * MIB)
+    await eventually(lambda: allocated_bytes(node, "c") < 3 * MIB)
 
 
 @pytest.mark.parametrize("fill", [FILL.format("/file"), FILL_INODES], ids=["blocks", "inodes"])
@@ -165,7 +159,7 @@ async def test_a_layer_outlives_its_daemon_and_a_shutdown(layer: Path) -> None:
 
         command = ("-m", "pyswarm.agent_runtime.main", "--root", str(host.root), "--end-containers", "5")
         assert await (await asyncio.create_subprocess_exec(sys.executable, *command)).wait() == 0
-        await until(lambda: not loop_devices_of(host.root))
+        await eventually(lambda: not loop_devices_of(host.root))
 
         await host.start_daemon()
         assert b"run\nrun\n" in (await host.command("cp", "c:/runs", "-"))[1]
