@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.common.specs.quotas import FIGURES
 from pyswarm.common.specs.refusals import Refusal, raise_refusals
-from pyswarm.manager.api.access.scope import Labelled, Scope
+from pyswarm.manager.api.access.scope import Labelled
 from pyswarm.manager.core.operations.defaults import restricting_users
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.store.changes import Change, Delete, Expect
@@ -78,10 +78,11 @@ def requires_user_namespace(snapshot: Snapshot, stacks: Iterable[str]) -> bool:
 def scope_usage(snapshot: Snapshot, spec: UserSpec) -> Quota:
     """Return what a scope uses, in the fields that limit it. Reads only the scope's own objects."""
     total: Usage = Counter()
+    names = [entry for entry in spec.stacks if not entry.endswith("*")]
+    prefixes = tuple(entry[:-1] for entry in spec.stacks if entry.endswith("*"))
     for record in _COUNTED:
-        stacks = {entry for entry in spec.stacks if not entry.endswith("*")}
-        if len(stacks) < len(spec.stacks):
-            stacks = set(filter(Scope.of(spec).has_stack, snapshot.keys_of(record, "stack")))
+        candidates = snapshot.keys_of(record, "stack") if prefixes else ()
+        stacks = {*names, *(stack for stack in candidates if stack.startswith(prefixes))}
         for id in {id for stack in stacks for id in snapshot.ids_by(record, "stack", stack)}:
             total.update(_usage(snapshot, snapshot.get(KIND_OF[record].name, id)))
     return Quota(**{figure.field: min(total[figure.field], 2**63 - 1) for figure in FIGURES})
@@ -194,7 +195,8 @@ def _task_usage(snapshot: Snapshot, spec: ServiceSpec) -> Usage:
         "overlapping_runs": spec.schedule is not None and spec.schedule.concurrency is Concurrency.ALLOW,
         "no_user_namespace": task.container_spec.user_namespace != AUTO,
     }
-    return Counter({field: amount * tasks for field, amount in per_task.items()}, store_bytes=records * _TASK_BYTES)
+    totals = {field: amount * tasks for field, amount in per_task.items()}
+    return Counter(totals | {"store_bytes": records * _TASK_BYTES})
 
 
 def _limits_as_reservations(member: TaskSpec | Companion) -> ResourceRequirements:

@@ -15,6 +15,7 @@ from pyswarm.engine.docker_json.merge_update import merge_service_update
 from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, permitted
 from pyswarm.manager.api.access.images import owner_of
 from pyswarm.manager.api.access.managed_objects import check_callers_changes
+from pyswarm.manager.api.access.quotas import check_quotas, requires_user_namespace
 from pyswarm.manager.api.access.relay import check_permitted
 from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.access.scope import check_new_stack, check_scope
@@ -57,7 +58,7 @@ from pyswarm.proto.model.objects import (
 )
 from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec, Mount, SecretReference, SecretSpec, ServiceSpec
 from pyswarm.proto.model.states import MountType, NodeState, PublishMode, Role, TaskState, UpdateState
-from pyswarm.proto.model.users import User, UserRole, UserSpec
+from pyswarm.proto.model.users import Quota, User, UserRole, UserSpec
 from pyswarm.proto.v1 import relay_pb2
 
 
@@ -446,6 +447,14 @@ def _(size: int) -> Work:
     stored = [a_service(f"s{n}", labels={STACK_LABEL: ("shop", "blog")[n % 2]}) for n in range(size)]
     tasks = [task for service in stored for task in replicas(service, 1)]
     return partial(view_of, snapshot_of(stored, map(a_revision, stored), tasks), SCOPED_RIGHTS)
+
+
+@shape(check_quotas, "for many services in a scope that has many")
+def _(size: int) -> Work:
+    users = [User(f"u{n}", spec=UserSpec(f"u{n}", stacks=(f"s{n}x*",), quota=Quota(10**6))) for n in range(size)]
+    services = [a_service(f"s{n}", labels={STACK_LABEL: "s0x"}) for n in range(2 * size)]
+    snapshot, changes = snapshot_of(users, services[:size]), [Create(service) for service in services[size:]]
+    return lambda: (check_quotas(snapshot, changes), requires_user_namespace(snapshot, ["s0x"]))
 
 
 @shape(check_scope, "beside many users and stacks")

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.manager.api.access.quotas import check_quotas, requires_user_namespace, scope_usage
 from pyswarm.manager.core.operations.defaults import with_defaults
 from pyswarm.manager.core.operations.services import update_service
@@ -140,6 +141,14 @@ def test_each_container_without_a_limit_gets_the_smallest_default_but_at_least_i
     snapshot = Snapshot.of(user(default_memory_bytes=60), user("bob", "shop", default_memory_bytes=50))
     task = with_defaults(snapshot, spec).task_template
     assert [member.resources.limits.memory_bytes for member in (task, *task.companions)] == [50, 70, 5]
+
+
+def test_a_default_that_only_a_sidecar_gets_is_named_once():
+    spec = service(TaskSpec(resources=memory(9), companions=(Companion("log"),))).spec
+    written = with_defaults(Snapshot.of(user(default_memory_bytes=1024)), spec)
+    (warning,) = default_warnings(stored=spec, requested=spec, written=written)
+    assert warning.endswith("for it: a memory limit of 1KiB for log")
+    assert default_warnings(stored=written, requested=spec, written=written) == []
 
 
 @pytest.mark.parametrize(
