@@ -6,6 +6,7 @@ docs/decisions/247-user-namespaces.md has the reasons.
 
 import errno
 import os
+import stat
 from collections.abc import Iterable
 from itertools import chain
 from pathlib import Path
@@ -91,14 +92,15 @@ def map_bind_source(namespace: UserNamespace, tree: int, mount: Mount, *, own: t
 
     Some file systems cannot be mapped, such as NFS, /proc, and tmpfs before Linux 6.3. The task's own files in memory
     then change owners instead, and another read-only mount shows its files as `nobody`'s. Writing would store the
-    node's IDs for good, so it is refused. Raises FailedPrecondition, OSError.
+    node's IDs for good, so it is refused, except to a device such as /dev/null.
+    Raises FailedPrecondition, OSError.
     """
     with suppress_errno(errno.EINVAL, errno.EPERM):
         mounts.change(tree, id_map=namespace.descriptor, recursive=True)
         return
     if mount.source.startswith(own) and statfs_kind(tree) == n.TMPFS_MAGIC:
         _shift_owners(mount.source.partition(SUBPATH_MARK)[0], namespace.ids)
-    elif "ro" not in mount.options:
+    elif "ro" not in mount.options and not stat.S_ISCHR(os.fstat(tree).st_mode):
         # A task's status has no field for a remedy, so it goes into the message.
         raise FailedPrecondition(
             f"cannot mount {mount.destination} for writing in a user namespace: its file system does not support "

@@ -203,6 +203,11 @@ async def test_a_file_system_without_id_mapping_is_mounted_only_for_reading(
     assert owner(unmappable / "file") == (0, 0)
 
 
+async def test_dev_null_can_hide_a_file(host: RuntimeHost) -> None:
+    hidden = mounted(MountType.BIND, Path("/dev/null"), "/hidden")
+    assert await output(host, "echo text > /hidden && wc -c < /hidden", hidden) == ["0"]
+
+
 async def test_what_needs_the_nodes_root_is_refused(host: RuntimeHost) -> None:
     for config in (
         {"confinement": types.Confinement(privileged=True)},
