@@ -135,8 +135,9 @@ async def _update_default_userns(settings: Settings, value: str) -> None:
     if names := [node_name(node) for node in linux_nodes if feature not in node.description.features]:
         listed = ", ".join(names[:10]) + ", …" * (len(names) > 10)
         echo_warnings([f"services with a user namespace stay off the nodes that cannot provide one: {listed}"])
+    condition = "unless they opt out or have a conflicting setting, such as privileged" if value else "only if they ask"
     click.echo(
-        f"New services get a user namespace {'unless they opt out' if value else 'only if they ask'}. Nothing was "
+        f"New services get a user namespace {condition}. Nothing was "
         "restarted: existing ones follow with the next deploy of their stack, or with "
         f"`pyswarm service update --userns {value or OF_THE_NODE} SERVICE`."
     )
