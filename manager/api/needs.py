@@ -20,6 +20,7 @@ from pyswarm.manager.api.explain.unsupported import unsupported_warnings
 from pyswarm.manager.api.explain.volume_warnings import volume_warnings
 from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.path_queries import PathQueries
+from pyswarm.manager.core.operations.defaults import exemption_warnings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message
@@ -42,6 +43,7 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
         # These warnings are also returned with `only_volumes`, which Docker's API always sets.
         unsupported = await in_callers_thread(unsupported_warnings, snapshot, specs)
         unsupported += await in_callers_thread(unchecked_port_warnings, snapshot, specs)
+        unsupported += await in_callers_thread(exemption_warnings, self._store.view, specs)
         for feature in self._features:
             if feature.spec_warnings:
                 unsupported += await in_callers_thread(feature.spec_warnings, snapshot, specs)

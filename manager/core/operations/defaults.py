@@ -42,19 +42,35 @@ def with_defaults(
     if is_edit and stored is not None and replace(task, networks=stored.networks) == stored:
         return spec
     users = restricting_users(snapshot, spec.labels.get(STACK_LABEL, ""))
-    is_default = snapshot.cluster is not None and snapshot.cluster.default_user_namespace == AUTO
+    is_default = _has_default(snapshot)
     if is_rollback or (is_edit and stored is not None and not stored.container_spec.user_namespace):
         is_default = False
-    is_required = any(user.spec.requires_user_namespace for user in users)
-    if is_required:
-        _check_requirement(spec, stored)
-    task = _with_user_namespace(task, stored, is_default=is_default or is_required)
+    requiring = [user.spec.name for user in users if user.spec.requires_user_namespace]
+    if requiring:
+        _check_requirement(spec, stored, requiring[0])
+    task = _with_user_namespace(task, stored, is_default=is_default or bool(requiring))
     if quotas := [user.spec.quota for user in users if user.spec.quota is not None]:
         task = _with_limits(task, quotas)
     return spec if task is spec.task_template else replace(spec, task_template=task)
 
 
-def _check_requirement(spec: ServiceSpec, stored: TaskSpec | None) -> None:
+def exemption_warnings(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> list[str]:
+    """Return a warning for each service that cannot have the cluster's default user namespace, and does not opt out."""
+    return [
+        f"service {spec.name} gets no user namespace, because one cannot be combined with {conflicts[0]}. "
+        "If that is intended, add `userns_mode: host` or --userns host."
+        for spec in (specs if _has_default(snapshot) else ())
+        if not spec.task_template.container_spec.user_namespace
+        and not runs_only_on_windows(spec.task_template)
+        and (conflicts := user_namespace_conflicts(spec.task_template))
+    ]
+
+
+def _has_default(snapshot: Snapshot) -> bool:
+    return snapshot.cluster is not None and snapshot.cluster.default_user_namespace == AUTO
+
+
+def _check_requirement(spec: ServiceSpec, stored: TaskSpec | None, user: str) -> None:
     """A service that already runs with a conflict may stay, or its stack could not be deployed any more."""
     task = spec.task_template
     conflicts = user_namespace_conflicts(task)
@@ -62,7 +78,7 @@ def _check_requirement(spec: ServiceSpec, stored: TaskSpec | None) -> None:
         conflicts = []
     if task.container_spec.user_namespace == OF_THE_NODE:
         conflicts.append("`userns_mode: host`, --userns host or `hostUsers: true`")
-    remedy = "Remove that setting, or ask an admin: `pyswarm user update --require-userns=false`."
+    remedy = f"Remove that setting, or ask an admin: `pyswarm user update {user} --require-userns=false`."
     message = "its stack must use user namespaces, which cannot be combined with"
     raise_refusals(Refusal("service", spec.name, "", f"{message} {conflict}", remedy) for conflict in conflicts)
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.manager.api.access.quotas import check_quotas, requires_user_namespace, scope_usage
-from pyswarm.manager.core.operations.defaults import with_defaults
+from pyswarm.manager.core.operations.defaults import exemption_warnings, with_defaults
 from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.core.operations.stacks import rollback_stack
 from pyswarm.manager.store.changes import Create, Delete, Update
@@ -219,3 +219,10 @@ def test_a_build_needs_a_user_namespace_if_any_of_its_stacks_does():
     snapshot = Snapshot.of(user(requires=True), user("bob", "blog", tasks=1))
     assert requires_user_namespace(snapshot, ["blog", "shop-x"])
     assert not requires_user_namespace(snapshot, ["blog", ""])
+
+
+def test_a_service_that_cannot_have_the_default_user_namespace_is_told_so_unless_it_opts_out() -> None:
+    specs = [with_container(confinement=PRIVILEGED, user_namespace=mode).spec for mode in ("", "host")]
+    (warning,) = exemption_warnings(Snapshot.of(DEFAULT_ON), [*specs, service().spec])
+    assert "shop_web gets no user namespace, because one cannot be combined with privileged" in warning
+    assert exemption_warnings(Snapshot.of(Cluster("c")), specs) == []
