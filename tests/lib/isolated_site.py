@@ -62,7 +62,15 @@ class IsolatedSite:
         self.pyswarm("up")
 
     def request(self, path: str, method: str = "GET") -> str:
-        return self._nodes[0](f"curl -sf -m 60 --noproxy '*' -X {method} {self._url}{path} || echo failed").strip()
+        body = self._nodes[0](f"curl -sS -m 60 --noproxy '*' -X {method} {self._url}{path} 2>&1 || true").strip()
+        print(f"{method} {path}: {body}")
+        return body
+
+    def write_row(self, row: int) -> None:
+        """The application gives up on its database after two seconds, which an emulated machine can need."""
+        until(
+            f"the row {row}", lambda: self.request(f"/{row}", "POST") == "" or str(row) in self.request("/rows").split()
+        )
 
     def check_rows(self, *rows: int) -> None:
         until(f"the rows {rows}", lambda: sorted(self.request("/rows").split()) == sorted(map(str, rows)))
@@ -103,9 +111,9 @@ class IsolatedSite:
     def switch_on_and_off(self, while_on: Callable[[], None]) -> None:
         """Write a row without a user namespace, another one in it, and read both without it again."""
         self.up("host")
-        self.request("/1", "POST")
+        self.write_row(1)
         self.up("auto")
-        self.request("/2", "POST")
+        self.write_row(2)
         self.check_rows(1, 2)
         self.check_in_user_namespace()
         while_on()

@@ -66,7 +66,7 @@ def test_a_site_is_switched_into_a_user_namespace_and_back(node: CabledMachine, 
     def restore_a_snapshot() -> None:
         if driver == "cluster":
             site.pyswarm("volume", "snapshot", f"{site.name}_data", "before")
-            site.request("/3", "POST")
+            site.write_row(3)
             site.pyswarm("volume", "restore", "--yes", f"{site.name}_data", "before")
             site.check_rows(1, 2)
 

@@ -38,7 +38,7 @@ def test_a_site_is_backed_up_moved_and_switched_back(cluster: Cluster, target: s
         neighbour = ("run", "--rm", "--userns=auto", BUSYBOX, "cat", "/proc/self/uid_map")
         assert FIRST_MAPPED_ID < int(cluster.pyswarm(*neighbour).split()[1]) != site.first_id()
         site.pyswarm("volume", "backup", volume, "--target", target)
-        site.request("/3", "POST")
+        site.write_row(3)
         (task,) = cluster.running(f"{site.name}_db")
         site.pyswarm("volume", "move", volume, "--to", "w1" if task.host == "m1" else "m1")
         site.check_rows(1, 2, 3)
