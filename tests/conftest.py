@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
-from lib import examples, prerequisites_plugin
+from lib import examples, ownership, prerequisites_plugin
 from lib.leaks import census, leaks
 
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before any test imports gRPC
@@ -35,6 +35,12 @@ settings.register_profile("quick", settings.get_profile("any machine"), max_exam
 
 SETTLE_SECONDS = 10.0
 """The kernel tears namespaces down in the background, so only what remains after this time is a leak."""
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _claim_tmp_path(tmp_path_factory: pytest.TempPathFactory) -> None:
+    if os.geteuid() == 0:
+        ownership.claim(ownership.current_run(), tmp_path_factory.getbasetemp())
 
 
 @pytest.fixture(scope="session")
@@ -63,6 +69,10 @@ def pytest_configure(config: pytest.Config) -> None:
     """Give each xdist worker its own top-level temporary directory: nested ones make socket paths too long."""
     if _is_worker(config):
         config.option.basetemp = None
+    if os.geteuid() == 0:
+        if not _is_worker(config):
+            ownership.start_run()
+        ownership.claim_this_process()
     if "not long" in config.option.markexpr:
         settings.load_profile("quick")
     # Schedule in the order of `_priority`, not by the number of tests.
@@ -164,8 +174,11 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     if before is None:
         return
     deadline = time.monotonic() + SETTLE_SECONDS
-    while (left := leaks(before, census())) and time.monotonic() < deadline:
+    left = leaks(before, census())
+    while left and time.monotonic() < deadline:
         time.sleep(0.2)
+        # Only what stays counts: another run's resource has no visible owner while it is being created or removed.
+        left = [leak for leak in leaks(before, census()) if leak in left]
     if left:
         message = "the test run left behind:\n  " + "\n  ".join(left)
         location = ("tests/conftest.py", None, "the machine")

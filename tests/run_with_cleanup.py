@@ -3,37 +3,35 @@
     python tests/run_with_cleanup.py COMMAND…
 
 Daemons and containers are designed to outlive their parent, and pytest kills a test worker that takes 10 s to clean up.
-All orphans become children of this process, so it kills those and no others. The exit status is the command's: the leak
+All orphans become children of this process, so it kills those and no others. Mounts end with the run's mount namespace,
+and `lib/ownership.py` tells which cgroups and loop devices are the run's. The exit status is the command's: the leak
 check in `conftest.py` has already reported by then.
 """
 
-import fcntl
 import os
 import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from lib import leaks
+from lib import leaks, ownership
 from lib.declared_programs import LINKS_PARENT, LINKS_PREFIX
 
 from pyswarm.agent_runtime.kernel import numbers, syscalls
-from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
-
-_FOLDERS = ("pyswarm-", "pytest-of-")
-"""The name prefix of the tests' directories in the temporary directory."""
+from pyswarm.deploy.lab.cgroups import cgroup_paths, remove_cgroup_tree
 
 
-def run(command: list[str]) -> int:
-    """Return the exit status as a shell reports it. Reap orphans meanwhile, as init would."""
+def run(command: list[str]) -> tuple[int, int]:
+    """Return the exit status as a shell reports it, and the run's ID. Reap orphans meanwhile, as init would."""
     syscalls.prctl(numbers.PR_SET_CHILD_SUBREAPER, 1)
     # Blocked until the handlers are in place: the command may have children by then.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGHUP, signal.SIGTERM])
     defaults = [signal.SIGPIPE, signal.SIGXFSZ]
     child = os.posix_spawnp(command[0], command, os.environ, setsigdef=defaults, setsigmask=mask)
+    run_id = ownership.run_id_of(child)
+    ownership.claim(run_id, child)
     # The terminal signals the command directly.
     for number in (signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
@@ -43,7 +41,7 @@ def run(command: list[str]) -> int:
         pass
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     status = os.waitstatus_to_exitcode(ended[1])
-    return status if status >= 0 else 128 - status
+    return status if status >= 0 else 128 - status, run_id
 
 
 def _forward(number: int, child: int) -> None:
@@ -51,16 +49,20 @@ def _forward(number: int, child: int) -> None:
         os.kill(child, number)
 
 
-def kill_orphans() -> None:
-    """Kill all orphans; their children become ours in turn. A process in a frozen cgroup only exits once thawed."""
+def kill_orphans() -> set[str]:
+    """Kill all orphans, and return the cgroups that they were in. Their children become ours in turn."""
+    cgroups = set()
     while orphans := Path(f"/proc/self/task/{os.getpid()}/children").read_text().split():
         for pid in orphans:
+            cgroups |= leaks.cgroups_of(Path("/proc", pid))
             os.kill(int(pid), signal.SIGKILL)
             _thaw(pid)
         os.wait()
+    return cgroups
 
 
 def _thaw(pid: str) -> None:
+    """A process in a frozen cgroup only exits once thawed."""
     for line in Path("/proc", pid, "cgroup").read_text().splitlines():
         _, controller, path = line.split(":", 2)
         if controller == "freezer" and path.startswith("/pyswarm"):
@@ -68,35 +70,26 @@ def _thaw(pid: str) -> None:
                 Path(f"/sys/fs/cgroup/freezer{path}/freezer.state").write_text("THAWED")
 
 
-def remove(mounts: frozenset[str], cgroups: frozenset[str]) -> None:
-    """Remove those of the mounts that are in tests' folders, and the cgroups that no process is in."""
-    folders = tuple(str(Path(tempfile.gettempdir(), start)) for start in _FOLDERS)
-    for mount in sorted((each for each in mounts if each.startswith(folders)), reverse=True):
-        subprocess.run(["umount", "--lazy", mount], check=False)
-    used = {Path(top).name for top in cgroups if any(map(Path.read_text, Path(top).rglob("cgroup.procs")))}
-    for name in {Path(top).name for top in cgroups} - used:
-        remove_cgroup_tree(name)
-
-
-def program_folders() -> frozenset[Path]:
-    """Return the folders of links to declared programs; a pytest that is killed leaves its own behind."""
-    return frozenset(LINKS_PARENT.glob(f"{LINKS_PREFIX}*"))
+def remove(claims: ownership.Claims, cgroups: set[str]) -> None:
+    """Remove what the run has claimed, and `cgroups` too, but no cgroup that a process is in."""
+    for name in filter(lambda name: name in cgroups or claims.cover(name), leaks.cgroups()):
+        if not any(file.read_text() for top in cgroup_paths(name) for file in top.rglob("cgroup.procs")):
+            remove_cgroup_tree(name)
+    for device in filter(claims.cover, leaks.loop_devices()):
+        subprocess.run(["losetup", "--detach", device.split()[0]], check=False)  # it may have detached itself
+    # A pytest that is killed leaves its links to the declared programs behind.
+    for folder in claims.folders.intersection(LINKS_PARENT.glob(f"{LINKS_PREFIX}*")):
+        shutil.rmtree(folder)
 
 
 def main() -> int:
     if os.geteuid() != 0:
         os.execvp(sys.argv[1], sys.argv[1:])
-    lock = os.open(tempfile.gettempdir(), os.O_RDONLY)
-    fcntl.flock(lock, fcntl.LOCK_SH)
-    mounts, cgroups, folders = leaks.mounts(), leaks.cgroups(), program_folders()
-    status = run(sys.argv[1:])
-    kill_orphans()
-    # Mounts and cgroups have no recorded owner, so leave them alone while another run is active.
-    with suppress(BlockingIOError):
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        remove(leaks.mounts() - mounts, leaks.cgroups() - cgroups)
-        for folder in program_folders() - folders:
-            shutil.rmtree(folder)
+    ownership.isolate_mounts()
+    cgroups_before = leaks.cgroups()
+    status, run_id = run(sys.argv[1:])
+    cgroups = kill_orphans() - cgroups_before
+    remove(ownership.claims_of(run_id), cgroups)
     return status
 
 

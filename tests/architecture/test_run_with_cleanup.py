@@ -1,6 +1,5 @@
 """A test run that is interrupted or crashes leaves nothing on the machine."""
 
-import fcntl
 import os
 import signal
 import subprocess
@@ -9,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import run_with_cleanup
-from lib import leaks
+from lib import leaks, ownership
 from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.cgroups import cgroup_paths, hierarchies
@@ -18,38 +17,48 @@ pytestmark = pytest.mark.kernel
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_kills_a_daemon_and_its_child_when_the_run_ends(number: signal.Signals, tmp_path: Path) -> None:
+def test_kills_a_daemon_and_its_child_when_the_run_ends(number: signal.Signals) -> None:
     script = "setsid sh -c 'sleep 600 & echo $!; wait' & wait"
-    command = [
-        "env",
-        "--default-signal",
-        f"TMPDIR={tmp_path}",
-        sys.executable,
-        run_with_cleanup.__file__,
-        "sh",
-        "-c",
-        script,
-    ]
-    # Act as a concurrent run does: cgroups created meanwhile belong to other tests.
-    lock = os.open(tmp_path, os.O_RDONLY)
-    fcntl.flock(lock, fcntl.LOCK_SH)
+    command = ["env", "--default-signal", sys.executable, run_with_cleanup.__file__, "sh", "-c", script]
     with subprocess.Popen(command, stdout=subprocess.PIPE, process_group=0) as run:
         assert run.stdout is not None
         grandchild = Path("/proc", str(int(run.stdout.readline())))
         os.killpg(run.pid, number)
         assert run.wait(TIMEOUT_SECONDS) == 128 + number
-    os.close(lock)
     assert not grandchild.exists()
 
 
-def test_removes_mounts_and_cgroups_that_have_no_process(tmp_path: Path) -> None:
+def test_removes_its_own_mounts_cgroups_and_loop_devices_and_no_others(tmp_path: Path) -> None:
+    other = f"pyswarm-cleanup-{os.getpid()}"
+    (tmp_path / "disk").write_bytes(bytes(4096))
+    script = f"""
+        mount -t tmpfs none {tmp_path}/mount --mkdir
+        mkdir -p {_hierarchy()}/pyswarm-cleanup-$$/container {_hierarchy()}/{other}
+        losetup --find {tmp_path}/disk
+        echo $$; read claimed
+    """
+    command = [sys.executable, run_with_cleanup.__file__, "sh", "-ec", script]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as run:
+        assert run.stdout is not None
+        pid = int(run.stdout.readline())
+        ownership.claim(ownership.run_id_of(pid), tmp_path)
+        run.communicate(b"\n", TIMEOUT_SECONDS)
+    (_hierarchy() / other).rmdir()
+    assert (run.returncode, cgroup_paths(f"pyswarm-cleanup-{pid}")) == (0, [])
+    assert [each for each in leaks.mounts() | leaks.loop_devices() if str(tmp_path) in each] == []
+
+
+def test_keeps_a_cgroup_that_has_a_process() -> None:
     name = f"pyswarm-cleanup-{os.getpid()}"
-    top = next(each for each in hierarchies() if not (each / "cpuset.mems").exists()) / name
+    top, nothing = _hierarchy() / name, ownership.Claims(frozenset(), frozenset())
     (top / "container").mkdir(parents=True)
-    subprocess.run(["mount", "-t", "tmpfs", "none", tmp_path], check=True)
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as member:
         (top / "container/cgroup.procs").write_text(str(member.pid))
-        run_with_cleanup.remove(frozenset(), frozenset({str(top)}))
+        run_with_cleanup.remove(nothing, {name})
         assert cgroup_paths(name) == [top]
-    run_with_cleanup.remove(frozenset({str(tmp_path)}), frozenset({str(top)}))
-    assert (str(tmp_path) in leaks.mounts(), cgroup_paths(name)) == (False, [])
+    run_with_cleanup.remove(nothing, {name})
+    assert cgroup_paths(name) == []
+
+
+def _hierarchy() -> Path:
+    return next(each for each in hierarchies() if not (each / "cpuset.mems").exists())
