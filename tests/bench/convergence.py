@@ -79,7 +79,7 @@ class PyswarmCluster:
 async def measure(
     stack: AsyncExitStack, folder: Path, counts: list[int], rounds: int, network: str
 ) -> dict[str, float]:
-    lab = stack.enter_context(running_lab("convergence", managers=1, workers=0, labs=folder / "labs"))
+    lab = stack.enter_context(running_lab(f"conv{os.getpid():x}", managers=1, workers=0, labs=folder / "labs"))
     image = demo.push_web_image(lab, "1")
     channel = await stack.enter_async_context(open_unix_channel(lab.host("m1").manager_socket))
     ours = PyswarmCluster(lab, control_pb2_grpc.ControlStub(channel), network)

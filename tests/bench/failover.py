@@ -272,7 +272,7 @@ def main() -> None:
         raise SystemExit("failover: needs root: the lab makes namespaces, mounts and cgroups")
     with (
         tempfile.TemporaryDirectory() as labs,
-        running_lab("failover", managers=3, workers=3, labs=Path(labs)) as lab,
+        running_lab(f"fail{os.getpid():x}", managers=3, workers=3, labs=Path(labs)) as lab,
     ):
         figures = asyncio.run(measure(lab, chosen.kills, chosen.blips, has_network=chosen.network))
     print(json.dumps(figures))

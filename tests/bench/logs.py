@@ -115,7 +115,7 @@ def main() -> None:
         raise SystemExit("logs: needs root: the lab makes namespaces, mounts and cgroups")
     with (
         tempfile.TemporaryDirectory(prefix="lg-") as folder,
-        running_lab("logs", managers=1, workers=1, labs=Path(folder)) as lab,
+        running_lab(f"logs{os.getpid():x}", managers=1, workers=1, labs=Path(folder)) as lab,
     ):
         figures = measure(lab, chosen.mb)
     print(json.dumps(figures))

@@ -224,7 +224,7 @@ def main() -> int:
         raise SystemExit("memory: needs root: the lab makes namespaces, mounts and cgroups")
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="mem-")))
-        ours = PyswarmCluster(stack, folder, name="memory")
+        ours = PyswarmCluster(stack, folder)
         peer = Peer(stack, folder, ours.lab.switch)
         deploy_on_pyswarm(ours, options.tasks)
         deploy_on_docker(peer, options.tasks, folder)

@@ -51,7 +51,8 @@ Until = Callable[[int], float]
 class PyswarmCluster:
     """The same verbs as `Peer`."""
 
-    def __init__(self, stack: ExitStack, folder: Path, name: str = "network") -> None:
+    def __init__(self, stack: ExitStack, folder: Path) -> None:
+        name = f"netw{os.getpid():x}"
         self.lab = stack.enter_context(running_lab(name, managers=1, workers=1, labs=folder / "labs"))
         self.tasks = ConnectivityProbe(Cluster(self.lab))
         self.pyswarm = self.tasks.cluster.pyswarm

@@ -65,7 +65,9 @@ def main() -> None:
         raise SystemExit("volumes: needs root: the lab makes namespaces, mounts and cgroups")
     with (
         tempfile.TemporaryDirectory(prefix="vb-") as folder,
-        running_lab("volumes", managers=1, workers=4 if "cluster" in selected else 2, labs=Path(folder)) as lab,
+        running_lab(
+            f"volu{os.getpid():x}", managers=1, workers=4 if "cluster" in selected else 2, labs=Path(folder)
+        ) as lab,
     ):
         bench = VolumeBench(Cluster(lab), scale=options.scale, rounds=options.rounds)
         figures: dict[str, float] = {"megabytes": bench.megabytes()}

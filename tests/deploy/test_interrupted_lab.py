@@ -1,5 +1,6 @@
 """Interrupting `pyswarm lab up` leaves no process that `lab down` would not find."""
 
+import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -39,7 +40,7 @@ def interrupt(*_: object, **__: object) -> None:
 def test_an_interrupted_host_start_leaves_no_process(
     started: list["subprocess.Popen[bytes]"], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    host = Lab.create("interrupted", managers=1, workers=0, labs=tmp_path).host("m1")
+    host = Lab.create(f"inte{os.getpid():x}", managers=1, workers=0, labs=tmp_path).host("m1")
     monkeypatch.setattr(machine, "only_child", interrupt)
     with pytest.raises(KeyboardInterrupt):
         host.boot()

@@ -1,6 +1,7 @@
 """Network faults: blocked ports, a low-MTU uplink, and nodes that are cut off, lost, readdressed, or leave."""
 
 import json
+import os
 import re
 import socket
 import subprocess
@@ -40,7 +41,7 @@ networks:
 @pytest.fixture
 def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConnectivityProbe]:
     """A lab of its own: `web` on w1 is published, `db` is on w2, and the manager runs nothing."""
-    with running_lab("faults", managers=1, workers=2, labs=tmp_path_factory.mktemp("labs")) as lab:
+    with running_lab(f"faul{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("labs")) as lab:
         made = ConnectivityProbe(Cluster(lab))
         talker.push(lab)
         lab.host("m1").run("pyswarm", "stack", "deploy", "-d", "-c", "-", "app", input=APP)
@@ -114,7 +115,7 @@ def test_killing_the_manager_loses_no_dns_query_and_no_request(app: Connectivity
 
 
 def test_a_cluster_with_its_own_pool_port_and_data_addresses_uses_them_alone(tmp_path_factory: pytest.TempPathFactory):
-    with running_lab("ownpath", managers=1, workers=1, labs=tmp_path_factory.mktemp("labs")) as lab:
+    with running_lab(f"ownp{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("labs")) as lab:
         app, m1, w1 = ConnectivityProbe(Cluster(lab)), lab.host("m1"), lab.host("w1")
         talker.push(lab)
         for number, host in enumerate((w1, m1), start=1):

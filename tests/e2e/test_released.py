@@ -7,6 +7,7 @@ route, a sidecar, a cluster volume with a standby, a snapshot and a backup, a St
 keep it small, its registry lacks the proxy's layer, which both nodes hold.
 """
 
+import fcntl
 import json
 import subprocess
 from collections.abc import Iterator
@@ -29,7 +30,8 @@ REPLICAS = {"everywhere": "2/2", "full": "3/3", "keeper": "1/1", "web_web": "6/6
 @pytest.fixture
 def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """That lab with its machines switched on again, under the present version."""
-    with private_mounts():
+    with private_mounts(), open("/run/pyswarm-test-released.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # the lab's name is stored, so two runs would share its cgroups
         # Standalone containers store absolute paths, so the lab must be where it was made.
         subprocess.run(["mount", "--bind", tmp_path_factory.mktemp("labs"), LABS.parent], check=True)
         LABS.mkdir()

@@ -4,6 +4,7 @@ The procedures run after 120 days without power, on reinstalled disks and on ful
 takes a minute or two, so they have a separate target: `make walks`.
 """
 
+import os
 import re
 import shutil
 import subprocess
@@ -32,7 +33,9 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Sit
     labs: list[Lab] = []
 
     def make(*, managers: int, workers: int) -> Site:
-        labs.append(Lab.create("walk", managers=managers, workers=workers, labs=tmp_path_factory.mktemp("labs")))
+        labs.append(
+            Lab.create(f"walk{os.getpid():x}", managers=managers, workers=workers, labs=tmp_path_factory.mktemp("labs"))
+        )
         labs[-1].start_network()
         return Site(labs[-1])
 

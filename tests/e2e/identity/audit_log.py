@@ -1,6 +1,7 @@
 """`pyswarm audit` on a lab, through a crash, a lost manager, a forced new cluster and a restore. Prints its output."""
 
 import json
+import os
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -21,7 +22,7 @@ services:
 
 @pytest.fixture
 def own_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    lab = Lab.create("audit", managers=3, workers=1, labs=tmp_path_factory.mktemp("a"))
+    lab = Lab.create(f"audi{os.getpid():x}", managers=3, workers=1, labs=tmp_path_factory.mktemp("a"))
     try:
         lab.start_network()
         for name in lab.hosts:

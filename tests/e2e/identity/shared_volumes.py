@@ -1,6 +1,7 @@
 """On one host: which volumes a scoped operator may mount, and how refusals are audited. Prints its output."""
 
 import json
+import os
 from collections.abc import Iterator
 
 import pytest
@@ -22,7 +23,7 @@ volumes: {{{volume}: {{}}}}
 
 @pytest.fixture
 def own_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    lab = Lab.create("owners", managers=1, workers=0, labs=tmp_path_factory.mktemp("o"))
+    lab = Lab.create(f"owne{os.getpid():x}", managers=1, workers=0, labs=tmp_path_factory.mktemp("o"))
     try:
         lab.start_network()
         lab.boot("m1")

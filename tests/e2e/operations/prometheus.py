@@ -1,6 +1,7 @@
 """Debian's Prometheus scrapes a lab from inside it: the dashboard's queries, 100 deploys, and a lost quorum."""
 
 import json
+import os
 import re
 from pathlib import Path
 from urllib.parse import urlencode
@@ -28,7 +29,7 @@ VARIABLES = {"$instance": "127.0.0.1:9324", "$stack": ".*", "$__rate_interval": 
 
 def test_prometheus_scrapes_a_lab(tmp_path: Path, tmp_path_factory):
     # A lab of its own, whose removal also ends the exporter and Prometheus.
-    with running_lab("metrics", managers=2, workers=0, labs=tmp_path_factory.mktemp("l")) as lab:
+    with running_lab(f"metr{os.getpid():x}", managers=2, workers=0, labs=tmp_path_factory.mktemp("l")) as lab:
         cluster, host = Cluster(lab), lab.host("m1")
 
         def deploy(revision: int) -> None:

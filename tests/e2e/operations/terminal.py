@@ -1,6 +1,7 @@
 """On a lab: Chromium types into a real shell through the dashboard, and the storage of all nodes is listed."""
 
 import json
+import os
 from collections.abc import Iterator
 
 import pytest
@@ -14,7 +15,7 @@ pytestmark = pytest.mark.e2e
 
 @pytest.fixture(scope="module")
 def small_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running_lab("terminal", managers=1, workers=1, labs=tmp_path_factory.mktemp("labs")) as lab:
+    with running_lab(f"term{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("labs")) as lab:
         cluster = Cluster(lab)
         flags = ("--constraint", "node.hostname==w1", "--mount", "source=shop_data,target=/data")
         command = (

@@ -1,6 +1,7 @@
 """The floating address with the real keepalived. The tests share one lab, and run in this order."""
 
 import json
+import os
 import subprocess
 import time
 from collections.abc import Iterator
@@ -21,7 +22,7 @@ WORKERS = ("w1", "w2")
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running_lab("floating", managers=1, workers=2, labs=tmp_path_factory.mktemp("floating")) as lab:
+    with running_lab(f"floa{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("floating")) as lab:
         cluster = Cluster(lab)
         image = cluster.web_image("1")
         cluster.pyswarm("service", "create", "--name", "web", "--mode", "global", "--publish", "8080:80", image)

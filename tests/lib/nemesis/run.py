@@ -8,6 +8,7 @@ reads are part of the history.
 """
 
 import asyncio
+import os
 import random
 import time
 from collections import Counter
@@ -96,7 +97,7 @@ class NemesisReport:
 @contextmanager
 def nemesis_lab(options: NemesisOptions, directory: Path) -> Iterator[list[NemesisHost]]:
     """A formed lab of managers with disks and clocks of their own; nothing is left of it afterwards."""
-    lab = Lab.create(f"nem{options.seed}", managers=options.managers, workers=0, labs=directory)
+    lab = Lab.create(f"n{os.getpid():x}n{options.seed % 1000}", managers=options.managers, workers=0, labs=directory)
     hosts = [NemesisHost(host, lab.directory) for host in lab.hosts.values()]
     try:
         lab.start_network()
