@@ -6,9 +6,16 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
+from lib.locks import creating
+
 
 def install_packages(prefix: Path, packages: Sequence[str]) -> bool:
     """Install `packages`, each as NAME=VERSION, and return whether they are there. CI must not go without them."""
+    with creating(prefix):
+        return _install(prefix, packages)
+
+
+def _install(prefix: Path, packages: Sequence[str]) -> bool:
     if all(any(prefix.glob(f"conda-meta/{package.replace('=', '-')}-*.json")) for package in packages):
         return True
     if shutil.which("micromamba"):

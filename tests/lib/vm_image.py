@@ -12,6 +12,7 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
+from lib.locks import creating
 from lib.vm.user_emulation import run_with_arm64_emulation
 
 ADDRESS = "10.78.0.11"
@@ -106,28 +107,33 @@ WantedBy=sysinit.target
 def debian(recipe: Recipe = DEBIAN_12) -> Path:
     """Return the disk, making it if there is none. Needs root; takes minutes the first time."""
     disk = _cache() / f"debian-{recipe.suite}-{recipe.architecture}-{_digest(recipe)}.ext4"
-    if not disk.exists():
-        disk.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=disk.parent) as folder:
-            _make(recipe, root=Path(folder, "root"), disk=Path(folder, disk.name))
-            for made, kept in zip(boot_files(Path(folder, disk.name)), boot_files(disk), strict=True):
-                made.rename(kept)
-            Path(folder, disk.name).rename(disk)
+    with creating(disk):
+        if not disk.exists():
+            with tempfile.TemporaryDirectory(dir=disk.parent) as folder:
+                _make(recipe, root=Path(folder, "root"), disk=Path(folder, disk.name))
+                for made, kept in zip(boot_files(Path(folder, disk.name)), boot_files(disk), strict=True):
+                    made.rename(kept)
+                Path(folder, disk.name).rename(disk)
     return disk
 
 
 def unpacked(recipe: Recipe) -> Path:
     """Return a cached folder with the files of the packages and of their dependencies. No program of theirs runs."""
     root = _cache() / f"files-{recipe.suite}-{recipe.architecture}-{'-'.join(recipe.packages)}"
-    if not root.exists():
-        root.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=root.parent) as folder:
-            options = ["--quiet", "--variant=extract", "--skip=check/qemu", f"--architectures={recipe.architecture}"]
-            options.append(f"--include={','.join(recipe.packages)}")
-            if recipe.suite == "testing":
-                options.append(ACCEPT_LAGGING_MIRROR)
-            subprocess.run(["mmdebstrap", *options, recipe.suite, Path(folder, "root")], check=True)
-            Path(folder, "root").rename(root)
+    with creating(root):
+        if not root.exists():
+            with tempfile.TemporaryDirectory(dir=root.parent) as folder:
+                options = [
+                    "--quiet",
+                    "--variant=extract",
+                    "--skip=check/qemu",
+                    f"--architectures={recipe.architecture}",
+                ]
+                options.append(f"--include={','.join(recipe.packages)}")
+                if recipe.suite == "testing":
+                    options.append(ACCEPT_LAGGING_MIRROR)
+                subprocess.run(["mmdebstrap", *options, recipe.suite, Path(folder, "root")], check=True)
+                Path(folder, "root").rename(root)
     return root
 
 
