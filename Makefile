@@ -119,6 +119,19 @@ test-long: long-prerequisites  ## Run the slower tests, which CI runs too
 test-quick: test-prerequisites  ## Run the tests that need neither root nor a lab
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "not kernel and not e2e and not long"
 
+# The suites of tests/all_suites.toml. OPTIONS=--help lists the options.
+.PHONY: test-all
+test-all: long-prerequisites  ## Run every suite and write a report; ONLY=NAME selects some
+	@set -f; exec $(PY) tests/run_all.py $(ONLY) $(OPTIONS)
+
+# Measured code is slower, so a test that fails does not keep the report from being written.
+COVERAGE_MARKERS ?= not thorough
+.PHONY: coverage
+coverage: long-prerequisites  ## Report branch coverage by package; TESTS=PATH selects tests
+	@rm -rf build/coverage && mkdir -p -m 1777 build/coverage
+	@$(PY) tests/run_with_cleanup.py $(PY) -m coverage run -m pytest -p lib.coverage_plugin -q $(PARALLEL) $(TESTS) \
+	  -m "$(COVERAGE_MARKERS)"; status=$$?; $(PY) tests/coverage_report.py $(OPTIONS) && exit $$status
+
 # The end-to-end suites that have targets of their own. A failing suite does not stop the others.
 E2E_SUITES = test-upgrade $(DIRECTORY_SUITES) walks
 .PHONY: test-e2e-all
@@ -126,9 +139,11 @@ test-e2e-all:  ## Run the end-to-end suites of tests/suites.mk
 	@$(MAKE) --keep-going --jobs=1 $(E2E_SUITES)
 
 # The tests that are too slow for CI, both simulators with new seeds, and both modes of the nemesis in full.
-.PHONY: test-thorough
-test-thorough: long-prerequisites  ## Run the tests that are too slow for CI, the simulators and the nemesis
+.PHONY: test-slowest test-thorough
+test-slowest: long-prerequisites
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m thorough
+
+test-thorough: test-slowest  ## Run the tests that are too slow for CI, the simulators and the nemesis
 	@$(MAKE) sim sim-cluster SEED=$$(date +%s)
 	@$(MAKE) nemesis OPTIONS='--chunk 50 --minutes 10'
 	@$(MAKE) nemesis-gray

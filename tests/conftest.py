@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
-from lib import examples, ownership, prerequisites_plugin
+from lib import examples, ownership, prerequisites_plugin, progress_plugin
 from lib.leaks import census, leaks
 
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before any test imports gRPC
@@ -73,6 +73,7 @@ def pytest_configure(config: pytest.Config) -> None:
         if not _is_worker(config):
             ownership.start_run()
         ownership.claim_this_process()
+    config.pluginmanager.register(progress_plugin)
     if "not long" in config.option.markexpr:
         settings.load_profile("quick")
     # Schedule in the order of `_priority`, not by the number of tests.
@@ -182,6 +183,6 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     if left:
         message = "the test run left behind:\n  " + "\n  ".join(left)
         location = ("tests/conftest.py", None, "the machine")
-        report = pytest.TestReport("tests", location, {}, "failed", message, "teardown")
+        report = pytest.TestReport(progress_plugin.LEAK_CHECK, location, {}, "failed", message, "teardown")
         session.config.hook.pytest_runtest_logreport(report=report)
         session.exitstatus = pytest.ExitCode.TESTS_FAILED

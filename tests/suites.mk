@@ -80,6 +80,11 @@ SEED ?= 0
 sim: dev
 	@$(PY) tests/sim/run.py --seeds $(SEEDS) --first $(SEED) $(OPTIONS)
 
+# Each rule of the consensus code is disabled in turn, and a test must fail.
+.PHONY: sim-mutations
+sim-mutations: dev
+	@$(PY) tests/sim/mutations.py $(OPTIONS)
+
 # Whole clusters on a virtual clock: deaths, blips, leader changes, updates.
 .PHONY: sim-cluster
 sim-cluster: dev

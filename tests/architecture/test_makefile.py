@@ -15,7 +15,7 @@ def make(*arguments: str) -> str:
 def test_help_describes_about_twenty_targets():
     described = re.findall(r"^(\S+) {2,}\S", make("--no-print-directory", "help"), re.MULTILINE)
     assert {"lab", "test", "lint", "bench-NAME"} <= set(described)
-    assert len(described) <= 22
+    assert len(described) <= 25
 
 
 def test_every_target_that_the_docs_name_exists():
