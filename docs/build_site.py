@@ -15,6 +15,7 @@ import sys
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
+from runpy import run_path
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
@@ -57,11 +58,18 @@ def main() -> None:
     for package, (file, integrity) in SCRIPTS.items():
         write(f"assets/{package.partition('@')[0]}.js", fetch_script(package, file, integrity))
     config = BUILD / "mkdocs.yml"
-    config.write_text(f"{(DOCS / 'site/mkdocs.yml').read_text()}nav: {json.dumps(navigation)}\n")
+    name = f"pyswarm {site_version()}"
+    config.write_text(f"{(DOCS / 'site/mkdocs.yml').read_text()}site_name: {name}\nnav: {json.dumps(navigation)}\n")
     command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict", "--config-file", str(config)]
     if subprocess.run(command, check=False).returncode:
         sys.exit("Error: the site has the problems above. Correct them in docs/, not in the copies in build/site.")
     print(f"The site is at {(BUILD / 'html/index.html').as_uri()}")
+
+
+def site_version() -> str:
+    """Return the version of this tree. One that is not a release ends in `.dev`, without the commit."""
+    version: str = run_path(str(ROOT / "deploy/package/build_version.py"))["version_of_tree"](ROOT)
+    return re.sub(r"(?<=\.dev).*", "", version)
 
 
 def read_navigation(contents: str, pages: list[Path]) -> Navigation:
@@ -156,6 +164,9 @@ def fetch_script(package: str, file: str, integrity: str) -> bytes:
     """Return a file of an npm package. `npm pack` downloads it without its dependencies, and runs none of its code."""
     archive = BUILD / f"{package.replace('@', '-')}.tgz"
     if not archive.exists():
+        if shutil.which("npm") is None:
+            print(f"Warning: the site lacks {package}, for diagrams or offline search. Install npm.", file=sys.stderr)
+            return b""
         subprocess.run(["npm", "pack", "--loglevel=error", "--ignore-scripts", package], cwd=BUILD, check=True)
     if f"sha512-{base64.b64encode(hashlib.sha512(archive.read_bytes()).digest()).decode()}" != integrity:
         sys.exit(f"Error: {archive} does not have the hash in {__file__}. Delete it to download it again.")

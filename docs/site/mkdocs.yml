@@ -1,5 +1,4 @@
-# Zensical's settings. docs/build_site.py adds the navigation, which it reads from docs/README.md.
-site_name: pyswarm
+# Zensical's settings. docs/build_site.py adds the name with the version, and the navigation, which it reads from docs/README.md.
 site_description: A Swarm-style container orchestrator in Python
 docs_dir: pages
 site_dir: html
