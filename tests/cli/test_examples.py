@@ -12,7 +12,7 @@ import pytest
 from pyswarm.cli.examples import EXAMPLES, example_of
 from pyswarm.cli.main import cli
 
-README = Path(__file__).parents[2] / "README.md"
+TOUR = Path(__file__).parents[2] / "docs/guides/first-cluster.md"
 
 
 def leaves(group: click.Group, path: str = "") -> Iterator[tuple[str, click.Command]]:
@@ -47,8 +47,8 @@ def test_each_example_parses(words: str) -> None:
     assert take(EXAMPLES[words]) == words
 
 
-def test_readme_commands_parse() -> None:
-    lines = re.findall(r"^(?:openssl .*\| )?pyswarm (?!lab |deploy ).*", README.read_text(), re.MULTILINE)
+def test_the_first_guides_commands_parse() -> None:
+    lines = re.findall(r"^(?:openssl .*\| )?pyswarm (?!lab |deploy ).*", TOUR.read_text(), re.MULTILINE)
     assert len(lines) > 20
     for line in lines:
         take(line)
@@ -60,7 +60,7 @@ def test_help_ends_with_an_example(pyswarm: Any) -> None:
 
 
 def test_help_shows_every_command_that_the_readme_uses(pyswarm: Any) -> None:
-    used = set(re.findall(r"^(?:\S+ )?pyswarm ([a-z-]+)", README.read_text(), re.MULTILINE))
+    used = set(re.findall(r"^(?:\S+ )?pyswarm ([a-z-]+)", TOUR.read_text(), re.MULTILINE))
     shown = set(re.findall(r"^  ([a-z-]+) ", pyswarm.ok("--help"), re.MULTILINE))
     assert len(used) > 10
     assert used - shown == set()

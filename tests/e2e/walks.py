@@ -1,4 +1,4 @@
-"""Run the documented procedures: those of docs/guides/operating-managers.md, and the README's commands in order.
+"""Run the documented procedures: those of docs/guides/operating-managers.md, and the commands of first-cluster.md.
 
 The procedures run after 120 days without power, on reinstalled disks and on full ones. Each test has its own lab and
 takes a minute or two, so they have a separate target: `make walks`.
@@ -44,7 +44,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Sit
         lab.down()
 
 
-def test_the_readme_can_be_typed_in_order(site: Callable[..., Site], tmp_path: Path):
+def test_the_tour_of_commands_can_be_typed_in_order(site: Callable[..., Site], tmp_path: Path):
     """The lab has no way to Docker Hub: two images of its own registry stand in for nginx and alpine."""
     here = site(managers=1, workers=2)
     for name in here.lab.hosts:
@@ -65,10 +65,9 @@ def test_the_readme_can_be_typed_in_order(site: Callable[..., Site], tmp_path: P
     example = Path("deploy/examples/site.yaml")
     (tmp_path / example).parent.mkdir(parents=True)
     (tmp_path / example).write_text(as_here((ROOT / example).read_text()))
-    readme = (ROOT / "README.md").read_text().partition("## Five minutes")[2].partition("\n## ")[0]
-    for line in re.findall(r"^(?:openssl .*\| )?pyswarm .*", as_here(readme), re.MULTILINE):
-        if line.startswith("pyswarm deploy "):
-            continue  # an alternative to init and join, for other machines; tests/cloud covers it
+    guide = (ROOT / "docs/guides/first-cluster.md").read_text()
+    tour = guide.partition("\n## 2. ")[0] + guide[guide.index("\n## Without a Compose file") :]
+    for line in re.findall(r"^(?:openssl .*\| )?pyswarm .*", as_here(tour), re.MULTILINE):
         if line.startswith("pyswarm join "):
             for name in ("w1", "w2"):
                 here.join(name, "worker", to="m1")
