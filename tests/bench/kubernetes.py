@@ -32,9 +32,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3, help="the fastest round counts")
     parser.add_argument("--applications", type=Path, metavar="DIRECTORY")
+    parser.add_argument("--no-aims", action="store_true", help="exit with 0 even if a figure misses its aim")
     options = parser.parse_args()
     if options.applications is None:
-        return measure_speed(options.rounds)
+        meets_aims = measure_speed(options.rounds)
+        return 0 if meets_aims or options.no_aims else 1
     files = sorted(file for file in options.applications.glob("*") if file.suffix in (".yaml", ".yml", ".json"))
     if not files:
         parser.error(f"{options.applications} has no YAML or JSON file")
@@ -42,7 +44,8 @@ def main() -> int:
     return 0
 
 
-def measure_speed(rounds: int) -> int:
+def measure_speed(rounds: int) -> bool:
+    """Return whether the figures meet their aims."""
     seconds, ratios = [], []
     print(f"{'objects':>8} {'to specs':>10} {'PyYAML':>10} {'ratio':>6}")
     for size in SIZES:
@@ -55,7 +58,7 @@ def measure_speed(rounds: int) -> int:
     print(f"aims: under {SECONDS_MAX:g} s for {SIZES[0]:,}; growth at most {GROWTH_MAX:g} times, measured {growth:.1f}")
     figures = {"seconds_1000": seconds[0], "seconds_10000": seconds[1], "growth": growth, "pyyaml_ratio": ratios[0]}
     print(json.dumps({name: round(figure, 3) for name, figure in figures.items()}))
-    return 0 if seconds[0] < SECONDS_MAX and growth <= GROWTH_MAX else 1
+    return seconds[0] < SECONDS_MAX and growth <= GROWTH_MAX
 
 
 def load(text: str) -> object:

@@ -219,6 +219,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--tasks", type=int, default=TASKS, help="tasks on both nodes together")
     parser.add_argument("--rest", type=float, default=REST_SECONDS, help="idle seconds before the measurement")
+    parser.add_argument("--no-aims", action="store_true", help="exit with 0 even if a figure misses its aim")
     options = parser.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("memory: needs root: the lab makes namespaces, mounts and cgroups")
@@ -233,7 +234,8 @@ def main() -> int:
         time.sleep(options.rest)
         figures = measure(ours, peer)
     print(json.dumps(figures))
-    return int(max(figures["both_pss_alone_vs_docker"], figures["both_kernel_pss_vs_docker"]) >= 1)
+    ratio = max(figures["both_pss_alone_vs_docker"], figures["both_kernel_pss_vs_docker"])
+    return int(ratio >= 1 and not options.no_aims)
 
 
 if __name__ == "__main__":

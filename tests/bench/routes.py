@@ -84,7 +84,8 @@ https://{HOST} {{
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=ROUNDS)
-    round_count = parser.parse_args().rounds
+    parser.add_argument("--no-aims", action="store_true", help="exit with 0 even if a figure misses its aim")
+    options = parser.parse_args()
     if not all(install_packages(CLIENTS / name, [f"{name}={version}"]) for name, version in VERSIONS.items()):
         return 1
     with (
@@ -92,7 +93,7 @@ def main() -> int:
         route_lab(Path(directory), workers=0) as lab,
     ):
         deploy(lab)
-        rounds = [{name: measure(lab, name) for name in PORTS} for _ in range(1 + round_count)][1:]
+        rounds = [{name: measure(lab, name) for name in PORTS} for _ in range(1 + options.rounds)][1:]
     rates = {name: [round(each[name]) for each in rounds] for name in PORTS}
     others = [name for name in PORTS if name != "pyswarm"]
     ratios = {name: round(median(each["pyswarm"] / each[name] for each in rounds), 3) for name in others}
@@ -102,7 +103,7 @@ def main() -> int:
         verdict = f", aim {AIMS[name]}: {'met' if ratio >= AIMS[name] else 'MISSED'}" if name in AIMS else ""
         print(f"pyswarm / {name}: {ratio:.2f}{verdict}")
     print(json.dumps({"requests_per_second": rates, "ratios": ratios}))
-    return int(any(ratios[name] < aim for name, aim in AIMS.items()))
+    return int(any(ratios[name] < aim for name, aim in AIMS.items()) and not options.no_aims)
 
 
 def deploy(routes: RouteLab) -> None:
