@@ -4,19 +4,17 @@ Click's boolean flags take no value, and an optional value would swallow the nex
 rewritten before Click parses them.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from pyswarm.cli.examples import example_of
-from pyswarm.cli.lazy_group import Lazy, complete_group
+from pyswarm.cli.lazy_group import ListedGroup
 
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
-
+COMMON_OPTIONS = "Common options"
+OTHER_OPTIONS = "Other options"
 _VALUES = {"true": True, "t": True, "1": True, "false": False, "f": False, "0": False}
 _ALIASES = {"list": "ls", "remove": "rm"}
 
@@ -28,6 +26,11 @@ class Command(click.Command):
         options = {name: p for p in self.get_params(ctx) if isinstance(p, click.Option) for name in p.opts}
         return super().parse_args(ctx, list(_normalize(args, options, is_mixed=ctx.allow_interspersed_args)))
 
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        for title, rows in option_groups(ctx).items():
+            with formatter.section(title):
+                formatter.write_dl(rows)
+
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         super().format_epilog(ctx, formatter)
         if example := example_of(ctx.command_path):
@@ -36,30 +39,35 @@ class Command(click.Command):
                 formatter.write(f"{'':>{formatter.current_indent}}{example}\n")
 
 
-class CommandGroup(click.Group):
-    """A group of `Command`s, for example `service`. `list` and `remove` are aliases of `ls` and `rm`.
-
-    The commands in `lazy` are imported when they are used. Until then, a placeholder with the first sentence of their
-    help stands in for them in the group's help, in completion and in Click's suggestions.
-    """
+class CommandGroup(ListedGroup):
+    """A group of `Command`s, for example `service`. `list` and `remove` are aliases of `ls` and `rm`."""
 
     command_class = Command
 
-    def __init__(self, *arguments: Any, lazy: Mapping[str, Lazy] = MappingProxyType({}), **options: Any) -> None:
-        super().__init__(*arguments, **options)
-        self._lazy = lazy
-        for name, command in lazy.items():
-            self.add_command(click.Command(name, help=command.help, hidden=command.is_hidden))
-
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        name = cmd_name if cmd_name in self.commands else _ALIASES.get(cmd_name, "")
-        return self._lazy[name].load() if name in self._lazy else super().get_command(ctx, name)
+        return super().get_command(ctx, cmd_name if cmd_name in self.commands else _ALIASES.get(cmd_name, ""))
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        click.Group(commands=self.commands).format_commands(ctx, formatter)
 
-    def shell_complete(self, ctx: click.Context, incomplete: str) -> list["CompletionItem"]:
-        return complete_group(ctx, incomplete, {name: self.commands[name] for name in self.list_commands(ctx)})
+def option_group(title: str) -> Decorator:
+    """In a `Command`'s help, show the options from this decorator down to the next `option_group` under `title`."""
+
+    def decorate(command: Any) -> Any:
+        # Decorators apply from the bottom up, so the options of later groups already have their titles.
+        for parameter in command.__click_params__:
+            vars(parameter).setdefault("group_title", title)
+        return command
+
+    return decorate
+
+
+def option_groups(ctx: click.Context) -> dict[str, list[tuple[str, str]]]:
+    """Return the rows of a command's visible options by the title of their group."""
+    groups: dict[str, list[tuple[str, str]]] = {}
+    for option in ctx.command.get_params(ctx):
+        if isinstance(option, click.Option) and (row := option.get_help_record(ctx)):
+            untitled = OTHER_OPTIONS if groups.keys() - {"Options"} else "Options"
+            groups.setdefault(getattr(option, "group_title", untitled), []).append(row)
+    return groups
 
 
 def without_separator(ctx: click.Context, param: click.Parameter, words: tuple[str, ...]) -> tuple[str, ...]:

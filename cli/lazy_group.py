@@ -1,4 +1,4 @@
-"""A command group that imports a command only when it is run, so that the command line starts quickly."""
+"""Command groups that list their commands under headings, and import a command only when it is run."""
 
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
@@ -17,34 +17,79 @@ class Lazy(NamedTuple):
 
     target: str
     help: str
-    is_hidden: bool = False
 
     def load(self) -> click.Command:
         command: click.Command = load_entry(self.target, "pyswarm.cli.commands")
         return command
 
 
-class LazyGroup(click.Group):
-    """`alternatives` maps commands that other tools have and this group lacks to a hint on what to use."""
+class Heading(NamedTuple):
+    """A section of a group's help. Both lists are separated by spaces; the commands in `more` are only named."""
+
+    title: str
+    commands: str
+    more: str = ""
+
+
+class ListedGroup(click.Group):
+    """Help and completion show whole summaries, and import none of the commands in `lazy`.
+
+    The summary of any other command is the first sentence of its help. Without `headings`, help is alphabetical.
+    """
 
     def __init__(
         self,
         *arguments: Any,
-        lazy: Mapping[str, Lazy],
-        alternatives: Mapping[str, str] = MappingProxyType({}),
+        lazy: Mapping[str, Lazy] = MappingProxyType({}),
+        headings: Sequence[Heading] = (),
         **options: Any,
     ) -> None:
         super().__init__(*arguments, **options)
         self._lazy = lazy
-        self._alternatives = alternatives
-
-    def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002
-        return [*self.commands, *self._lazy]
+        self._headings = headings
+        # Placeholders stand in for lazy commands in help, in completion and in Click's suggestions.
+        for name, command in lazy.items():
+            self.add_command(click.Command(name, short_help=command.help))
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name in self._lazy:
-            return self._lazy[cmd_name].load()
-        return super().get_command(ctx, cmd_name)
+        return self._lazy[cmd_name].load() if cmd_name in self._lazy else super().get_command(ctx, cmd_name)
+
+    def summaries(self) -> dict[str, str]:
+        commands = sorted(self.commands.items())
+        return {name: each.get_short_help_str(999).removesuffix(".") for name, each in commands if not each.hidden}
+
+    def headings(self) -> Sequence[Heading]:
+        return self._headings or [Heading("Commands", " ".join(self.summaries()))]
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        self.format_commands(ctx, formatter)
+        click.Command.format_options(self, ctx, formatter)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
+        summaries, headings = self.summaries(), self.headings()
+        width = max(len(name) for heading in headings for name in heading.commands.split())
+        for heading in headings:
+            rows = [(name.ljust(width), summaries[name]) for name in heading.commands.split()]
+            with formatter.section(heading.title):
+                formatter.write_dl(rows)
+                if heading.more:
+                    formatter.write(_also(heading.more.split(), formatter.width))
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list["CompletionItem"]:
+        from click.shell_completion import CompletionItem
+
+        items = [
+            CompletionItem(name, help=text) for name, text in self.summaries().items() if name.startswith(incomplete)
+        ]
+        return items + click.Command.shell_complete(self, ctx, incomplete)
+
+
+class LazyGroup(ListedGroup):
+    """`alternatives` maps commands that other tools have and this group lacks to a hint on what to use."""
+
+    def __init__(self, *arguments: Any, alternatives: Mapping[str, str] = MappingProxyType({}), **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._alternatives = alternatives
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -55,29 +100,11 @@ class LazyGroup(click.Group):
             raise click.UsageError(f"`{ctx.command_path}` has no command {args[0]}\n{remedy}", ctx)
         return super().resolve_command(ctx, args)
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
-        rows = [(name, lazy.help) for name, lazy in self._lazy.items() if not lazy.is_hidden]
-        rows += [(name, command.get_short_help_str(80)) for name, command in self.commands.items()]
-        with formatter.section("Commands"):
-            formatter.write_dl(rows)
 
-    def shell_complete(self, ctx: click.Context, incomplete: str) -> list["CompletionItem"]:
-        summaries = {name: click.Command(name, help=lazy.help) for name, lazy in self._lazy.items()}
-        return complete_group(ctx, incomplete, {**self.commands, **summaries})
+def _also(names: Sequence[str], width: int) -> str:
+    from textwrap import fill  # Click's wrapping would break a name at its hyphen
 
-
-def complete_group(
-    ctx: click.Context, incomplete: str, summaries: Mapping[str, click.Command]
-) -> list["CompletionItem"]:
-    """Complete a group's commands and options. Click itself would import each command to get its help."""
-    from click.shell_completion import CompletionItem
-
-    commands = [
-        CompletionItem(name, help=summary.get_short_help_str())
-        for name, summary in summaries.items()
-        if name.startswith(incomplete) and not summary.hidden
-    ]
-    return commands + click.Command.shell_complete(ctx.command, ctx, incomplete)
+    return fill(f"  Also: {', '.join(names)}", width, subsequent_indent=" " * 8, break_on_hyphens=False) + "\n"
 
 
 def _suggestion(path: str, word: str, commands: Sequence[str]) -> str:

@@ -8,43 +8,46 @@ from typing import Any
 import click
 
 from pyswarm.cli.failure import EXIT_INTERRUPTED, explain
-from pyswarm.cli.lazy_group import Lazy, LazyGroup
+from pyswarm.cli.lazy_group import Heading, Lazy, LazyGroup
 from pyswarm.cli.output import escaped_streams, flush_or_discard_output, prepare
 from pyswarm.cli.settings import select_settings
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.version import VERSION
 
 _CLUSTER: Mapping[str, Lazy] = {
-    "init": Lazy(".membership.init:init", "Initialize a cluster with this node as its first manager"),
+    "init": Lazy(".membership.init:init", "Start a new cluster, with this node as its first manager"),
     "join": Lazy(".membership.join:join", "Join a cluster as a worker or a manager"),
-    "join-token": Lazy(".membership.join_token:join_token", "Show or rotate a join token"),
+    "join-token": Lazy(".membership.join_token:join_token", "Show or rotate the token with which nodes join"),
     "update": Lazy(".membership.update:update", "Update the cluster's settings"),
-    "ca": Lazy(".membership.ca:ca", "Display the root CA certificate"),
+    "ca": Lazy(".membership.ca:ca", "Display or rotate the root CA certificate"),
     "docker-certificate": Lazy(
         ".membership.docker_certificate:docker_certificate", "Issue a TLS certificate for the Docker API"
     ),
     "unlock": Lazy(".membership.unlock:unlock", "Unlock this node's manager"),
     "unlock-key": Lazy(".membership.unlock:unlock_key", "Show or rotate the unlock key"),
-    "backup": Lazy(".membership.backup:backup", "Back up the cluster state to an encrypted file"),
+    "backup": Lazy(".membership.backup:backup", "Back up the cluster state, without volumes, to a file"),
     "restore": Lazy(".membership.backup:restore", "Restore a cluster from a backup"),
-    "leave": Lazy(".membership.leave:leave", "Leave the cluster"),
+    "leave": Lazy(".membership.leave:leave", "Take this node out of the cluster"),
 }
 
 _ALL: Mapping[str, Lazy] = {
     **_CLUSTER,
     "up": Lazy(".projects.up:up", "Build and deploy the Compose project in this folder"),
     "down": Lazy(".projects.down:down", "Remove the services and networks of a Compose project"),
-    "compose": Lazy(".compose.compose:compose", "Manage a Compose project, with the commands of Docker Compose"),
+    "compose": Lazy(".compose.compose:compose", "Manage the project in this folder, as Docker Compose does"),
     "run": Lazy(".containers.run:run_container", "Run a container on this node, with or without a cluster"),
+    "ps": Lazy(".containers.container:list_containers", "List this node's containers (for a project: `compose ps`)"),
+    "logs": Lazy(".containers.logs:logs", "Show a container's logs (for a project: `compose logs`)"),
+    "exec": Lazy(".containers.exec:execute", "Run a command in a container (for a project: `compose exec`)"),
     "node": Lazy(".node:node", "Manage the cluster's nodes"),
-    "service": Lazy(".services.service:service", "Manage services"),
-    "stack": Lazy(".stacks.stack:stack", "Manage stacks: services described in a Compose file"),
+    "service": Lazy(".services.service:service", "Manage services: containers that the cluster keeps running"),
+    "stack": Lazy(".stacks.stack:stack", "Deploy and manage stacks from Compose or Kubernetes files"),
     "network": Lazy(".networks.network:network", "Manage networks"),
-    "route": Lazy(".routes.route:route", "Show the routes from host names to services"),
+    "route": Lazy(".routes.route:route", "Show the HTTP and HTTPS routes from host names to services"),
     "proxy": Lazy(".routes.proxy:proxy", "Manage the proxy that serves routes"),
     "notify": Lazy(".notify:notify", "Manage notifications by mail, chat and webhook"),
-    "secret": Lazy(".secrets_and_configs:secret", "Manage secrets"),
-    "config": Lazy(".secrets_and_configs:config", "Manage configs"),
+    "secret": Lazy(".secrets_and_configs:secret", "Manage secrets: passwords and keys for services"),
+    "config": Lazy(".secrets_and_configs:config", "Manage configs: configuration files for services"),
     "container": Lazy(".containers.container:container", "Manage the containers on this node"),
     "image": Lazy(".images.image:image", "Manage the images on this node"),
     "build": Lazy(".images.build:build", "Build an image from a Dockerfile"),
@@ -52,7 +55,7 @@ _ALL: Mapping[str, Lazy] = {
     "volume": Lazy(".volumes.volume:volume", "Manage volumes, their backups and their moves"),
     "inspect": Lazy(".inspect:inspect", "Return low-level information on objects"),
     "user": Lazy(".user:user", "Manage users and their keys"),
-    "context": Lazy(".contexts.context:context", "Manage contexts: clusters that this machine can reach"),
+    "context": Lazy(".contexts.context:context", "Connect this machine to remote clusters, and choose one"),
     "whoami": Lazy(".whoami:whoami", "Show the current user, role and cluster"),
     "login": Lazy(".images.login:login", "Log in to a registry"),
     "logout": Lazy(".images.login:logout", "Log out from a registry"),
@@ -66,17 +69,19 @@ _ALL: Mapping[str, Lazy] = {
     "raft": Lazy(".membership.raft:raft", "Show Raft status and rotate its encryption key"),
     "info": Lazy(".info:info", "Show this node, its daemons and its cluster"),
     "doctor": Lazy(".doctor:doctor", "Check this machine and its connectivity to the managers"),
-    "version": Lazy(".version:version", "Show the client and manager versions"),
+    "version": Lazy(".version:version", "Show the client and server versions"),
     "completion": Lazy(".completion:completion", "Print a shell completion script"),
-    "deploy": Lazy("pyswarm.deploy.machines.commands.deploy:deploy", "Deploy a cluster to a cloud or to any machines"),
+    "deploy": Lazy(
+        "pyswarm.deploy.machines.commands.deploy:deploy", "Create and upgrade a cluster on AWS, on Azure or over ssh"
+    ),
     "migrate": Lazy("pyswarm.deploy.migrate.commands:migrate", "Move a Docker swarm or a Compose host to pyswarm"),
     "lab": Lazy("pyswarm.deploy.lab.cli:lab", "Run a whole cluster on this machine, for testing"),
-    "swarm": Lazy("pyswarm.cli.main:swarm", "Alias for init, join, join-token and leave", is_hidden=True),
+    "swarm": Lazy("pyswarm.cli.main:swarm", "Docker's prefix for init, join and the other cluster commands"),
     "system": Lazy("pyswarm.cli.main:system", "Show disk usage and remove unused data"),
 }
 
 _SHORTCUTS: Mapping[str, Lazy] = {
-    name: Lazy(f".{target}", f"Alias for `{words}`", is_hidden=True)
+    name: Lazy(f".{target}", f"Alias for `{words}`")
     for name, words, target in (
         ("attach", "container attach", "containers.attach:attach"),
         ("commit", "container commit", "images.commit_export:commit"),
@@ -85,12 +90,9 @@ _SHORTCUTS: Mapping[str, Lazy] = {
         ("import", "image import", "images.commit_export:import_image"),
         ("cp", "container cp", "containers.cp:copy"),
         ("create", "container create", "containers.run:create"),
-        ("exec", "container exec", "containers.exec:execute"),
         ("kill", "container kill", "containers.lifecycle:kill"),
-        ("logs", "container logs", "containers.logs:logs"),
         ("pause", "container pause", "containers.lifecycle:pause"),
         ("port", "container port", "containers.standalone:port"),
-        ("ps", "container ls", "containers.container:list_containers"),
         ("rename", "container rename", "containers.standalone:rename"),
         ("restart", "container restart", "containers.standalone:restart"),
         ("rm", "container rm", "containers.lifecycle:remove"),
@@ -109,8 +111,29 @@ _SHORTCUTS: Mapping[str, Lazy] = {
         ("tag", "image tag", "images.image:tag"),
     )
 }
-"""Docker's top-level shortcuts, such as `ps` for `container ls`."""
+"""Docker's top-level shortcuts, such as `rmi` for `image rm`."""
 
+_HEADINGS = (
+    Heading("Everyday commands", "up down ps logs exec why dashboard init join"),
+    Heading("Applications", "compose stack service route volume network secret", more="config proxy"),
+    Heading(
+        "Containers and images",
+        "run build container image",
+        more=f"builder login logout inspect system {' '.join(sorted(_SHORTCUTS))}",
+    ),
+    Heading(
+        "Cluster and access",
+        "node join-token update backup user context deploy migrate lab",
+        more="leave restore whoami raft ca unlock unlock-key docker-certificate swarm",
+    ),
+    Heading(
+        "Monitoring and diagnosis", "alerts doctor info top", more="events audit metrics notify version completion"
+    ),
+)
+_NEXT_STEPS = """\b
+To start: `pyswarm init` as root, then `pyswarm up` beside a compose.yaml.
+If something does not run, `pyswarm why NAME` and `pyswarm doctor` say why.
+`pyswarm COMMAND --help` explains any command above, with an example."""
 
 _ALTERNATIVES: Mapping[str, str] = {
     "buildx": "`pyswarm build` has the options of `docker buildx build`.",
@@ -140,9 +163,11 @@ class _Root(LazyGroup):
     "pyswarm",
     cls=_Root,
     lazy={**_ALL, **_SHORTCUTS},
+    headings=_HEADINGS,
+    epilog=_NEXT_STEPS,
     alternatives=_ALTERNATIVES,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
-    help="A cluster orchestrator with Docker Swarm's commands. Run `pyswarm COMMAND --help` for more information.",
+    help="Run containers on one machine or a cluster, with Docker's commands.",
 )
 @click.version_option(VERSION, "-v", "--version", message="%(prog)s version %(version)s")
 @click.option(
@@ -155,13 +180,16 @@ def cli(ctx: click.Context, root: str, host: str, context: str) -> None:
     ctx.obj = select_settings(root=root, host=host, context=context)
 
 
-@click.group(cls=LazyGroup, lazy=_CLUSTER, help="Manage the cluster. These commands also work without `swarm`.")
-def swarm() -> None:
-    pass
+swarm = LazyGroup(
+    "swarm",
+    lazy=_CLUSTER,
+    headings=[Heading("Commands", " ".join(_CLUSTER))],
+    help="Manage the cluster. These commands also work without `swarm`.",
+)
 
 
-@click.group(
-    cls=LazyGroup,
+system = LazyGroup(
+    "system",
     lazy={
         **{name: _ALL[name] for name in ("info", "events")},
         "df": Lazy(".disk_usage:disk_usage", "Show this node's disk usage"),
@@ -169,8 +197,6 @@ def swarm() -> None:
     },
     help="Manage this node. `info` and `events` also work without `system`.",
 )
-def system() -> None:
-    pass
 
 
 def main() -> None:

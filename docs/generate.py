@@ -3,17 +3,20 @@
 A test compares the committed pages with this output, so that they list every command, flag and key.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
 from pathlib import Path
 from string import Formatter
 
 import click
 
+from pyswarm.cli.command_classes import option_groups
 from pyswarm.cli.compose import known_keys as v
 from pyswarm.cli.examples import EXAMPLES
 from pyswarm.cli.kubernetes.catalog import TABLES
 from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.kinds import KINDS
+from pyswarm.cli.lazy_group import ListedGroup
 from pyswarm.cli.main import cli
 from pyswarm.common.alerts import catalogue
 from pyswarm.common.values.routes import EXPIRING_DAYS
@@ -43,38 +46,59 @@ _COMMANDS = """# Commands
 node's containers, images, volumes or daemons must run on that node, except that `exec`, `attach`, `cp`, `top`
 and `logs` also [reach tasks on other nodes](../guides/exec.md).
 
-`pyswarm deploy` has [its own page](../guides/deploying.md).
-
 The exit status is 0 on success, 1 on failure, 125 for a usage error and 130 after Ctrl-C. `exec` exits with the
 program's status.
 """
 
 
 def commands() -> str:
-    parts = [_COMMANDS]
-    noun = ""
-    for words in EXAMPLES:
-        if " " in words and words.split()[0] != noun:
-            noun = words.split()[0]
-            parts.append(f"## `{noun}`\n")
-        elif " " not in words and noun != "-":
-            parts.append("## The cluster and this node\n" if not noun else "## More\n")
-            noun = "-"
-        parts.append(_command(words))
-    return "\n".join(parts)
+    return "\n".join([_COMMANDS, *_group_sections(cli, "")])
 
 
-def _command(words: str) -> str:
+def _group_sections(group: click.Group, path: str) -> Iterator[str]:
+    """Yield a group's commands in the order of its help. Those at the top level stand under its headings."""
+    if not isinstance(group, ListedGroup):
+        yield from _command_sections(path, group.list_commands(click.Context(group)))
+        return
+    listed = [(heading.title, f"{heading.commands} {heading.more}".split()) for heading in group.headings()]
+    for title, names in listed:
+        rows = [f"| {_link(f'{path} {name}'.strip())} | {_cell(group.summaries()[name])} |" for name in names]
+        table = "\n".join([f"| {title if path else 'command'} | what it does |", "|---|---|", *rows, ""])
+        yield from [table] if path else [f"## {title}\n", table, *_command_sections(path, names)]
+    if path:
+        hidden = [name for name, command in group.commands.items() if command.hidden]
+        yield from _command_sections(path, [*(name for _, names in listed for name in names), *hidden])
+
+
+def _command_sections(path: str, names: Iterable[str]) -> Iterator[str]:
+    for words in (f"{path} {name}".strip() for name in names):
+        if _documented_as(words) != words:
+            continue
+        command = _find(words)
+        yield f"{'####' if path else '###'} {words}\n\n{(command.help or '').strip()}\n"
+        if not isinstance(command, click.Group):
+            usage = " ".join(command.collect_usage_pieces(click.Context(command)))
+            example = EXAMPLES.get(words) or (command.epilog or "").rpartition("Example:")[2].strip()
+            yield f"```\npyswarm {words} {usage}\n{example}\n```\n"
+        for title, rows in option_groups(click.Context(command, help_option_names=[])).items():
+            lines = (f"| `{_cell(option)}` | {_cell(text)} |" for option, text in rows)
+            header = "option" if title == "Options" else title
+            yield "\n".join([f"| {header} | what it does |", "|---|---|", *lines, ""])
+        if isinstance(command, click.Group):
+            yield from _group_sections(command, words)
+
+
+def _link(words: str) -> str:
+    return f"[`{words}`](#{_documented_as(words).replace(' ', '-')})"
+
+
+def _documented_as(words: str) -> str:
+    """Return the command under which an alias is described: `container ls` for `ps`. Others stand for themselves."""
     command = _find(words)
-    usage = " ".join(command.collect_usage_pieces(click.Context(command)))
-    rows = [f"| `{_cell(option)}` | {_cell(text)} |" for option, text in _options(command)]
-    table = ["", "| option | what it does |", "|---|---|", *rows] if rows else []
-    description = (command.help or "").strip()
-    return "\n".join(
-        [f"### {words}", "", description, "", "```", f"pyswarm {words} {usage}", EXAMPLES[words], "```", *table, ""]
-    )
+    return words if words in EXAMPLES else next((other for other in EXAMPLES if _find(other) is command), words)
 
 
+@cache
 def _find(words: str) -> click.Command:
     command: click.Command = cli
     for word in words.split():
@@ -83,14 +107,6 @@ def _find(words: str) -> click.Command:
         assert subcommand is not None, words
         command = subcommand
     return command
-
-
-def _options(command: click.Command) -> Iterator[tuple[str, str]]:
-    context = click.Context(command, max_content_width=10_000, terminal_width=10_000)
-    for parameter in command.params:
-        record = parameter.get_help_record(context) if isinstance(parameter, click.Option) else None
-        if record is not None:
-            yield record
 
 
 def _cell(text: str) -> str:

@@ -34,7 +34,9 @@ from pyswarm.common.rules.disk_totals import cache_totals
 from pyswarm.proto.errors import InvalidArgument
 
 
-@click.command("df", cls=Command, help="Show this node's disk usage: images, containers, volumes and build cache.")
+@click.command(
+    "df", cls=Command, help="Show this node's disk usage. Covers images, containers, volumes and build cache."
+)
 @click.option("-v", "--verbose", is_flag=True, help="Show detailed information on space usage")
 @click.option("--nodes", "all_nodes", is_flag=True, help="Show the totals of every node of the cluster")
 @click.option(

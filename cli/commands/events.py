@@ -41,8 +41,8 @@ EVENT_FILTERS = ("type", "event", "id", "name", *_OBJECT_TYPES)
 @click.command(
     cls=Command,
     help=(
-        "Stream real-time events of nodes, services, tasks, networks, secrets, configs and stacks, until "
-        "interrupted. --since also shows past events, as far back as the connected manager's history goes."
+        "Stream the cluster's events until interrupted. They concern nodes, services, tasks, networks, secrets, "
+        "configs and stacks. --since also shows past events, as far back as the connected manager's history goes."
     ),
 )
 @click.option(

@@ -16,7 +16,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
 )
-from pyswarm.cli.lazy_group import Lazy
+from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.nodes import node_columns, node_row, node_warnings
 from pyswarm.cli.view.filters import filter_nodes
@@ -29,20 +29,19 @@ _LAZY = {
     "reboot": Lazy(".node_reboot:reboot", "Drain, reboot and restore nodes, one at a time."),
     "stats": Lazy(".usage:node_stats", "Display the resource usage of all or the named nodes."),
     "update": Lazy(".node_update:update", "Update a node's availability, role or labels."),
-    "promote": Lazy(
-        ".node_update:promote",
-        "Promote one or more nodes to manager, and wait up to 20 s until they have joined the managers.",
-    ),
-    "demote": Lazy(
-        ".node_update:demote",
-        "Demote one or more nodes from manager, and wait up to 20 s until they have left the managers.",
-    ),
+    "promote": Lazy(".node_update:promote", "Promote one or more workers to managers."),
+    "demote": Lazy(".node_update:demote", "Demote one or more managers to workers."),
     "inspect": Lazy(".node_inspect:inspect", "Display detailed information on one or more nodes."),
-    "ps": Lazy(".services.ps:node_ps", "List tasks running on one or more nodes (default: the connected manager)."),
+    "ps": Lazy(".services.ps:node_ps", "List the tasks on one or more nodes."),
 }
 
 
-node = CommandGroup("node", lazy=_LAZY, help="Manage the cluster's nodes.")
+node = CommandGroup(
+    "node",
+    lazy=_LAZY,
+    headings=[Heading("Commands", "ls ps inspect stats update reboot promote demote rm")],
+    help="Manage the cluster's nodes.",
+)
 
 
 @node.command("ls", help="List nodes.")
@@ -63,7 +62,7 @@ def list_nodes(settings: Settings, filters: Sequence[str], format_: str, quiet: 
     echo_warnings(node_warnings(nodes))
 
 
-@node.command("rm", help="Remove one or more nodes that have left the cluster, and revoke their certificates.")
+@node.command("rm", help="Remove nodes that have left, and revoke their certificates.")
 @click.option("-f", "--force", is_flag=True, help="Force remove a node, even if it is up")
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
 @pass_settings

@@ -116,7 +116,7 @@ def update(
 
 
 @click.command(
-    cls=Command, help="Promote one or more nodes to manager, and wait up to 20 s until they have joined the managers."
+    cls=Command, help="Promote one or more workers to managers. Waits up to 20 s until they have joined the managers."
 )
 @_detach_option
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)
@@ -126,7 +126,7 @@ def promote(settings: Settings, detach: bool, names: Sequence[str]) -> None:
 
 
 @click.command(
-    cls=Command, help="Demote one or more nodes from manager, and wait up to 20 s until they have left the managers."
+    cls=Command, help="Demote one or more managers to workers. Waits up to 20 s until they have left the managers."
 )
 @_detach_option
 @click.argument("names", metavar="NODE...", nargs=-1, required=True)

@@ -17,8 +17,8 @@ def _rotate_command(kind: str) -> click.Command:
     @click.command(
         cls=Command,
         help=(
-            f"Create a new version of a {kind} from a file, or from standard input (`-`), and update the "
-            "services that use it, each with its own update settings. The file keeps its path in their "
+            f"Create a new version of a {kind}, and update its services. The content comes from a file, or from "
+            "standard input (`-`). Each service follows its own update settings, and the file keeps its path in the "
             "containers."
         ),
     )

@@ -60,7 +60,7 @@ async def _create_config(client: ControlClient, name: str, labels: dict[str, str
 
 
 def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remove: Remove) -> click.Group:
-    summary = f"Create a new version of a {kind} from a file, or from standard input (`-`), and update the services."
+    summary = f"Create a new version of a {kind}, and update its services."
     group = CommandGroup(kind, lazy={"rotate": Lazy(f".payload_rotation:{kind}", summary)}, help=f"Manage {kind}s.")
 
     @group.command(help=f"Create a {kind} from a file, or from standard input (`-`).")
@@ -99,12 +99,9 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
         if hidden_count := len(payloads) - len(rows):
             echo_stderr(f"Hidden: {hidden_count:,} that the proxy manages for routes. --all shows every {kind}.")
 
-    @group.command(
-        help=(
-            "Display detailed information on one or more "
-            f"{kind}s{', without their content' if kind == 'secret' else ''}."
-        )
-    )
+    caveat = " Their content is never shown." if kind == "secret" else ""
+
+    @group.command(help=f"Display detailed information on one or more {kind}s.{caveat}")
     @click.option("--pretty", is_flag=True, help="Print the information in a human friendly format")
     @object_format_option
     @click.argument("names", metavar=f"{kind.upper()}...", nargs=-1, required=True)
@@ -126,7 +123,7 @@ def _group(kind: str, columns: Sequence[Column], find: Find, make: Create, remov
     def remove_each(settings: Settings, names: Sequence[str]) -> None:
         change_each(connect(settings), names, remove)
 
-    @group.command(help=f"Remove old versions of {kind}s that no service, rollback or task needs.")
+    @group.command(help="Remove old versions that no service, rollback or task needs.")
     @click.option("-a", "--all", "everything", is_flag=True, help=f"Remove all unused {kind}s, not just old versions")
     @click.option("-f", "--force", is_flag=True, help="Do not prompt for confirmation")
     @pass_settings

@@ -40,7 +40,7 @@ def _stats_options(orders: Sequence[str], default: str) -> Callable[[shared.Comm
 @click.command(
     "stats",
     cls=Command,
-    help="Display the resource usage of all services, or of the tasks of the named ones. Live on a terminal.",
+    help="Display the resource usage of services. With names, shows the tasks of those services. Live on a terminal.",
 )
 @_stats_options(_TASK_ORDERS, "name")
 @click.argument("names", metavar="[SERVICE...]", nargs=-1)

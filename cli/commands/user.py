@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.client.users import UsersClient, connect_users
-from pyswarm.cli.command_classes import CommandGroup
+from pyswarm.cli.command_classes import COMMON_OPTIONS, CommandGroup, option_group
 from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.shared import (
     Command,
@@ -90,23 +90,19 @@ def _enrollment_options(command: Command) -> Command:
     return click.option("--credentials", is_flag=True, help=text)(command)
 
 
-@user.command(help="Create a user, and print an invitation or the credentials for a CI job.")
+@user.command(help="Create a user, and print an invitation or credentials for CI.")
+@option_group(COMMON_OPTIONS)
 @click.option("--role", type=USER_ROLE, required=True, help="What the user may do")
-@_scope_options
-@_quota_options
 @click.option("--expires", default="365d", metavar="WHEN", help=f"{_EXPIRES_HELP} (default 365d)")
 @_enrollment_options
+@option_group("Scope")
+@_scope_options
+@option_group("Quota")
+@_quota_options
 @click.argument("name")
 @pass_settings
 def create(
-    settings: Settings,
-    /,
-    role: UserRole,
-    expires: str,
-    credentials: bool,
-    quiet: bool,
-    name: str,
-    **flags: Any,
+    settings: Settings, /, role: UserRole, expires: str, credentials: bool, quiet: bool, name: str, **flags: Any
 ) -> None:
     before = UserSpec(name, role, expires_at=parse_expiry(expires, now=SYSTEM_CLOCK.now()))
     spec = _changed(before, _given_fields(flags))
@@ -123,7 +119,7 @@ def create(
     _enroll(settings, create_user, credentials=credentials, quiet=quiet)
 
 
-@user.command(help="Let a user register another key. A new invitation replaces an open one.")
+@user.command(help="Print an invitation for a user to register another key. A new invitation replaces an open one.")
 @_enrollment_options
 @click.argument("name", metavar="USER")
 @pass_settings
@@ -162,12 +158,15 @@ def inspect(settings: Settings, pretty: bool, format_: str, names: Sequence[str]
     help="Update a user's role, scope, quota or expiry. --stack, --network, --ports and --domain each replace their "
     "whole list; '' empties the last three."
 )
+@option_group(COMMON_OPTIONS)
 @click.option("--role", type=USER_ROLE, help="What the user may do")
+@click.option("--expires", metavar="WHEN", help=_EXPIRES_HELP)
+@option_group("Scope")
 @_scope_options
+@click.option("--all-stacks", is_flag=True, help="Stop limiting the user to stacks, and remove the quota")
+@option_group("Quota")
 @_quota_options
 @click.option("--no-quota", is_flag=True, help="Remove the quota and the default limits, except those given now")
-@click.option("--all-stacks", is_flag=True, help="Stop limiting the user to stacks, and remove the quota")
-@click.option("--expires", metavar="WHEN", help=_EXPIRES_HELP)
 @click.argument("name", metavar="USER")
 @pass_settings
 def update(

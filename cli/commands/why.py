@@ -16,8 +16,8 @@ from pyswarm.proto.errors import NoLeader
 @click.command(
     cls=Command,
     help=(
-        "Explain the state of a task, a service or a node: the result of each scheduler filter per node, the events "
-        "that led to the state, and suggested fixes. Specify a task by its ID or as SERVICE.SLOT."
+        "Explain the state of a task, a service or a node. Shows the result of each scheduler filter per node, the "
+        "events that led to the state, and suggested fixes. Specify a task by its ID or as SERVICE.SLOT."
     ),
 )
 @format_option

@@ -6,27 +6,20 @@ from functools import partial
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.merge import added_by, merged
-from pyswarm.cli.flags.option_table import Flags, Option
+from pyswarm.cli.flags.option_table import Flags
 from pyswarm.common.validation.host_settings import parse_host, parse_sysctls, parse_ulimit
 from pyswarm.proto.model.spec import ContainerSpec
 
-_OPTIONS = (
+DNS_LISTS = (
+    ("host", "NAME:ADDRESS", "custom host-to-IP mapping", "NAME[:ADDRESS]"),
     ("dns", "ADDRESS", "custom DNS server", "ADDRESS"),
     ("dns-option", "OPTION", "DNS option", "OPTION"),
     ("dns-search", "DOMAIN", "custom DNS search domain", "DOMAIN"),
+)
+PROCESS_LISTS = (
     ("group", "GROUP", "supplementary user group", "GROUP"),
-    ("host", "NAME:ADDRESS", "custom host-to-IP mapping", "NAME[:ADDRESS]"),
     ("sysctl", "NAME=VALUE", "sysctl option", "NAME"),
     ("ulimit", "NAME=SOFT[:HARD]", "ulimit option", "NAME"),
-)
-
-
-CREATE_HOST_CONFIG_OPTIONS = tuple(
-    Option(f"--{name}", f"{form}...", f"Set a {noun}") for name, form, noun, _ in _OPTIONS
-)
-UPDATE_HOST_CONFIG_OPTIONS = (
-    *(Option(f"--{name}-add", f"{form}...", f"Add or update a {noun}") for name, form, noun, _ in _OPTIONS),
-    *(Option(f"--{name}-rm", f"{key}...", f"Remove a {noun}") for name, _, noun, key in _OPTIONS),
 )
 
 

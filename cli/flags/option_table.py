@@ -1,13 +1,13 @@
 """Describe command-line options as data: one row gives an option's names, type, help, and the field that it sets."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 import click
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.command_classes import Decorator, all_of
+from pyswarm.cli.command_classes import Decorator, all_of, option_group
 
 S = TypeVar("S", bound=Struct)
 
@@ -33,8 +33,26 @@ class Option(NamedTuple):
         return self.names.split()[-1].partition("/")[0].removeprefix("--").replace("-", "_")
 
 
-def with_options(options: Sequence[Option], more: Sequence[Decorator] = ()) -> Decorator:
-    return all_of(*map(_click_option, options), *more)
+OptionGroups = Mapping[str, Sequence[Option | Decorator]]
+"""Rows, or Click's own decorators, by the title under which `--help` shows them."""
+
+
+def with_options(options: Sequence[Option | Decorator]) -> Decorator:
+    return all_of(*(_click_option(option) if isinstance(option, Option) else option for option in options))
+
+
+def with_option_groups(groups: OptionGroups) -> Decorator:
+    return all_of(*(with_options([option_group(title), *options]) for title, options in groups.items()))
+
+
+def list_options(lists: Iterable[tuple[str, str, str, str]], *, is_update: bool) -> Iterator[Option]:
+    """Yield `--NAME`, or `--NAME-add` and `--NAME-rm`, for each (name, syntax of an item, noun, syntax of its key)."""
+    for name, item, noun, key in lists:
+        if is_update:
+            yield Option(f"--{name}-add", f"{item}...", f"Add or update a {noun}")
+            yield Option(f"--{name}-rm", f"{key}...", f"Remove a {noun}")
+        else:
+            yield Option(f"--{name}", f"{item}...", f"Add a {noun}")
 
 
 def given_fields(options: Iterable[Option], flags: Flags) -> dict[str, Any]:

@@ -71,28 +71,22 @@ _RATES = {
     "device-read-iops": ("reads", "Limit read rate from a device, in IO per second"),
     "device-write-iops": ("writes", "Limit write rate to a device, in IO per second"),
 }
-_LISTS = (
+DEVICE_LISTS = (
     ("device", "PATH[:PATH][:rwm]|CDI-NAME", "host device", "PATH|CDI-NAME"),
     ("device-cgroup-rule", "'c 42:* rmw'", "device cgroup rule", "RULE"),
 )
-
-
-SHARED_PRIVILEGE_OPTIONS = (
+PRIVILEGE_OPTIONS = (
     _PRIVILEGED,
     Option(
         "--gpus",
         "NUMBER|all|device=ID",
         "GPU devices to add to each task; a number reserves that many GPUs exclusively",
     ),
-    Option("--domainname", "TEXT", "Container domain name"),
     *_CONFINEMENT,
+)
+TUNING_OPTIONS = (
     *_TUNING,
     *(Option(f"--{name}", "PATH:NUMBER...", f"{text} (0: no limit)") for name, (_, text) in _RATES.items()),
-)
-CREATE_PRIVILEGE_OPTIONS = tuple(Option(f"--{name}", f"{form}...", f"Add a {noun}") for name, form, noun, _ in _LISTS)
-UPDATE_PRIVILEGE_OPTIONS = (
-    *(Option(f"--{name}-add", f"{form}...", f"Add or update a {noun}") for name, form, noun, _ in _LISTS),
-    *(Option(f"--{name}-rm", f"{key}...", f"Remove a {noun}") for name, _, noun, key in _LISTS),
 )
 
 

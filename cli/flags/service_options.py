@@ -8,11 +8,12 @@ from functools import partial
 
 import click
 
+from pyswarm.cli.command_classes import COMMON_OPTIONS, OTHER_OPTIONS, Decorator
 from pyswarm.cli.flags.health import HEALTH_OPTIONS
-from pyswarm.cli.flags.host_config import CREATE_HOST_CONFIG_OPTIONS, UPDATE_HOST_CONFIG_OPTIONS
+from pyswarm.cli.flags.host_config import DNS_LISTS, PROCESS_LISTS
 from pyswarm.cli.flags.labels import parse_labels
-from pyswarm.cli.flags.option_table import Option, with_options
-from pyswarm.cli.flags.privileges import CREATE_PRIVILEGE_OPTIONS, SHARED_PRIVILEGE_OPTIONS, UPDATE_PRIVILEGE_OPTIONS
+from pyswarm.cli.flags.option_table import Option, OptionGroups, list_options, with_option_groups, with_options
+from pyswarm.cli.flags.privileges import DEVICE_LISTS, PRIVILEGE_OPTIONS, TUNING_OPTIONS
 from pyswarm.cli.flags.shell_words import words_of
 from pyswarm.cli.flags.types import (
     BYTES,
@@ -190,28 +191,23 @@ MOVE_CONFIG = (
         "rebalances",
     ),
 )
-SERVICE = (
-    Option(
-        "--volume-policy",
-        VOLUME_POLICY,
-        "What tasks do while the node with their volumes is unavailable: wait, or start with empty volumes "
-        "(default wait)",
-        "volume_policy",
-    ),
-    Option(
-        "--stable-slots",
-        STABLE_SLOTS,
-        "Keep the replicas numbered 1 to N and replace them stop-first; ordered also starts and removes them one "
-        "at a time (default none)",
-        "stable_slots",
-    ),
-    Option(
-        "--time-limit",
-        DURATION,
-        "Stop and fail a job's run after this long (default 0s: no limit)",
-        "time_limit_seconds",
-    ),
+_VOLUME_POLICY_OPTION = Option(
+    "--volume-policy",
+    VOLUME_POLICY,
+    "What tasks do while the node with their volumes is unavailable: wait, or start with empty volumes (default wait)",
+    "volume_policy",
 )
+_STABLE_SLOTS_OPTION = Option(
+    "--stable-slots",
+    STABLE_SLOTS,
+    "Keep the replicas numbered 1 to N and replace them stop-first; ordered also starts and removes them one "
+    "at a time (default none)",
+    "stable_slots",
+)
+_TIME_LIMIT_OPTION = Option(
+    "--time-limit", DURATION, "Stop and fail a job's run after this long (default 0s: no limit)", "time_limit_seconds"
+)
+SERVICE = (_VOLUME_POLICY_OPTION, _STABLE_SLOTS_OPTION, _TIME_LIMIT_OPTION)
 SCHEDULE = (
     Option(
         "--cron",
@@ -244,126 +240,169 @@ SCHEDULE = (
     Option("--cron-suspend/--no-cron-suspend", "", "Suspend the schedule", "suspended"),
 )
 
-_SHARED = (
-    Option("--replicas", COUNT, "Number of tasks"),
-    Option(
-        "--autoscale",
-        "min=…,max=…,cpu=…",
-        "Scale by usage per task: min, max, cpu (70% or 0.5), memory (80% or 512M), cpu_pressure (20%), "
-        "scale_down_after (default 5m)",
+_SHARED: OptionGroups = {
+    COMMON_OPTIONS: (
+        Option("--replicas", COUNT, "Number of tasks"),
+        Option("-d --detach", "", "Exit immediately instead of waiting for the service to converge"),
+        Option("-q --quiet", "", "Suppress progress output"),
     ),
-    Option("--no-autoscale", "", "Turn autoscaling off and keep the current number of tasks"),
-    *CONTAINER,
-    *HEALTH_OPTIONS,
-    Option("--cap-add", "TEXT...", "Add Linux capabilities"),
-    Option("--cap-drop", "TEXT...", "Drop Linux capabilities"),
-    Option(
-        "--security-opt",
-        "TEXT...",
-        "Security options: no-new-privileges=false (for sudo), seccomp=FILE|unconfined, apparmor=NAME",
+    "Container": CONTAINER,
+    "Network": (
+        Option(
+            "--endpoint-mode",
+            click.Choice(["vip", "dnsrr"]),
+            "Endpoint mode: the name resolves to one virtual IP, or to the IPs of all tasks (default vip)",
+        ),
+        Option("--domainname", "TEXT", "Container domain name"),
     ),
-    *SHARED_PRIVILEGE_OPTIONS,
-    *LIMITS,
-    *RESERVATIONS,
-    *PLACEMENT,
-    *RESTART_POLICY,
-    *UPDATE_CONFIG,
-    *ROLLBACK_CONFIG,
-    *MOVE_CONFIG,
-    *SERVICE,
-    *SCHEDULE,
-    Option("--max-concurrent", COUNT, "Number of job tasks to run concurrently (default all)"),
-    Option("--log-driver", "TEXT", f"Logging driver for the service: {', '.join(LOG_DRIVERS)} (default: each node's)"),
-    Option("--log-opt", "NAME=VALUE...", "Logging driver options"),
-    Option(
-        "--endpoint-mode",
-        click.Choice(["vip", "dnsrr"]),
-        "Endpoint mode: the name resolves to one virtual IP, or to the IPs of all tasks (default vip)",
+    "Storage": (_VOLUME_POLICY_OPTION,),
+    "Health checks and graceful stop": HEALTH_OPTIONS,
+    "Resources": (*LIMITS, *RESERVATIONS),
+    "Scaling and placement": (
+        Option(
+            "--autoscale",
+            "min=…,max=…,cpu=…",
+            "Scale by usage per task: min, max, cpu (70% or 0.5), memory (80% or 512M), cpu_pressure (20%), "
+            "scale_down_after (default 5m)",
+        ),
+        Option("--no-autoscale", "", "Turn autoscaling off and keep the current number of tasks"),
+        _STABLE_SLOTS_OPTION,
+        *PLACEMENT,
+        *MOVE_CONFIG,
     ),
-    Option("-d --detach", "", "Exit immediately instead of waiting for the service to converge"),
-    Option("-q --quiet", "", "Suppress progress output"),
-    Option("--no-resolve-image", "", "Do not query the registry to resolve the image digest"),
-    _REGISTRY_AUTH,
-    Option("--isolation", "TEXT", "Isolation mode of Windows containers: default, process or hyperv"),
-    Option(
-        "--credential-spec", "TEXT", "Managed service account of Windows containers: file://NAME or registry://NAME"
+    "Updates and rollbacks": (*UPDATE_CONFIG, *ROLLBACK_CONFIG),
+    "Restarts": RESTART_POLICY,
+    "Jobs and schedules": (
+        *SCHEDULE,
+        _TIME_LIMIT_OPTION,
+        Option("--max-concurrent", COUNT, "Number of job tasks to run concurrently (default all)"),
     ),
-)
+    "Security and devices": (
+        Option("--cap-add", "TEXT...", "Add Linux capabilities"),
+        Option("--cap-drop", "TEXT...", "Drop Linux capabilities"),
+        Option(
+            "--security-opt",
+            "TEXT...",
+            "Security options: no-new-privileges=false (for sudo), seccomp=FILE|unconfined, apparmor=NAME",
+        ),
+        *PRIVILEGE_OPTIONS,
+    ),
+    "CPU, memory and IO tuning": TUNING_OPTIONS,
+    OTHER_OPTIONS: (
+        Option(
+            "--log-driver", "TEXT", f"Logging driver for the service: {', '.join(LOG_DRIVERS)} (default: each node's)"
+        ),
+        Option("--log-opt", "NAME=VALUE...", "Logging driver options"),
+        _REGISTRY_AUTH,
+        Option("--no-resolve-image", "", "Do not query the registry to resolve the image digest"),
+        Option("--isolation", "TEXT", "Isolation mode of Windows containers: default, process or hyperv"),
+        Option(
+            "--credential-spec", "TEXT", "Managed service account of Windows containers: file://NAME or registry://NAME"
+        ),
+    ),
+}
+"""The groups of both commands, in the order of their help. A command's own options come first in each group."""
 
-_CREATE = (
-    Option("--name", "TEXT", "Service name"),
-    Option("-l --label", "NAME=VALUE...", "Service labels"),
-    Option("--container-label", "NAME=VALUE...", "Container labels"),
-    Option("--mode", click.Choice(MODES), "Service mode (default replicated)"),
-    Option("-e --env", "NAME[=VALUE]...", "Set environment variables"),
-)
 _ENV_FILE = click.option(
     "--env-file", multiple=True, type=click.Path(dir_okay=False), help="Read in a file of environment variables"
 )
-_CREATE_LISTS = (
-    *CREATE_HOST_CONFIG_OPTIONS,
-    *CREATE_PRIVILEGE_OPTIONS,
-    Option("--mount", "type=…,source=…,target=…...", "Attach a filesystem mount to the service"),
-    Option("--secret", f"{_FILE_SYNTAX}...", "Specify secrets to expose to the service"),
-    Option("--config", f"{_FILE_SYNTAX}...", "Specify configurations to expose to the service"),
-    Option("--network", f"{_NETWORK_SYNTAX}...", "Network attachments"),
-    Option(
-        "-p --publish",
-        "[PUBLISHED:]TARGET[/PROTOCOL]...",
-        "Publish a port, or route a host name: HOST[/PATH]:TARGET/https",
+_CREATE: OptionGroups = {
+    COMMON_OPTIONS: (
+        Option("--name", "TEXT", "Service name"),
+        Option(
+            "-p --publish",
+            "[PUBLISHED:]TARGET[/PROTOCOL]...",
+            "Publish a port, or route a host name: HOST[/PATH]:TARGET/https",
+        ),
+        Option("-e --env", "NAME[=VALUE]...", "Set environment variables"),
+        _ENV_FILE,
+        Option("--mount", "type=…,source=…,target=…...", "Attach a filesystem mount to the service"),
+        Option("--secret", f"{_FILE_SYNTAX}...", "Specify secrets to expose to the service"),
+        Option("--config", f"{_FILE_SYNTAX}...", "Specify configurations to expose to the service"),
+        Option("--network", f"{_NETWORK_SYNTAX}...", "Network attachments"),
+        Option("--mode", click.Choice(MODES), "Service mode (default replicated)"),
     ),
-    Option("--constraint", "node.labels.NAME==VALUE...", "Placement constraints"),
-    Option(
-        "--affinity", "service!=NAME[@node.labels.NAME]...", "Place tasks near (==) or away from (!=) another service"
+    "Resources": (Option("--generic-resource", "KIND=NUMBER...", "Reserve generic resources"),),
+    "Scaling and placement": (
+        Option("--constraint", "node.labels.NAME==VALUE...", "Placement constraints"),
+        Option("--placement-pref", "spread=node.labels.NAME...", "Placement preferences"),
+        Option(
+            "--affinity",
+            "service!=NAME[@node.labels.NAME]...",
+            "Place tasks near (==) or away from (!=) another service",
+        ),
     ),
-    Option("--generic-resource", "KIND=NUMBER...", "Reserve generic resources"),
-    Option("--placement-pref", "spread=node.labels.NAME...", "Placement preferences"),
-)
+    OTHER_OPTIONS: (
+        Option("-l --label", "NAME=VALUE...", "Service labels"),
+        Option("--container-label", "NAME=VALUE...", "Container labels"),
+    ),
+}
 
-_UPDATE = (
-    Option("--image", "TEXT", "Service image"),
-    Option("--args", "TEXT", "Command arguments"),
-    Option("--force", "", "Force update even if no changes require it"),
-    Option("--rollback", "", "Roll back to the previous specification"),
-    Option("--pause", "", "Pause the update in progress"),
-    Option("--resume", "", "Resume a paused update"),
-    Option("--label-add", "NAME=VALUE...", "Add or update a service label"),
-    Option("--label-rm", "NAME...", "Remove a service label"),
-    Option("--container-label-add", "NAME=VALUE...", "Add or update a container label"),
-    Option("--container-label-rm", "NAME...", "Remove a container label"),
-    Option("--env-add", "NAME[=VALUE]...", "Add or update an environment variable"),
-    Option("--env-rm", "NAME...", "Remove an environment variable"),
-    *UPDATE_HOST_CONFIG_OPTIONS,
-    *UPDATE_PRIVILEGE_OPTIONS,
-    Option("--mount-add", "type=…,source=…,target=…...", "Add or update a mount on a service"),
-    Option("--secret-add", f"{_FILE_SYNTAX}...", "Add or update a secret on a service"),
-    Option("--secret-rm", "NAME...", "Remove a secret"),
-    Option("--config-add", f"{_FILE_SYNTAX}...", "Add or update a config file on a service"),
-    Option("--config-rm", "NAME...", "Remove a configuration file"),
-    Option("--mount-rm", "TARGET...", "Remove a mount by its target path"),
-    Option("--network-add", f"{_NETWORK_SYNTAX}...", "Add a network, or update the service's aliases on it"),
-    Option("--network-rm", "NAME|ID...", "Remove a network"),
-    Option(
-        "--publish-add",
-        "[PUBLISHED:]TARGET[/PROTOCOL]...",
-        "Add or update a published port, or a route: HOST[/PATH]:TARGET/https",
+_UPDATE: OptionGroups = {
+    COMMON_OPTIONS: (
+        Option("--image", "TEXT", "Service image"),
+        Option("--force", "", "Force update even if no changes require it"),
+        Option("--rollback", "", "Roll back to the previous specification"),
+        Option("--env-add", "NAME[=VALUE]...", "Add or update an environment variable"),
+        Option("--env-rm", "NAME...", "Remove an environment variable"),
+        Option(
+            "--publish-add",
+            "[PUBLISHED:]TARGET[/PROTOCOL]...",
+            "Add or update a published port, or a route: HOST[/PATH]:TARGET/https",
+        ),
+        Option(
+            "--publish-rm",
+            "[PUBLISHED:]TARGET[/PROTOCOL]...",
+            "Remove a published port, all ports of a target, or a route by HOST[/PATH]",
+        ),
     ),
-    Option(
-        "--publish-rm",
-        "[PUBLISHED:]TARGET[/PROTOCOL]...",
-        "Remove a published port, all ports of a target, or a route by HOST[/PATH]",
+    "Container": (Option("--args", "TEXT", "Command arguments"),),
+    "Network": (
+        Option("--network-add", f"{_NETWORK_SYNTAX}...", "Add a network, or update the service's aliases on it"),
+        Option("--network-rm", "NAME|ID...", "Remove a network"),
     ),
-    Option("--constraint-add", "CONSTRAINT...", "Add a placement constraint"),
-    Option("--constraint-rm", "CONSTRAINT...", "Remove a placement constraint"),
-    Option("--affinity-add", "AFFINITY...", "Add an affinity"),
-    Option("--affinity-rm", "AFFINITY...", "Remove an affinity"),
-    Option("--generic-resource-add", "KIND=NUMBER...", "Add or update a reserved generic resource"),
-    Option("--generic-resource-rm", "KIND...", "Remove a reserved generic resource"),
-    Option("--placement-pref-add", "spread=…...", "Add a placement preference"),
-    Option("--placement-pref-rm", "spread=…...", "Remove a placement preference"),
-)
+    "Storage": (
+        Option("--mount-add", "type=…,source=…,target=…...", "Add or update a mount on a service"),
+        Option("--mount-rm", "TARGET...", "Remove a mount by its target path"),
+        Option("--secret-add", f"{_FILE_SYNTAX}...", "Add or update a secret on a service"),
+        Option("--secret-rm", "NAME...", "Remove a secret"),
+        Option("--config-add", f"{_FILE_SYNTAX}...", "Add or update a config file on a service"),
+        Option("--config-rm", "NAME...", "Remove a configuration file"),
+    ),
+    "Resources": (
+        Option("--generic-resource-add", "KIND=NUMBER...", "Add or update a reserved generic resource"),
+        Option("--generic-resource-rm", "KIND...", "Remove a reserved generic resource"),
+    ),
+    "Scaling and placement": (
+        Option("--constraint-add", "CONSTRAINT...", "Add a placement constraint"),
+        Option("--constraint-rm", "CONSTRAINT...", "Remove a placement constraint"),
+        Option("--placement-pref-add", "spread=…...", "Add a placement preference"),
+        Option("--placement-pref-rm", "spread=…...", "Remove a placement preference"),
+        Option("--affinity-add", "AFFINITY...", "Add an affinity"),
+        Option("--affinity-rm", "AFFINITY...", "Remove an affinity"),
+    ),
+    "Updates and rollbacks": (
+        Option("--pause", "", "Pause the update in progress"),
+        Option("--resume", "", "Resume a paused update"),
+    ),
+    OTHER_OPTIONS: (
+        Option("--label-add", "NAME=VALUE...", "Add or update a service label"),
+        Option("--label-rm", "NAME...", "Remove a service label"),
+        Option("--container-label-add", "NAME=VALUE...", "Add or update a container label"),
+        Option("--container-label-rm", "NAME...", "Remove a container label"),
+    ),
+}
+_LISTS = {"Container": PROCESS_LISTS, "Network": DNS_LISTS, "Security and devices": DEVICE_LISTS}
+
+
+def _with_shared(own: OptionGroups, *, is_update: bool) -> Decorator:
+    groups = {title: [*own.get(title, ()), *shared] for title, shared in _SHARED.items()}
+    assert own.keys() <= groups.keys()
+    for title, lists in _LISTS.items():
+        groups[title] += list_options(lists, is_update=is_update)
+    return with_option_groups(groups)
 
 
 registry_auth_option = with_options([_REGISTRY_AUTH])
-create_options = with_options(_CREATE, [_ENV_FILE, with_options((*_CREATE_LISTS, *_SHARED))])
-update_options = with_options((*_UPDATE, *_SHARED))
+create_options = _with_shared(_CREATE, is_update=False)
+update_options = _with_shared(_UPDATE, is_update=True)

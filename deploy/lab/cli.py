@@ -13,6 +13,7 @@ import click
 
 from pyswarm.cli.command_classes import without_separator
 from pyswarm.cli.commands.dashboard import dashboard_options
+from pyswarm.cli.lazy_group import Heading, ListedGroup
 from pyswarm.common.platforms import require_linux
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab, LabNotFound
@@ -43,13 +44,15 @@ def _translate_errors(command: Callable[..., Any]) -> Callable[..., Any]:
     return run
 
 
-@click.group(help="A lab cluster on this machine: hosts made of network namespaces.")
-def lab() -> None:
-    pass
+lab = ListedGroup(
+    "lab",
+    headings=[Heading("Commands", "up ls exec dashboard kill partition heal down")],
+    help="Run a whole cluster on this machine, for testing. Its hosts are made of network namespaces.",
+)
 
 
 @lab.command(
-    help="Start a lab, or its missing parts: hosts, registry, cluster and the example stack.",
+    help="Start a lab, or its missing parts. A lab has hosts, a registry, a cluster and the example stack.",
     epilog=_example("up --workers 3"),
 )
 @_name

@@ -13,7 +13,7 @@ import msgspec
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import echo_stderr
-from pyswarm.cli.lazy_group import Lazy
+from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.platforms import require_linux
 from pyswarm.common.values.volume_name import check_volume_name
@@ -30,7 +30,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 _PACKAGE = "pyswarm.deploy.migrate"
 _LAZY = {
-    "finish": Lazy(f"{_PACKAGE}.finish:finish", "Copy the data into pyswarm's storage, and leave Docker's swarm."),
+    "finish": Lazy(f"{_PACKAGE}.finish:finish", "Copy the volumes into pyswarm's storage; there is no way back."),
     "decrypt": Lazy(f"{_PACKAGE}.docker.swarm_removal:decrypt", "Decrypt the archive of Docker's swarm."),
 }
 
@@ -46,9 +46,12 @@ _timeout_option = click.option(
 )
 
 
-@click.group(cls=CommandGroup, lazy=_LAZY, help="Move a Docker swarm or a Compose host to pyswarm, with a way back.")
-def migrate() -> None:
-    pass
+migrate = CommandGroup(
+    "migrate",
+    lazy=_LAZY,
+    headings=[Heading("Commands", "plan switch back finish decrypt")],
+    help="Move a Docker swarm or a Compose host to pyswarm, with a way back.",
+)
 
 
 @migrate.command(help="Show what would move, what would differ and what cannot move. Changes nothing.")

@@ -46,8 +46,8 @@ _FILE: Final = click.Path(dir_okay=False, path_type=Path, resolve_path=True)
 
 @click.command(
     cls=Command,
-    help="Copy the volumes into pyswarm's storage, after which there is no way back. Each service is stopped while its "
-    "volumes are copied. Then ask, archive Docker's swarm, and leave it.",
+    help="Copy the volumes into pyswarm's storage; there is no way back. Each service is stopped while its volumes "
+    "are copied. Then the command asks, archives Docker's swarm, and leaves it.",
 )
 @click.option("-y", "--yes", is_flag=True, help="Leave Docker's swarm without asking")
 @click.option("--archive", type=_FILE, metavar="FILE", help="The encrypted archive (default: docker-swarm-ID.backup)")

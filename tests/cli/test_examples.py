@@ -61,6 +61,7 @@ def test_help_ends_with_an_example(pyswarm: Any) -> None:
 
 def test_help_shows_every_command_that_the_readme_uses(pyswarm: Any) -> None:
     used = set(re.findall(r"^(?:\S+ )?pyswarm ([a-z-]+)", TOUR.read_text(), re.MULTILINE))
-    shown = set(re.findall(r"^  ([a-z-]+) ", pyswarm.ok("--help"), re.MULTILINE))
+    shown = set(re.findall(r"^  ([a-z-]+) ", text := pyswarm.ok("--help"), re.MULTILINE))
+    shown |= {name for names in re.findall(r"Also: (.*?)\n\n", text, re.DOTALL) for name in re.split(r",\s+", names)}
     assert len(used) > 10
     assert used - shown == set()

@@ -117,7 +117,24 @@ def test_other_read_only_commands_import_nothing_heavy() -> None:
 
 
 @pytest.mark.parametrize(
-    "name", ["service", "stack", "network", "container", "image", "builder", "volume", "node", "proxy", "route"]
+    "name",
+    [
+        "service",
+        "stack",
+        "network",
+        "container",
+        "image",
+        "builder",
+        "volume",
+        "node",
+        "proxy",
+        "route",
+        "compose",
+        "secret",
+        "config",
+        "context",
+        "migrate",
+    ],
 )
 def test_the_summary_of_a_lazy_command_is_the_first_sentence_of_its_help(name: str) -> None:
     context = click.Context(cli)

@@ -5,12 +5,12 @@ import click
 from pyswarm.cli.command_classes import Command, CommandGroup
 from pyswarm.cli.commands.projects.options import GROUP_OPTIONS_KEY, project_options
 from pyswarm.cli.flags.unsupported import unsupported_option
-from pyswarm.cli.lazy_group import Lazy
+from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.projects.loading import ProjectOptions
 
 _LAZY = {
-    "up": Lazy(".projects.up:up", "Build and deploy the Compose project in this folder, and wait until it serves."),
-    "run": Lazy(".compose.run:run", "Run a one-off command with a service's image, variables, networks and data."),
+    "up": Lazy(".projects.up:up", "Build and deploy the Compose project in this folder."),
+    "run": Lazy(".compose.run:run", "Run a one-off command in a new container of a service."),
     "down": Lazy(".projects.down:down", "Remove the services and networks of a Compose project."),
     "ps": Lazy(".compose.ps:ps", "List the project's containers."),
     "ls": Lazy(".compose.ps:list_projects", "List the running projects."),
@@ -26,6 +26,10 @@ _LAZY = {
     "watch": Lazy(".compose.watch:watch", "Run `up`, and again whenever the project's files change."),
     "version": Lazy(".version:version", "Show the client and server versions."),
 }
+_HEADINGS = (
+    Heading("Everyday commands", "up down ps logs exec run watch"),
+    Heading("Other commands", "restart stop start build pull cp config ls version"),
+)
 _ALTERNATIVES = {
     "create": "`pyswarm compose build` and `pull` prepare a deploy, and `up --dry-run` shows it.",
     "rm": "`pyswarm compose down` removes the project, and `pyswarm service rm` one service.",
@@ -48,7 +52,12 @@ class _ComposeGroup(CommandGroup, Command):
         return super().get_command(ctx, cmd_name)
 
 
-@click.group(cls=_ComposeGroup, lazy=_LAZY, help="Manage a Compose project, with the commands of Docker Compose.")
+@click.group(
+    cls=_ComposeGroup,
+    lazy=_LAZY,
+    headings=_HEADINGS,
+    help="Manage a Compose project, with the commands of Docker Compose.",
+)
 @project_options
 @click.option("--ansi", type=click.Choice(["auto", "never", "always"]), help="`never` turns colors and animations off")
 @click.option("--progress", type=click.Choice(["auto", "tty", "plain", "quiet"]), help="Type of progress output")

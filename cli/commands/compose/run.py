@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.terminal import require_raw_mode
-from pyswarm.cli.command_classes import Command
+from pyswarm.cli.command_classes import COMMON_OPTIONS, OTHER_OPTIONS, Command, option_group
 from pyswarm.cli.commands.compose.one_off import OneOffRun
 from pyswarm.cli.commands.containers.task_streams import run_stream
 from pyswarm.cli.commands.projects.conversion import plan_conversions
@@ -49,14 +49,20 @@ class _Prerequisites(NamedTuple):
 @click.command(
     cls=Command,
     context_settings={"allow_interspersed_args": False},
-    help="Run a one-off command with a service's image, variables, networks and data. Exits with the command's status.",
+    help="Run a one-off command in a new container of a service. It has the service's image, variables, networks and "
+    "data. Exits with the command's status.",
 )
-@click.option("--build", is_flag=True, help="Build the image first, instead of using the deployed one")
-@click.option("--cap-add", multiple=True, metavar="NAME", help="Add a Linux capability")
-@click.option("--cap-drop", multiple=True, metavar="NAME", help="Drop a Linux capability")
+@option_group(COMMON_OPTIONS)
+@click.option("--rm", is_flag=True, help="Remove the job when it ends, instead of a day later")
 @click.option("-d", "--detach", is_flag=True, help="Run in the background, and print the job's name")
-@click.option("--entrypoint", metavar="COMMAND", help="Override the entrypoint")
 @click.option("-e", "--env", multiple=True, metavar="NAME[=VALUE]", help="Set a variable")
+@click.option("-v", "--volume", "volumes", multiple=True, metavar="MOUNT", help="Add a mount; a local folder needs :ro")
+@click.option("--no-deps", is_flag=True, help="Do not start or wait for the services that it depends on")
+@click.option("--build", is_flag=True, help="Build the image first, instead of using the deployed one")
+@option_group("Process")
+@click.option("--entrypoint", metavar="COMMAND", help="Override the entrypoint")
+@click.option("-u", "--user", metavar="USER", help="Run as this user name or ID")
+@click.option("-w", "--workdir", "working_dir", metavar="DIR", help="Working directory inside the container")
 @click.option(
     "--env-from-file",
     multiple=True,
@@ -64,22 +70,21 @@ class _Prerequisites(NamedTuple):
     help="Set variables from a file",
 )
 @click.option("-i", "--interactive/--no-interactive", default=True, help="Pass standard input on (default)")
-@click.option("-l", "--label", "labels", multiple=True, metavar="KEY=VALUE", help="Add or override a label")
-@click.option("--name", default="", metavar="NAME", help="Call the job PROJECT_NAME")
-@click.option("--no-deps", is_flag=True, help="Do not start or wait for the services that it depends on")
 @click.option("-T", "--no-tty", "--no-TTY", is_flag=True, help="No terminal (default: one if input and output are)")
-@click.option("-t", "--tty", is_flag=True, hidden=True)
+@click.option("--cap-add", multiple=True, metavar="NAME", help="Add a Linux capability")
+@click.option("--cap-drop", multiple=True, metavar="NAME", help="Drop a Linux capability")
+@option_group("Network")
 @click.option("-p", "--publish", "ports", multiple=True, metavar="PORT", help="Publish a port")
-@click.option("--pull", type=click.Choice(["always", "missing", "never"]), help="As for `up`")
-@click.option("-q", "--quiet", "--quiet-build", "--quiet-pull", is_flag=True, help="Suppress progress output")
-@click.option("--remove-orphans", is_flag=True, hidden=True)
-@click.option("--rm", is_flag=True, help="Remove the job when it ends, instead of a day later")
 @click.option("-P", "--service-ports", is_flag=True, help="Publish the service's ports, but not its routes")
-@click.option("--upload-data/--empty-data", default=None, help="Copy local data into new volumes, or not, as for `up`")
 @click.option("--use-aliases", is_flag=True, help="Answer to the service's DNS names too")
-@click.option("-u", "--user", metavar="USER", help="Run as this user name or ID")
-@click.option("-v", "--volume", "volumes", multiple=True, metavar="MOUNT", help="Add a mount; a local folder needs :ro")
-@click.option("-w", "--workdir", "working_dir", metavar="DIR", help="Working directory inside the container")
+@option_group(OTHER_OPTIONS)
+@click.option("--name", default="", metavar="NAME", help="Call the job PROJECT_NAME")
+@click.option("-l", "--label", "labels", multiple=True, metavar="KEY=VALUE", help="Add or override a label")
+@click.option("--pull", type=click.Choice(["always", "missing", "never"]), help="As for `up`")
+@click.option("--upload-data/--empty-data", default=None, help="Copy local data into new volumes, or not, as for `up`")
+@click.option("-q", "--quiet", "--quiet-build", "--quiet-pull", is_flag=True, help="Suppress progress output")
+@click.option("-t", "--tty", is_flag=True, hidden=True)
+@click.option("--remove-orphans", is_flag=True, hidden=True)
 @click.argument("key", metavar="SERVICE")
 @click.argument("command", metavar="[COMMAND [ARG...]]", nargs=-1)
 @pass_settings

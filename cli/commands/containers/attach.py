@@ -52,8 +52,8 @@ attach_options = all_of(
 @click.command(
     cls=Command,
     help=(
-        "Attach local standard input, output, and error streams to a running container. Exits with the "
-        "container's status, or with 0 after the detach keys."
+        "Attach standard input, output and error to a running container. Exits with the container's status, or with "
+        "0 after the detach keys."
     ),
 )
 @attach_options

@@ -15,7 +15,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
 )
-from pyswarm.cli.lazy_group import Lazy
+from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.containers.container_rows import (
     CONTAINER_COLUMNS,
@@ -27,57 +27,41 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api import container_list
 
 _LAZY = {
-    "attach": Lazy(
-        ".containers.attach:attach",
-        "Attach local standard input, output, and error streams to a running container.",
-    ),
+    "attach": Lazy(".containers.attach:attach", "Attach standard input, output and error to a running container."),
     "commit": Lazy(".images.commit_export:commit", "Create a new image from a container's changes."),
     "cp": Lazy(".containers.cp:copy", "Copy files/folders between a container and the local filesystem."),
     "create": Lazy(".containers.run:create", "Create a new container on this node and print its ID."),
-    "diff": Lazy(
-        ".images.commit_export:diff",
-        "Inspect changes to a container's filesystem: added (A), changed (C) and deleted (D) files.",
-    ),
-    "events": Lazy(
-        ".containers.events:events",
-        "Stream real-time events of this node's containers, until interrupted: create, start, oom, die, kill,"
-        " stop, pause, unpause, update, destroy, exec_start, exec_die, attach, detach, health_status.",
-    ),
+    "diff": Lazy(".images.commit_export:diff", "List the changes to a container's filesystem."),
+    "events": Lazy(".containers.events:events", "Stream the events of this node's containers until interrupted."),
     "exec": Lazy(".containers.exec:execute", "Execute a command in a running container."),
     "export": Lazy(".images.commit_export:export", "Export a container's filesystem as a tar archive."),
     "port": Lazy(".containers.standalone:port", "List port mappings or a specific mapping for the container."),
     "prune": Lazy(".prune:prune_containers", "Remove all stopped containers and their logs."),
     "rename": Lazy(".containers.standalone:rename", "Rename a container."),
     "restart": Lazy(".containers.standalone:restart", "Restart one or more containers."),
-    "run": Lazy(
-        ".containers.run:run_container",
-        "Create and run a new container on this node; no cluster is needed.",
-    ),
+    "run": Lazy(".containers.run:run_container", "Run a new container on this node; no cluster is needed."),
     "start": Lazy(".containers.launch:start", "Start one or more created or stopped containers."),
-    "stats": Lazy(
-        ".containers.stats:stats",
-        "Display a live stream of resource usage statistics for the running or the named containers, until Ctrl-C.",
-    ),
+    "stats": Lazy(".containers.stats:stats", "Display the live resource usage of containers, until Ctrl-C."),
     "top": Lazy(".containers.stats:top", "Display the running processes of a container."),
-    "update": Lazy(
-        ".containers.standalone:update",
-        "Update the resource limits of one or more containers, running or not.",
-    ),
+    "update": Lazy(".containers.standalone:update", "Update the resource limits or restart policy of containers."),
     "logs": Lazy(".containers.logs:logs", "Fetch the logs of a container."),
-    "wait": Lazy(".containers.logs:wait", "Block until one or more containers stop, then print their exit codes."),
+    "wait": Lazy(".containers.logs:wait", "Wait until containers stop, then print their exit codes."),
     "inspect": Lazy(".containers.inspect:inspect", "Display detailed information on one or more containers."),
-    "stop": Lazy(
-        ".containers.lifecycle:stop",
-        "Stop one or more running containers: send the stop signal, then SIGKILL after the grace period.",
-    ),
+    "stop": Lazy(".containers.lifecycle:stop", "Stop one or more running containers."),
     "kill": Lazy(".containers.lifecycle:kill", "Kill one or more running containers, or send them another signal."),
     "pause": Lazy(".containers.lifecycle:pause", "Pause all processes within one or more containers."),
     "unpause": Lazy(".containers.lifecycle:unpause", "Unpause all processes within one or more containers."),
     "rm": Lazy(".containers.lifecycle:remove", "Remove one or more containers."),
 }
+_HEADINGS = (
+    Heading("Everyday commands", "run ls logs exec stop start restart rm", more="ps"),
+    Heading("Inspect containers", "inspect stats top port events wait attach"),
+    Heading("Change containers", "create update rename kill pause unpause prune"),
+    Heading("Files", "cp diff commit export"),
+)
 
 
-container = CommandGroup("container", lazy=_LAZY, help="Manage the containers on this node.")
+container = CommandGroup("container", lazy=_LAZY, headings=_HEADINGS, help="Manage the containers on this node.")
 
 
 @container.command("ls", help="List containers.")

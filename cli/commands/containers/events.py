@@ -24,10 +24,10 @@ _FILTERS = ("event", "container", "image", "label")
 @click.command(
     cls=Command,
     help=(
-        "Stream real-time events of this node's containers, until interrupted: create, start, oom, die, kill, "
-        "stop, pause, unpause, update, destroy, exec_start, exec_die, attach, detach, health_status. --since "
-        "also shows past events: the runtime keeps the last 1,024 since it started. For cluster events, use "
-        "`pyswarm events`."
+        "Stream the events of this node's containers until interrupted. They are create, start, oom, die, kill, "
+        "stop, pause, unpause, update, destroy, exec_start, exec_die, attach, detach, health_status. --since also "
+        "shows past events: the runtime keeps the last 1,024 since it started. For cluster events, use `pyswarm "
+        "events`."
     ),
 )
 @event_bounds_options

@@ -18,7 +18,7 @@ from pyswarm.proto.errors import SwarmError
 
 
 @click.command(
-    cls=Command, help="Stop one or more running containers: send the stop signal, then SIGKILL after the grace period."
+    cls=Command, help="Stop one or more running containers. Sends the stop signal, then SIGKILL after the grace period."
 )
 @stop_options
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)

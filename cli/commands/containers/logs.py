@@ -60,7 +60,7 @@ def logs(
     on_container_or_task(settings, name, local=lambda: run(print_all()), remote=remote)
 
 
-@click.command(cls=Command, help="Block until one or more containers stop, then print their exit codes.")
+@click.command(cls=Command, help="Wait until containers stop, then print their exit codes.")
 @click.argument("names", metavar="CONTAINER...", nargs=-1, required=True)
 @pass_settings
 def wait(settings: Settings, names: Sequence[str]) -> None:

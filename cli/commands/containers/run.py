@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import click
 
-from pyswarm.cli.command_classes import Command
-from pyswarm.cli.flags.option_table import with_options
-from pyswarm.cli.flags.run.options import CREATE_OPTIONS, UNSUPPORTED
+from pyswarm.cli.command_classes import COMMON_OPTIONS, OTHER_OPTIONS, Command, option_group
+from pyswarm.cli.flags.option_table import with_option_groups, with_options
+from pyswarm.cli.flags.run.options import CREATE_GROUPS, UNSUPPORTED
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.values.detach_keys import DEFAULT_KEYS
 
@@ -32,15 +32,18 @@ def _image_and_command(command: Callable[..., Any]) -> Callable[..., Any]:
     "run",
     cls=Command,
     help=(
-        "Create and run a new container on this node; no cluster is needed. Exits with the container's status, "
-        "with 125 if it could not be created, or with 126 or 127 if its command could not be executed."
+        "Run a new container on this node; no cluster is needed. Exits with the container's status, with 125 if it "
+        "could not be created, or with 126 or 127 if its command could not be executed."
     ),
     context_settings=_OPTIONS_BEFORE_ARGUMENTS,
 )
+@option_group(COMMON_OPTIONS)
 @click.option("-d", "--detach", is_flag=True, help="Run the container in the background and print its ID")
+@with_option_groups(CREATE_GROUPS)
+@with_options(UNSUPPORTED)
+@option_group(OTHER_OPTIONS)
 @_detach_keys_option
 @click.option("--sig-proxy/--no-sig-proxy", default=True, help="Proxy received signals to the process (default true)")
-@with_options(CREATE_OPTIONS, UNSUPPORTED)
 @_image_and_command
 @pass_settings
 def run_container(settings: Settings, /, **arguments: Any) -> int:
@@ -54,7 +57,8 @@ def run_container(settings: Settings, /, **arguments: Any) -> int:
     help="Create a new container on this node and print its ID.",
     context_settings=_OPTIONS_BEFORE_ARGUMENTS,
 )
-@with_options(CREATE_OPTIONS, UNSUPPORTED)
+@with_option_groups(CREATE_GROUPS)
+@with_options(UNSUPPORTED)
 @_image_and_command
 @pass_settings
 def create(settings: Settings, /, **arguments: Any) -> None:

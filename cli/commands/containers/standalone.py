@@ -80,8 +80,8 @@ def port(settings: Settings, name: str, private_port: str) -> None:
 @click.command(
     cls=Command,
     help=(
-        "Update the resource limits of one or more containers, running or not. For a task's container, 0 "
-        "removes a limit."
+        "Update the resource limits or restart policy of containers. They need not be running. For a task's "
+        "container, 0 removes a limit."
     ),
 )
 @with_options(LIMITS)

@@ -40,7 +40,7 @@ _CLEAR = "\x1b[H\x1b[2J"
 
 @click.command(
     cls=Command,
-    help="Display a live stream of resource usage statistics for the running or the named containers, until Ctrl-C.",
+    help="Display the live resource usage of containers, until Ctrl-C. Without names, shows the running containers.",
 )
 @click.option("-a", "--all", "show_all", is_flag=True, help="Show all containers (default shows just running)")
 @click.option("--no-stream", is_flag=True, help="Disable streaming: print one sample, measured over one second")

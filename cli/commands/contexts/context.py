@@ -35,13 +35,11 @@ from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
 context = CommandGroup(
     "context",
     lazy={
-        "create": Lazy(
-            ".contexts.create:create", "Create a context from an invitation, over ssh, or from credentials."
-        ),
-        "update": Lazy(".contexts.update:update", "Change the trusted root, the addresses or the tunnel of a context."),
+        "create": Lazy(".contexts.create:create", "Create a context from an invitation or credentials, or over ssh."),
+        "update": Lazy(".contexts.update:update", "Change a context's trusted root, addresses or tunnel."),
         "export": Lazy(".contexts.export:export", "Write a context's key and certificate for the Docker CLI."),
     },
-    help="Manage contexts: the clusters that this machine can reach, each with the key of a user.",
+    help="Manage contexts: the clusters that this machine can reach. Each has the key of a user.",
 )
 
 
@@ -82,7 +80,7 @@ def show(settings: Settings) -> None:
     click.echo(_name_in_use(settings))
 
 
-@context.command(help="Display detailed information on contexts; by default, on the one in use.")
+@context.command(help="Display detailed information on contexts. The default is the one in use.")
 @object_format_option
 @click.argument("names", metavar="[NAME...]", nargs=-1)
 @pass_settings

@@ -30,8 +30,9 @@ from pyswarm.proto.v1.users_pb2 import CertifyUserResponse
 @click.command(
     cls=Command,
     help=(
-        "Create a context from an invitation, over ssh, or from credentials. ADDRESS is a manager's HOST[:PORT]. With "
-        "ssh://[USER@]HOST[:PORT] instead, log in to that manager, create an admin there, and keep ssh as the tunnel."
+        "Create a context from an invitation or credentials, or over ssh. ADDRESS is a manager's HOST[:PORT]. With "
+        "ssh://[USER@]HOST[:PORT] instead, log in to that manager, create an admin there, and keep ssh as the "
+        "tunnel."
     ),
 )
 @click.option("--invitation", metavar="TEXT|-", help="What `pyswarm user create` printed; - reads standard input")

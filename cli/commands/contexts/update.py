@@ -22,8 +22,8 @@ from pyswarm.proto.errors import InvalidArgument
 @click.command(
     cls=Command,
     help=(
-        "Change the trusted root, the addresses or the tunnel of a context. Without NAME, change the context in use; "
-        "for PYSWARM_CREDENTIALS, print the new value."
+        "Change a context's trusted root, addresses or tunnel. Without NAME, change the context in use; for "
+        "PYSWARM_CREDENTIALS, print the new value."
     ),
 )
 @click.option("--root-digest", metavar="DIGEST", help="Trust the cluster's new root, if it has this digest")

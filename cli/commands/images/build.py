@@ -4,7 +4,7 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.command_classes import Command, Decorator
+from pyswarm.cli.command_classes import COMMON_OPTIONS, Command, Decorator, option_group
 from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.settings import Settings, pass_settings
 
@@ -33,30 +33,34 @@ def _warn_ignored(_: click.Context, option: click.Parameter, value: tuple[str, .
         "the image, and the cluster stores it."
     ),
 )
-@_repeatable("--add-host", "hosts", metavar="NAME=ADDRESS", help="Add a custom host-to-IP mapping")
-@click.option("--allow", type=click.Choice(["network.host"]), multiple=True, help="Allow RUN --network=host")
+@option_group(COMMON_OPTIONS)
+@_repeatable("-t", "--tag", "tags", metavar="NAME[:TAG]", help="Name and optionally a tag for the image")
+@click.option("-f", "--file", default="", metavar="FILE", help="Name of the Dockerfile; - reads standard input")
 @_repeatable("--build-arg", "arguments", metavar="NAME[=VALUE]", help="Set build-time variables")
+@click.option("--target", default="", metavar="STAGE", help="Set the target build stage (default: the last)")
+@click.option("--no-cache", is_flag=True, help="Do not use cache when building the image")
+@click.option("--pull", is_flag=True, help="Always attempt to pull all referenced images")
+@click.option("--push", is_flag=True, help="Push the image under each of its tags")
+@click.option("-q", "--quiet", is_flag=True, help="Suppress the build output and print the image ID on success")
+@option_group("Inputs")
+@_repeatable(
+    "--secret", "secrets", metavar="id=NAME,src=FILE|env=VARIABLE", help="Secret to expose to RUN --mount=type=secret"
+)
+@_repeatable(
+    "--ssh",
+    "agents",
+    metavar="default|ID[=SOCKET|KEYFILE]",
+    help="SSH agent socket or keys to expose to RUN --mount=type=ssh",
+)
 @_repeatable(
     "--build-context",
     "contexts",
     metavar="NAME=SOURCE",
     help="Additional build contexts: a path or docker-image://IMAGE",
 )
-@click.option("-f", "--file", default="", metavar="FILE", help="Name of the Dockerfile; - reads standard input")
-@click.option("--iidfile", default="", metavar="FILE", help="Write the image ID to a file")
-@_repeatable("--label", "labels", metavar="NAME=VALUE", help="Set metadata for an image")
-@click.option("-m", "--memory", default="0", metavar="SIZE", help="Memory limit for each step")
-@click.option(
-    "--metadata-file", default="", metavar="FILE", help="Write the image ID, digest and names to a file, as JSON"
-)
-@click.option(
-    "--network",
-    default="default",
-    metavar="NETWORK",
-    help="Network for RUN instructions: default, none, host or a network's name",
-)
-@click.option("--no-cache", is_flag=True, help="Do not use cache when building the image")
+@_repeatable("--platform", "platforms", metavar="PLATFORM", help="Set the target platform, such as linux/arm64")
 @_repeatable("--no-cache-filter", "no_cache_stages", metavar="STAGE", help="Do not cache the specified stages")
+@option_group("Outputs")
 @_repeatable(
     "-o",
     "--output",
@@ -64,7 +68,12 @@ def _warn_ignored(_: click.Context, option: click.Parameter, value: tuple[str, .
     metavar="DIRECTORY|type=…",
     help="Output destination, instead of an image: local, tar, docker",
 )
-@_repeatable("--platform", "platforms", metavar="PLATFORM", help="Set the target platform, such as linux/arm64")
+@click.option("--load", is_flag=True, help="Also store the image when --output exports files")
+@_repeatable("--label", "labels", metavar="NAME=VALUE", help="Set metadata for an image")
+@click.option("--iidfile", default="", metavar="FILE", help="Write the image ID to a file")
+@click.option(
+    "--metadata-file", default="", metavar="FILE", help="Write the image ID, digest and names to a file, as JSON"
+)
 @click.option(
     "--progress",
     type=click.Choice(["auto", "plain", "tty", "quiet"]),
@@ -72,21 +81,17 @@ def _warn_ignored(_: click.Context, option: click.Parameter, value: tuple[str, .
     envvar="BUILDKIT_PROGRESS",
     help="Set the type of progress output",
 )
-@click.option("--pull", is_flag=True, help="Always attempt to pull all referenced images")
-@click.option("--push", is_flag=True, help="Push the image under each of its tags")
-@click.option("-q", "--quiet", is_flag=True, help="Suppress the build output and print the image ID on success")
-@_repeatable(
-    "--secret", "secrets", metavar="id=NAME,src=FILE|env=VARIABLE", help="Secret to expose to RUN --mount=type=secret"
+@option_group("RUN instructions")
+@click.option(
+    "--network",
+    default="default",
+    metavar="NETWORK",
+    help="Network for RUN instructions: default, none, host or a network's name",
 )
+@click.option("--allow", type=click.Choice(["network.host"]), multiple=True, help="Allow RUN --network=host")
+@_repeatable("--add-host", "hosts", metavar="NAME=ADDRESS", help="Add a custom host-to-IP mapping")
+@click.option("-m", "--memory", default="0", metavar="SIZE", help="Memory limit for each step")
 @click.option("--shm-size", default="0", metavar="SIZE", help="Size of /dev/shm for build containers")
-@_repeatable(
-    "--ssh",
-    "agents",
-    metavar="default|ID[=SOCKET|KEYFILE]",
-    help="SSH agent socket or keys to expose to RUN --mount=type=ssh",
-)
-@_repeatable("-t", "--tag", "tags", metavar="NAME[:TAG]", help="Name and optionally a tag for the image")
-@click.option("--target", default="", metavar="STAGE", help="Set the target build stage (default: the last)")
 @_repeatable("--ulimit", "ulimits", metavar="NAME=SOFT[:HARD]", help="Ulimit options")
 @click.option(
     "--userns",
@@ -94,7 +99,6 @@ def _warn_ignored(_: click.Context, option: click.Parameter, value: tuple[str, .
     default="host",
     help="With auto, root in RUN instructions is unprivileged on the node",
 )
-@click.option("--load", is_flag=True, help="Also store the image when --output exports files")
 @click.option("--rm", "--force-rm", is_flag=True, hidden=True, expose_value=False)
 @click.option("--cache-from", multiple=True, hidden=True, expose_value=False, callback=_warn_ignored)
 @click.option("--cache-to", multiple=True, hidden=True, expose_value=False, callback=_warn_ignored)

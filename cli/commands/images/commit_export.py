@@ -39,7 +39,7 @@ async def _get_container(settings: Settings, name: str) -> runtime_pb2.Container
 
 
 @click.command(
-    cls=Command, help="Inspect changes to a container's filesystem: added (A), changed (C) and deleted (D) files."
+    cls=Command, help="List the changes to a container's filesystem. Files are added (A), changed (C) or deleted (D)."
 )
 @click.argument("container")
 @pass_settings
@@ -99,7 +99,7 @@ def export(settings: Settings, file: str | None, container: str) -> None:
 
 
 @click.command(
-    "import", cls=Command, help="Import a tarball, which may be compressed, to create an image with one layer."
+    "import", cls=Command, help="Create an image with one layer from a tarball. The tarball may be compressed."
 )
 @_changes_option
 @click.option("-m", "--message", default="", metavar="TEXT", help="Commit message for the imported image")

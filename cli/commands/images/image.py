@@ -21,7 +21,7 @@ from pyswarm.cli.commands.shared import (
     run_for_each,
     run_for_names,
 )
-from pyswarm.cli.lazy_group import Lazy
+from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.progress.pull import PullLines
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.images.history import COLUMNS as HISTORY_COLUMNS
@@ -40,27 +40,23 @@ from pyswarm.proto.errors import InvalidArgument, SwarmError, Unavailable
 
 _LAZY = {
     "build": Lazy(".images.build:build", "Build an image from a Dockerfile."),
-    "import": Lazy(
-        ".images.commit_export:import_image",
-        "Import a tarball, which may be compressed, to create an image with one layer.",
-    ),
-    "load": Lazy(
-        ".images.transfer:load",
-        "Load images from a tar archive or STDIN (an OCI layout, or the output of `docker save`).",
-    ),
+    "import": Lazy(".images.commit_export:import_image", "Create an image with one layer from a tarball."),
+    "load": Lazy(".images.transfer:load", "Load images from a tar archive or standard input."),
     "prune": Lazy(".images.prune:prune", "Remove unused images."),
     "push": Lazy(".images.transfer:push", "Upload an image to a registry, or to the cluster."),
-    "save": Lazy(
-        ".images.transfer:save",
-        "Save one or more images to a tar archive, which `image load`, `docker load` and OCI tools can read.",
-    ),
+    "save": Lazy(".images.transfer:save", "Save one or more images to a tar archive."),
 }
 
 
-image = CommandGroup("image", lazy=_LAZY, help="Manage the images on this node.")
+image = CommandGroup(
+    "image",
+    lazy=_LAZY,
+    headings=[Heading("Commands", "ls build pull push tag inspect history rm prune save load import")],
+    help="Manage the images on this node.",
+)
 
 
-@image.command("ls", help="List images, optionally only those that match a name, which may have wildcards.")
+@image.command("ls", help="List images. A name, which may have wildcards, selects those that match it.")
 @click.option("-a", "--all", is_flag=True, expose_value=False, help="No effect: all images are always shown")
 @click.option("--cluster", is_flag=True, help="List the images stored in the cluster, and the nodes that hold them")
 @click.option("--digests", is_flag=True, help="Show digests")
@@ -181,7 +177,7 @@ def history(settings: Settings, human: bool, format_: str, quiet: bool, no_trunc
     echo_list(rows, HISTORY_COLUMNS, format_=format_, quiet=quiet)
 
 
-@image.command(help="Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE. An existing tag is moved.")
+@image.command(help="Give an image another name. TARGET_IMAGE then refers to SOURCE_IMAGE. An existing tag is moved.")
 @click.argument("source", metavar="SOURCE_IMAGE[:TAG]")
 @click.argument("target", metavar="TARGET_IMAGE[:TAG]")
 @pass_settings

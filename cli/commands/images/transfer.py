@@ -78,8 +78,8 @@ def push(settings: Settings, cluster: bool, all_tags: bool, quiet: bool, compres
 @click.command(
     cls=Command,
     help=(
-        "Load images from a tar archive or STDIN (an OCI layout, or the output of `docker save`). Through a "
-        "context, the cluster stores them."
+        "Load images from a tar archive or standard input. The archive is an OCI layout, or the output of `docker "
+        "save`. Through a context, the cluster stores them."
     ),
 )
 @click.option("-i", "--input", "file", metavar="FILE", help="Read from a tar archive file, instead of STDIN")
@@ -116,8 +116,8 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
 @click.command(
     cls=Command,
     help=(
-        "Save one or more images to a tar archive, which `image load`, `docker load` and OCI tools can read. A "
-        "name without a tag selects all of its tags."
+        "Save one or more images to a tar archive. `image load`, `docker load` and OCI tools can read it. A name "
+        "without a tag selects all of its tags."
     ),
 )
 @click.option("-o", "--output", "file", metavar="FILE", help="Write to a file, instead of STDOUT")

@@ -135,7 +135,7 @@ def prompt_for_key() -> str:
 
 @click.command(
     cls=Command,
-    help="Restore the cluster from the backup in FILE or in a backup target, with this machine as its first manager.",
+    help="Restore the cluster from a backup in FILE or in a backup target. This machine becomes its first manager.",
 )
 @click.option("--key-file", metavar="FILE", required=True, help="File with the backup's key; `-` prompts for it")
 @click.option("--target", "target_url", metavar="URL", help="Restore from this backup target instead of a FILE")

@@ -15,9 +15,9 @@ from pyswarm.cli.settings import Settings, pass_settings
     "docker-certificate",
     cls=Command,
     help=(
-        "Issue a TLS certificate for the Docker API over TCP: write ca.pem, cert.pem and key.pem to DIRECTORY, "
-        "signed by the cluster's CA. Until it expires, a client certificate gives root access to every node "
-        "that listens on TCP."
+        "Issue a TLS certificate for the Docker API over TCP. Writes ca.pem, cert.pem and key.pem to DIRECTORY, "
+        "signed by the cluster's CA. Until it expires, a client certificate gives root access to every node that "
+        "listens on TCP."
     ),
 )
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path))

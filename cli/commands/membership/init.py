@@ -17,7 +17,7 @@ from pyswarm.cli.client.join import (
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
-from pyswarm.cli.command_classes import Command
+from pyswarm.cli.command_classes import OTHER_OPTIONS, Command, option_group
 from pyswarm.cli.commands.membership.if_needed import check_existing_node, check_flags_match, is_option_set
 from pyswarm.cli.commands.shared import address_options, echo_stderr
 from pyswarm.cli.flags.ca import external_ca_option
@@ -45,7 +45,13 @@ _POSITIVE = click.IntRange(min=1)
 
 
 @click.command(cls=Command, help="Initialize a cluster with this node as its first manager.")
+@option_group("This node")
 @address_options
+@click.option("--availability", type=AVAILABILITY, default="active", help="Availability of the node (default active)")
+@click.option(
+    "--label", multiple=True, metavar="NAME=VALUE", help="Set an engine label on this node: engine.labels.NAME"
+)
+@option_group("Cluster")
 @click.option(
     "--data-path-port", type=_POSITIVE, metavar="PORT", help="UDP port to use for data path traffic (default 4789)"
 )
@@ -62,21 +68,6 @@ _POSITIVE = click.IntRange(min=1)
     help="Default address pool subnet mask length (default 20)",
 )
 @click.option(
-    "--force-new-cluster",
-    is_flag=True,
-    help="Force create a new cluster from this manager's state, after losing the other managers",
-)
-@click.option(
-    "--autolock", is_flag=True, help="Enable manager autolocking: starting a stopped manager requires an unlock key"
-)
-@click.option("--availability", type=AVAILABILITY, default="active", help="Availability of the node (default active)")
-@click.option("--ca-cert", metavar="FILE", help="Certificate of an existing CA to use, with --ca-key or --external-ca")
-@click.option("--ca-key", metavar="FILE", help="Private key of that CA, which the managers store and sign with")
-@external_ca_option
-@click.option(
-    "--cert-expiry", type=DURATION, default="2160h", help="Validity period for node certificates (default 2160h)"
-)
-@click.option(
     "--dispatcher-heartbeat", type=DURATION, default="500ms", help="Dispatcher heartbeat period (default 500ms)"
 )
 @click.option(
@@ -85,10 +76,23 @@ _POSITIVE = click.IntRange(min=1)
 @click.option(
     "--remove-down-nodes-after", type=DURATION, help="Remove workers that have been down for this long (default never)"
 )
+@option_group("Certificates and encryption")
 @click.option(
-    "--label", multiple=True, metavar="NAME=VALUE", help="Set an engine label on this node: engine.labels.NAME"
+    "--autolock", is_flag=True, help="Enable manager autolocking: starting a stopped manager requires an unlock key"
 )
+@click.option(
+    "--cert-expiry", type=DURATION, default="2160h", help="Validity period for node certificates (default 2160h)"
+)
+@click.option("--ca-cert", metavar="FILE", help="Certificate of an existing CA to use, with --ca-key or --external-ca")
+@click.option("--ca-key", metavar="FILE", help="Private key of that CA, which the managers store and sign with")
+@external_ca_option
+@option_group(OTHER_OPTIONS)
 @click.option("--if-needed", is_flag=True, help="Succeed if this node is already a manager")
+@click.option(
+    "--force-new-cluster",
+    is_flag=True,
+    help="Force create a new cluster from this manager's state, after losing the other managers",
+)
 @click.option("-q", "--quiet", is_flag=True, help="Print only the node ID, without a join token")
 @pass_settings
 def init(

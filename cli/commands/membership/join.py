@@ -39,7 +39,7 @@ TOKEN_BYTES_MAX = 4096
 
 
 @click.command(
-    cls=Command, help="Join a cluster as a worker or a manager, through the first of these managers that responds."
+    cls=Command, help="Join a cluster as a worker or a manager. The first of the given managers that responds is used."
 )
 @click.option("--token", default=None, metavar="TOKEN", help="Token for entry into the cluster; it determines the role")
 @click.option("--token-file", default=None, metavar="FILE|-", help="Read the token from a file, or standard input")

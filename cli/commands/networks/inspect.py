@@ -32,7 +32,7 @@ _LOOPBACK = "127.0.0.1"
 
 
 @click.command(
-    cls=Command, help="Display detailed information on one or more networks, with this node's containers on them."
+    cls=Command, help="Display detailed information on one or more networks. Includes this node's containers on them."
 )
 @object_format_option
 @click.option("-v", "--verbose", is_flag=True, help="Also show the network's services, with their tasks on all nodes")

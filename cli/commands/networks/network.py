@@ -48,10 +48,7 @@ _CHOICES = {
 _LAZY = {
     "connect": Lazy(".networks.connect:connect", "Connect a container on this node to a network."),
     "disconnect": Lazy(".networks.connect:disconnect", "Disconnect a container on this node from a network."),
-    "inspect": Lazy(
-        ".networks.inspect:inspect",
-        "Display detailed information on one or more networks, with this node's containers on them.",
-    ),
+    "inspect": Lazy(".networks.inspect:inspect", "Display detailed information on one or more networks."),
 }
 
 

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.stack_volumes import list_stack_volumes
-from pyswarm.cli.command_classes import Command
+from pyswarm.cli.command_classes import COMMON_OPTIONS, OTHER_OPTIONS, Command, option_group
 from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
 from pyswarm.cli.commands.following import run_and_follow
 from pyswarm.cli.commands.kept_warnings import kept_warnings, warn_after_failure
@@ -79,10 +79,18 @@ class _Result(Struct, frozen=True):
 
 @click.command(
     cls=Command,
-    help="Build and deploy the Compose project in this folder, and wait until it serves. "
-    "If a service fails, all services return to their previous version.",
+    help="Build and deploy the Compose project in this folder. Waits until it serves. If a service fails, all "
+    "services return to their previous version.",
 )
+@option_group(COMMON_OPTIONS)
+@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing")
+@yes_option
+@remove_orphans_option
+@click.option("--scale", multiple=True, metavar="SERVICE=NUM", help="Run NUM replicas, whatever the Compose file says")
+@click.option("--no-deps", is_flag=True, help="Do not deploy the services that the named ones depend on")
+@option_group("Project")
 @project_options
+@option_group("Images and tasks")
 @click.option("--build", is_flag=True, help="Build images even if their files are unchanged, for newer base images")
 @click.option("--no-build", is_flag=True, help="Keep the deployed images even if their files have changed")
 @click.option(
@@ -92,32 +100,29 @@ class _Result(Struct, frozen=True):
 )
 @click.option("--force-recreate", is_flag=True, help="Replace tasks even if their service is unchanged")
 @click.option("--no-recreate", is_flag=True, help="Leave deployed services as they are, except for their replicas")
+@option_group("Data")
+@click.option("--upload-data", is_flag=True, help="Copy local data directories into their new volumes, without asking")
+@click.option("--empty-data", is_flag=True, help="Start new volumes empty instead of copying local data directories")
+@click.option("--prefer-local", is_flag=True, help="Deploy your version of files that a program has changed too")
+@click.option("--prefer-cluster", is_flag=True, help="Keep a program's version of files that you have changed too")
+@discard_writes_option
 @click.option(
     "-V",
     "--renew-anon-volumes",
     is_flag=True,
     help="Replace tasks, and give them new anonymous volumes; the old volumes stay on their nodes",
 )
-@click.option("--scale", multiple=True, metavar="SERVICE=NUM", help="Run NUM replicas, whatever the Compose file says")
-@click.option("--no-deps", is_flag=True, help="Do not deploy the services that the named ones depend on")
-@remove_orphans_option
-@click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing")
-@yes_option
-@click.option("--upload-data", is_flag=True, help="Copy local data directories into their new volumes, without asking")
-@click.option("--empty-data", is_flag=True, help="Start new volumes empty instead of copying local data directories")
-@click.option("--prefer-local", is_flag=True, help="Deploy your version of files that a program has changed too")
-@click.option("--prefer-cluster", is_flag=True, help="Keep a program's version of files that you have changed too")
-@discard_writes_option
 @click.option("--take-over", is_flag=True, help="Replace another project's services even if that detaches their data")
-@click.option(
-    "-d", "--detach", is_flag=True, help="No effect: `up` never follows logs, and exits once the services are up"
-)
+@option_group(OTHER_OPTIONS)
 @click.option(
     "--wait/--no-wait", default=True, help="Wait until the services are up, and undo a failed deploy (default)"
 )
 @click.option("--wait-timeout", type=click.FloatRange(min=0), default=0, metavar="SECONDS", help="Fail after this time")
 @click.option("-q", "--quiet", "--quiet-build", "--quiet-pull", is_flag=True, help="Suppress progress output")
 @click.option("--format", "format_", type=click.Choice(["json"]), help="Print the plan and the result as JSON")
+@click.option(
+    "-d", "--detach", is_flag=True, help="No effect: `up` never follows logs, and exits once the services are up"
+)
 @other_compose_up_options
 @click.argument("services", metavar="[SERVICE...]", nargs=-1)
 @pass_settings

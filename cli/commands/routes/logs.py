@@ -34,8 +34,8 @@ from pyswarm.proto.v1.logs_pb2 import LogOptions
 @click.command(
     "logs",
     cls=Command,
-    help="Show the requests of all routes, or of a route (HOST/PATH), a host or a service. "
-    "Without `proxy update --access-log`, only requests that got no valid response are logged.",
+    help="Show the requests that the proxy has served. Name a route (HOST/PATH), a host or a service to see only its "
+    "requests. Without `proxy update --access-log`, only requests that got no valid response are logged.",
 )
 @click.option("-f", "--follow", is_flag=True, help="Follow log output")
 @click.option(

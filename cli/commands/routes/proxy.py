@@ -22,7 +22,7 @@ _LAZY = {
 proxy = CommandGroup("proxy", lazy=_LAZY, help="Manage the proxy that serves routes.")
 
 
-@proxy.command(help="Display the proxy's settings: as they were set, and with the defaults filled in.")
+@proxy.command(help="Display the proxy's settings. Shows them as they were set, and with the defaults filled in.")
 @object_format_option
 @click.option("--pretty", is_flag=True, help="Print the information in a human friendly format")
 @pass_settings
@@ -35,7 +35,9 @@ def inspect(settings: Settings, format_: str, pretty: bool) -> None:
         echo_objects([{"Name": PROXY_NAME, **specs, "Subnet": info.subnet}], format_)
 
 
-@proxy.command(help="Display the certificate of the local CA, which signs private names such as shop.test.")
+@proxy.command(
+    help="Display the certificate of the CA for private host names. This local CA signs names such as shop.test."
+)
 @pass_settings
 def ca(settings: Settings) -> None:
     if not (pem := run_query(_read_proxy(settings)).local_ca_pem):

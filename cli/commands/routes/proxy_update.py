@@ -7,7 +7,7 @@ import click
 
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.routes import RoutesClient
-from pyswarm.cli.command_classes import Command
+from pyswarm.cli.command_classes import OTHER_OPTIONS, Command, option_group
 from pyswarm.cli.commands.deployed_routes import wait_for_settings
 from pyswarm.cli.commands.following import continues_in_background, run_and_follow
 from pyswarm.cli.commands.services.image_pinning import pin_images
@@ -38,6 +38,7 @@ def _switch(flag: str, field: str, *, help: str) -> Callable[[Callable[..., Any]
 @click.command(
     cls=Command, help="Update the proxy's settings, also before the first route. An empty value restores the default."
 )
+@option_group("Proxy tasks")
 @click.option(
     "--replicas", type=COUNT, help="Number of proxies, at most one per node (0 restores the default, up to 3)"
 )
@@ -46,13 +47,26 @@ def _switch(flag: str, field: str, *, help: str) -> Callable[[Callable[..., Any]
 )
 @click.option("--image", metavar="IMAGE", help="HAProxy image; for a private one, run `pyswarm login --cluster` first")
 @click.option("--no-resolve-image", is_flag=True, help="Do not query the registry to resolve the image digest")
+@option_group("Traffic")
+@click.option("--http-port", type=_PORT, help="Published port for HTTP (default: 80)")
+@click.option("--https-port", type=_PORT, help="Published port for HTTPS (default: 443)")
+@_switch("--access-log", "has_access_log", help="Log every request, for `pyswarm route logs`")
 @_switch("--encrypted", "is_encrypted", help="Encrypt the traffic between the proxy and tasks on other nodes")
-@click.option("--acme-directory", metavar="URL", help="Directory of the ACME server (default: Let's Encrypt)")
+@click.option(
+    "--trusted-proxies",
+    "trusted",
+    multiple=True,
+    metavar="CIDR,...",
+    help="Addresses of the CDN or load balancer that may report the client's address; they replace the current ones",
+)
+@_switch("--proxy-protocol", "accepts_proxy_protocol", help="Require the PROXY protocol (v1 or v2) of trusted proxies")
+@option_group("Certificates")
 @click.option(
     "--acme-email",
     metavar="ADDRESS",
     help="Contact address for the CA; Let's Encrypt keeps none and sends no expiry mail",
 )
+@click.option("--acme-directory", metavar="URL", help="Directory of the ACME server (default: Let's Encrypt)")
 @click.option("--acme-ca", metavar="FILE", help="CA certificate (PEM) that verifies a private ACME server")
 @click.option(
     "--dns-provider", metavar="NAME", help="DNS provider for ACME's DNS challenge, such as cloudflare or route53"
@@ -70,17 +84,7 @@ def _switch(flag: str, field: str, *, help: str) -> Callable[[Callable[..., Any]
 @click.option(
     "--dns-wait", "dns_wait_seconds", type=DURATION, help="Time for a TXT record to reach the CA (default: 10s)"
 )
-@click.option(
-    "--trusted-proxies",
-    "trusted",
-    multiple=True,
-    metavar="CIDR,...",
-    help="Addresses of the CDN or load balancer that may report the client's address; they replace the current ones",
-)
-@_switch("--proxy-protocol", "accepts_proxy_protocol", help="Require the PROXY protocol (v1 or v2) of trusted proxies")
-@click.option("--http-port", type=_PORT, help="Published port for HTTP (default: 80)")
-@click.option("--https-port", type=_PORT, help="Published port for HTTPS (default: 443)")
-@_switch("--access-log", "has_access_log", help="Log every request, for `pyswarm route logs`")
+@option_group(OTHER_OPTIONS)
 @click.option("-d", "--detach", is_flag=True, help="Exit without waiting for the proxy to load the settings")
 @pass_settings
 def update(

@@ -36,9 +36,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.values.routes import ROUTE_PROTOCOLS
 
 _LAZY = {
-    "logs": Lazy(
-        ".routes.logs:logs", "Show the requests of all routes, or of a route (HOST/PATH), a host or a service."
-    ),
+    "logs": Lazy(".routes.logs:logs", "Show the requests that the proxy has served."),
 }
 
 

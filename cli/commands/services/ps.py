@@ -52,7 +52,7 @@ def ps(settings: Settings, /, names: Sequence[str], **options: Any) -> None:
     list_tasks(settings, find, **options)
 
 
-@click.command("ps", cls=Command, help="List tasks running on one or more nodes (default: the connected manager).")
+@click.command("ps", cls=Command, help="List the tasks on one or more nodes. The default is the connected manager.")
 @task_list_options
 @click.argument("names", metavar="[NODE...]", nargs=-1)
 @pass_settings

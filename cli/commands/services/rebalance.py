@@ -14,8 +14,8 @@ from pyswarm.cli.settings import Settings, pass_settings
 @click.command(
     cls=Command,
     help=(
-        "Spread the tasks of services (default: all) evenly over their nodes. As few tasks as possible are "
-        "moved, each after its replacement is running, within the service's --move-parallelism."
+        "Spread the tasks of services evenly over their nodes. The default is all services. As few tasks as possible "
+        "are moved, each after its replacement is running, within the service's --move-parallelism."
     ),
 )
 @click.option("--dry-run", is_flag=True, help="Only show which tasks would be moved where")

@@ -40,7 +40,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 
 @click.command(
     cls=Command,
-    help="Deploy or update a stack from Compose files or Kubernetes manifests, and wait for it to converge.",
+    help="Deploy or update a stack from Compose or Kubernetes files. Waits for it to converge.",
 )
 @input_options
 @secrets_option
@@ -78,7 +78,7 @@ def deploy(
     )
 
 
-@click.command(cls=Command, help="Output the final Compose file: merged, interpolated, or translated.")
+@click.command(cls=Command, help="Print the final Compose file: merged, interpolated or translated.")
 @input_options
 @click.option(
     "--skip-interpolation", is_flag=True, help="Skip interpolation and validation, and output only the merged file"

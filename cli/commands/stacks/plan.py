@@ -37,7 +37,8 @@ from pyswarm.proto.v1 import control_pb2 as pb
 @click.command(
     cls=Command,
     help=(
-        "Show what a deploy would create, update and stop, and where tasks would be placed, without changing anything."
+        "Show what a deploy would do, and change nothing. Lists what it would create, update and stop, and where "
+        "tasks would be placed."
     ),
 )
 @input_options
@@ -79,7 +80,7 @@ def plan(
         click.echo(plan_text(stack_plan))
 
 
-@click.command(cls=Command, help="Revert a stack to its state before the last deploy, and wait for it to converge.")
+@click.command(cls=Command, help="Revert a stack to its state before the last deploy. Waits for it to converge.")
 @click.option(
     "-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the stack's services to converge"
 )

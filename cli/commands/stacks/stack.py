@@ -17,7 +17,7 @@ from pyswarm.cli.commands.shared import (
     parse_filters,
     quiet_option,
 )
-from pyswarm.cli.lazy_group import Lazy
+from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_services
@@ -26,32 +26,25 @@ from pyswarm.proto.errors import NotFound, SwarmError
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")
 
-_DEPLOY = Lazy(
-    ".stacks.deploy:deploy",
-    "Deploy or update a stack from Compose files or Kubernetes manifests, and wait for it to converge.",
-)
+_DEPLOY = Lazy(".stacks.deploy:deploy", "Deploy or update a stack from Compose or Kubernetes files.")
 _REMOVE = Lazy(".stacks.remove:remove", "Remove one or more stacks.")
 _LAZY = {
-    "config": Lazy(
-        ".stacks.deploy:config",
-        "Output the final Compose file: merged, interpolated, or translated.",
-    ),
+    "config": Lazy(".stacks.deploy:config", "Print the final Compose file: merged, interpolated or translated."),
     "deploy": _DEPLOY,
-    "plan": Lazy(
-        ".stacks.plan:plan",
-        "Show what a deploy would create, update and stop, and where tasks would be placed, without changing anything.",
-    ),
-    "rollback": Lazy(
-        ".stacks.plan:rollback",
-        "Revert a stack to its state before the last deploy, and wait for it to converge.",
-    ),
+    "plan": Lazy(".stacks.plan:plan", "Show what a deploy would do, and change nothing."),
+    "rollback": Lazy(".stacks.plan:rollback", "Revert a stack to its state before the last deploy."),
     "up": _DEPLOY,
     "rm": _REMOVE,
     "down": _REMOVE,
 }
 
 
-stack = CommandGroup("stack", lazy=_LAZY, help="Manage stacks: services described in a Compose file.")
+stack = CommandGroup(
+    "stack",
+    lazy=_LAZY,
+    headings=[Heading("Commands", "deploy plan ls services ps config rollback rm", more="up down")],
+    help="Manage stacks: services described in a Compose file.",
+)
 
 
 @stack.command("ls", help="List stacks.")

@@ -13,8 +13,8 @@ from pyswarm.common.values.detach_keys import DetachKeys, parse_keys
 @click.command(
     cls=Command,
     help=(
-        "Attach local standard input, output, and error streams to a running task on any node. Exits with the task's "
-        "status, with 0 after the detach keys, or with 125 if the stream breaks."
+        "Attach standard input, output and error to a running task. The task may be on any node. Exits with the "
+        "task's status, with 0 after the detach keys, or with 125 if the stream breaks."
     ),
 )
 @container_option

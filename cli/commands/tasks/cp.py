@@ -13,8 +13,8 @@ from pyswarm.cli.settings import Settings, pass_settings
     "cp",
     cls=Command,
     help=(
-        "Copy files/folders between a running task on any node and the local filesystem. Use - to read or write a tar "
-        "archive on the standard streams. Exits with 125 if the stream breaks."
+        "Copy files between this machine and a task on any node. Use - to read or write a tar archive on the "
+        "standard streams. Exits with 125 if the stream breaks."
     ),
 )
 @container_option

@@ -49,7 +49,7 @@ def verify(settings: Settings, node: str, detach: bool, name: str) -> None:
 
 @click.command(
     cls=Command,
-    help="Update a volume's scheduled backups, or a cluster volume's options. Other settings are not changed.",
+    help="Set a volume's backup schedule, or a cluster volume's options. Other settings are not changed.",
 )
 @click.option("--backup", "target", metavar="TARGET|off", help="Backup target, or off for no scheduled backups")
 @click.option(

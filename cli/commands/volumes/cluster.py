@@ -29,8 +29,8 @@ def snapshot(settings: Settings, detach: bool, name: str, label: str) -> None:
 @click.command(
     cls=Command,
     help=(
-        "Continue a cluster volume from its standby after its node has failed. The writes that the standby lacks "
-        "are lost, and the old node must be off. The command states the loss and asks first."
+        "Switch a cluster volume to its standby after a node failure. The writes that the standby lacks are lost, "
+        "and the old node must be off. The command states the loss and asks first."
     ),
 )
 @yes_option

@@ -47,7 +47,7 @@ class _Located(NamedTuple):
         return KeptFilesRequest(id=files.id, stack=files.stack, service=files.service, node_id=self.node.id)
 
 
-kept = CommandGroup("kept", help="Manage the files that nodes keep after conflicts and from private copies.")
+kept = CommandGroup("kept", help="Manage files kept after conflicts and from private copies.")
 
 
 @kept.command("ls", help="List kept files. The filters are stack, service, node and reason.")
@@ -67,8 +67,8 @@ def list_kept(settings: Settings, filters: Sequence[str], format_: str, quiet: b
 
 @kept.command(
     "cp",
-    help="Copy kept files into a new or empty directory on this machine, by default kept-ID. "
-    "With - as the directory, write a tar archive to standard output.",
+    help="Copy kept files into a new or empty directory on this machine. The default is kept-ID. With - as the "
+    "directory, write a tar archive to standard output.",
 )
 @click.argument("id", metavar="ID")
 @click.argument("directory", default="")

@@ -43,9 +43,9 @@ PARALLEL_RESTORES: Final = 4
 @click.command(
     cls=Command,
     help=(
-        "Restore a volume from a backup, a snapshot or a retained copy. ID is an id or a label from "
-        "`volume history` (default: the latest backup). Volumes that tasks mount together are restored together, "
-        "from the same moment. The data that is replaced is kept until `volume discard`."
+        "Restore a volume from a backup, snapshot or retained copy. ID is an id or a label from `volume history` "
+        "(default: the latest backup). Volumes that tasks mount together are restored together, from the same "
+        "moment. The data that is replaced is kept until `volume discard`."
     ),
 )
 @click.option("--as", "new_name", metavar="NAME", help="Restore into a new volume, and leave this one as it is")

@@ -9,14 +9,8 @@ from pyswarm.cli.client.backup_targets import BackupTargetsClient, connect_backu
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import query_with, run_with
 from pyswarm.cli.command_classes import CommandGroup
-from pyswarm.cli.commands.shared import (
-    change_each,
-    echo_list,
-    echo_warnings,
-    format_option,
-    quiet_option,
-)
-from pyswarm.cli.lazy_group import Lazy
+from pyswarm.cli.commands.shared import change_each, echo_list, echo_warnings, format_option, quiet_option
+from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.volumes.backup_targets import TARGET_COLUMNS, no_backup_warnings, target_row
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -24,8 +18,7 @@ from pyswarm.proto.errors import FailedPrecondition
 
 _LAZY = {
     "browse": Lazy(
-        ".volumes.target_contents:browse",
-        "List the volumes in a backup target, a volume's backups, or the files in one.",
+        ".volumes.target_contents:browse", "List a target's volumes, a volume's backups, or a backup's files."
     ),
     "restore": Lazy(
         ".volumes.target_contents:restore", "Restore any volume in a backup target, also one that was removed."
@@ -34,7 +27,12 @@ _LAZY = {
 }
 
 
-target = CommandGroup("target", lazy=_LAZY, help="Manage backup targets.")
+target = CommandGroup(
+    "target",
+    lazy=_LAZY,
+    headings=[Heading("Commands", "create ls browse restore resume rm")],
+    help="Manage backup targets: the places that store backups.",
+)
 
 
 @target.command("ls", help="List backup targets.")
@@ -63,7 +61,7 @@ def remove(settings: Settings, names: Sequence[str]) -> None:
     change_each(connect_backup_targets(settings), names, BackupTargetsClient.remove)
 
 
-@target.command(help="Resume backups to a target that `pyswarm restore` has paused, and back up the cluster state now.")
+@target.command(help="Resume backups to a target that `pyswarm restore` has paused. Backs up the cluster state now.")
 @click.argument("name", metavar="TARGET")
 @pass_settings
 def resume(settings: Settings, name: str) -> None:

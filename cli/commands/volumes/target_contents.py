@@ -30,8 +30,8 @@ T = TypeVar("T")
 
 @click.command(
     cls=Command,
-    help="List the volumes in a backup target, a volume's backups, or the files in one. Removed volumes are listed "
-    "too. ID may be `latest`, and PATH starts at the volume's root. `:cluster` stands for the cluster's state.",
+    help="List a target's volumes, a volume's backups, or a backup's files. Removed volumes are listed too. ID may be "
+    "`latest`, and PATH starts at the volume's root. `:cluster` stands for the cluster's state.",
 )
 @format_option
 @quiet_option

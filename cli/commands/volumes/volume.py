@@ -21,7 +21,7 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
     run_for_each,
 )
-from pyswarm.cli.lazy_group import Lazy
+from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.volumes.local_volumes import VOLUME_COLUMNS
 from pyswarm.common.docker_api.volume_json import FILTERS
@@ -29,26 +29,30 @@ from pyswarm.common.docker_api.volume_json import FILTERS
 _LAZY = {
     "create": Lazy(".volumes.create:create", "Create a volume."),
     "snapshot": Lazy(".volumes.cluster:snapshot", "Take a snapshot of a cluster volume."),
-    "failover": Lazy(
-        ".volumes.cluster:failover", "Continue a cluster volume from its standby after its node has failed."
-    ),
+    "failover": Lazy(".volumes.cluster:failover", "Switch a cluster volume to its standby after a node failure."),
     "backup": Lazy(".volumes.backup:backup", "Back up a volume on any node."),
     "verify": Lazy(".volumes.backup:verify", "Check a volume's backups and standby."),
-    "update": Lazy(".volumes.backup:update", "Update a volume's scheduled backups, or a cluster volume's options."),
+    "update": Lazy(".volumes.backup:update", "Set a volume's backup schedule, or a cluster volume's options."),
     "forget": Lazy(".volumes.backup:forget", "Remove the managers' record of a volume's backups."),
     "history": Lazy(".volumes.history:history", "List a volume's snapshots, backups and retained copies."),
     "discard": Lazy(".volumes.history:discard", "Delete a snapshot or a retained copy."),
-    "restore": Lazy(".volumes.restore:restore", "Restore a volume from a backup, a snapshot or a retained copy."),
+    "restore": Lazy(".volumes.restore:restore", "Restore a volume from a backup, snapshot or retained copy."),
     "restore-file": Lazy(".volumes.target_contents:restore_file", "Copy one file from a backup to this machine."),
     "protect": Lazy(".volumes.target_contents:protect", "Protect a backup from expiry."),
     "unprotect": Lazy(".volumes.target_contents:unprotect", "Let a protected backup expire again."),
     "move": Lazy(".volumes.move:move", "Move a volume and its tasks to another node."),
     "cancel": Lazy(".volumes.move:cancel", "Cancel the operation in progress on a volume."),
-    "target": Lazy(".volumes.target:target", "Manage backup targets."),
-    "kept": Lazy(".volumes.kept:kept", "Manage the files that nodes keep after conflicts and from private copies."),
+    "target": Lazy(".volumes.target:target", "Manage backup targets: the places that store backups."),
+    "kept": Lazy(".volumes.kept:kept", "Manage files kept after conflicts and from private copies."),
     "rm": Lazy(".volumes.remove:remove", "Remove one or more volumes and their data."),
     "prune": Lazy(".volumes.remove:prune", "Remove unused anonymous volumes."),
 }
+_HEADINGS = (
+    Heading("Volumes", "ls inspect create update rm prune"),
+    Heading("Back up", "target backup history verify protect unprotect forget"),
+    Heading("Restore", "restore restore-file kept"),
+    Heading("Snapshots, moves and failover", "snapshot discard move failover cancel"),
+)
 
 
 cluster_option = click.option(
@@ -59,8 +63,9 @@ cluster_option = click.option(
 volume = CommandGroup(
     "volume",
     lazy=_LAZY,
-    help="Manage volumes. create, inspect, ls and rm act on this node's volumes and on cluster volumes, "
-    "prune only on this node's, and the other commands on those of any node.",
+    headings=_HEADINGS,
+    help="Manage volumes, their backups and their moves. `create`, `inspect`, `ls` and `rm` act on this node's "
+    "volumes and on cluster volumes, `prune` only on this node's, and the other commands on those of any node.",
 )
 
 

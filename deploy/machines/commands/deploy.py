@@ -4,13 +4,14 @@ import sys
 
 import click
 
+from pyswarm.cli.lazy_group import Heading, ListedGroup
 from pyswarm.deploy.machines.commands.modify import down, scale, upgrade
 from pyswarm.deploy.machines.commands.query import cost, execute, logs, ls, status
 from pyswarm.deploy.machines.commands.up import up
 from pyswarm.proto.errors import FailedPrecondition
 
 
-class _NotOnWindows(click.Group):
+class _NotOnWindows(ListedGroup):
     """A group that refuses to run on Windows, because its commands use flock and exec. `--help` still works."""
 
     def invoke(self, ctx: click.Context) -> object:
@@ -24,5 +25,6 @@ class _NotOnWindows(click.Group):
 deploy = _NotOnWindows(
     "deploy",
     commands=[up, status, scale, upgrade, logs, cost, down, ls, execute],
+    headings=[Heading("Commands", "up status ls exec logs scale upgrade cost down")],
     help="Create, scale, upgrade and delete a cluster on AWS, on Azure, over ssh or in a lab.",
 )

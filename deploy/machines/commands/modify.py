@@ -122,7 +122,7 @@ def upgrade(
 
 @click.command(
     cls=Command,
-    help="Delete the cluster and all resources created for it, and list any leftovers.",
+    help="Delete the cluster and all resources created for it. Lists any leftovers.",
     epilog=shared.example("down --name shop"),
 )
 @shared.name_option

@@ -122,7 +122,7 @@ def cost(name: str | None, managers: int | None, workers: int | None, format_: s
 @click.command(
     "exec",
     cls=Command,
-    help="Run a command as root on a reachable manager, with this terminal or standard input.",
+    help="Run a command as root on a reachable manager. It gets this terminal or standard input.",
     epilog=shared.example("exec pyswarm service ls"),
     context_settings={"allow_interspersed_args": False},
 )

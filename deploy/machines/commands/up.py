@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.command_classes import Command, all_of
+from pyswarm.cli.command_classes import OTHER_OPTIONS, Command, all_of, option_group
 from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.cloud_options import UNSUPPORTED_REMEDIES
 from pyswarm.deploy.machines.commands import shared
@@ -51,20 +51,20 @@ def _command(provider: str, spec: ProviderSpec) -> click.Command:
         _up(provider, spec, flags)
 
     options: list[shared.Decorator] = [
-        click.option("--name", default=_DEFAULT_NAME, metavar="NAME", help=f"Deployment name ({_DEFAULT_NAME}).")
+        option_group("Cluster"),
+        click.option("--name", default=_DEFAULT_NAME, metavar="NAME", help=f"Deployment name ({_DEFAULT_NAME})."),
     ]
     if not spec.has_named_machines:
-        options.append(
-            click.option(
-                "--managers", type=int, metavar="N", help=f"Number of managers: 1, 3, 5 or 7 ({_DEFAULT_MANAGERS})."
-            )
-        )
-        options.append(
-            click.option("--workers", type=int, metavar="N", help=f"Number of workers ({_DEFAULT_WORKERS}).")
-        )
+        for name, text in (
+            ("--managers", f"Number of managers: 1, 3, 5 or 7 ({_DEFAULT_MANAGERS})."),
+            ("--workers", f"Number of workers ({_DEFAULT_WORKERS})."),
+        ):
+            options.append(click.option(name, type=int, metavar="N", help=text))
     if spec.needs_package:
         options += [shared.package_option, shared.sha256_option]
-    options += [*map(_flag, spec.options), shared.dry_run_option, shared.yes_option, shared.timeout_option]
+    required_first = sorted(spec.options, key=lambda option: not option.is_required)
+    options += [option_group("Machines and network"), *map(_flag, required_first)]
+    options += [option_group(OTHER_OPTIONS), shared.dry_run_option, shared.yes_option, shared.timeout_option]
     supported = {option.name for option in spec.options}
     options += [_unsupported_flag(provider, option) for option in UNSUPPORTED_REMEDIES if option.name not in supported]
     text = f"{PROVIDERS[provider].help}. {_RESUME_HELP}"

@@ -141,7 +141,11 @@ async def _update_node(manager: Machine, node: JsonObject, **changes: object) ->
     )
 
 
-@click.command(cls=Command, help="Write the archive from `migrate finish` to standard output as a .tar.gz file.")
+@click.command(
+    cls=Command,
+    help="Decrypt the archive of Docker's swarm. Writes the archive from `migrate finish` to standard output as a "
+    ".tar.gz file.",
+)
 @click.option(
     "--key-file", type=click.Path(path_type=Path), metavar="FILE", help="File with the archive's key (default: prompt)"
 )

@@ -249,7 +249,7 @@ def test_inspect_shows_an_exited_container(pyswarm: Any, runtime: FakeRuntime, t
 
 def test_container_commands_also_work_at_the_top_level(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("ps", "-q") == pyswarm.ok("container", "ls", "-q")
-    assert "rmi" not in pyswarm.ok("--help")
+    assert "rmi" in pyswarm.ok("--help")
 
 
 def test_containers_are_stopped_concurrently(pyswarm: Any, runtime: FakeRuntime) -> None:
