@@ -1,4 +1,4 @@
-"""Generate the references of commands, stack files, Kubernetes fields and alerts from the code: `make docs`.
+"""Generate the references of commands, stack files, Kubernetes fields, alerts and metrics from the code: `make docs`.
 
 A test compares the committed pages with this output, so that they list every command, flag and key.
 """
@@ -18,6 +18,7 @@ from pyswarm.cli.kubernetes.fields import Fields
 from pyswarm.cli.kubernetes.kinds import KINDS
 from pyswarm.cli.lazy_group import ListedGroup
 from pyswarm.cli.main import cli
+from pyswarm.cli.metrics.catalog import METRICS, PREFIX
 from pyswarm.common.alerts import catalogue
 from pyswarm.common.values.routes import EXPIRING_DAYS
 
@@ -31,6 +32,7 @@ def pages() -> Mapping[str, str]:
         "stack-files.md": stack_files(),
         "kubernetes.md": kubernetes(),
         "alerts.md": alerts(),
+        "metrics.md": metrics(),
     }
 
 
@@ -45,6 +47,8 @@ _COMMANDS = """# Commands
 `pyswarm --host HOST COMMAND`, or `PYSWARM_HOST`, connects to another manager. Commands that act on a
 node's containers, images, volumes or daemons must run on that node, except that `exec`, `attach`, `cp`, `top`
 and `logs` also [reach tasks on other nodes](../guides/exec.md).
+
+`pyswarm deploy` has [its own guide](../guides/deploying.md).
 
 The exit status is 0 on success, 1 on failure, 125 for a usage error and 130 after Ctrl-C. `exec` exits with the
 program's status.
@@ -361,6 +365,23 @@ def _with_placeholders(text: str) -> str:
 def _short_duration(seconds: int) -> str:
     units = ((86400, "d"), (3600, "h"), (60, "m"))
     return next((f"{seconds // size}{unit}" for size, unit in units if seconds and not seconds % size), f"{seconds}s")
+
+
+# --- metrics
+
+_METRICS = f"""# Metrics
+
+[`pyswarm metrics`](../guides/metrics.md) exports these. All names start with `{PREFIX}`.
+The `task_` metrics need `--per-task`; a global service's `slot` is the node's ID.
+
+| name | type | labels | meaning |
+|---|---|---|---|
+"""
+
+
+def metrics() -> str:
+    rows = (f"| `{name}` | {each.type} | {', '.join(each.labels)} | {each.help} |\n" for name, each in METRICS.items())
+    return _METRICS + "".join(rows)
 
 
 if __name__ == "__main__":

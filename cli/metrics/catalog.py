@@ -1,4 +1,4 @@
-"""Every metric's name, type, labels and help text (pure). A test compares docs/guides/metrics.md with this table."""
+"""Every metric's name, type, labels and help text (pure). docs/reference/metrics.md is generated from this table."""
 
 from collections.abc import Mapping
 from typing import Final, Literal, NamedTuple

@@ -161,7 +161,7 @@ def test_any_address_is_parsed_or_refused():
             assert parse_listen_address(str(address)) == address
 
 
-def test_the_guide_lists_every_metric():
-    guide = (ROOT / "docs/guides/metrics.md").read_text().splitlines()
+def test_the_reference_lists_every_metric():
+    page = (ROOT / "docs/reference/metrics.md").read_text().splitlines()
     rows = [f"| `{name}` | {each.type} | {', '.join(each.labels)} | {each.help} |" for name, each in METRICS.items()]
-    assert [line for line in guide if re.match(r"\| `\w+` \| (gauge|counter|histogram) ", line)] == rows
+    assert [line for line in page if re.match(r"\| `\w+` \| (gauge|counter|histogram) ", line)] == rows
