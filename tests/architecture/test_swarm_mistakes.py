@@ -6,16 +6,16 @@ import re
 import pytest
 from lib.source import ROOT, tree_of
 
-COUNTS = {"swarm-pitfalls.md": 59, "networking.md": 42}
+COUNTS = {"Invariants": 59, "Networking bugs": 42}
 ROWS = {
-    (page, int(number)): tests
-    for page in COUNTS
-    for number, tests in re.findall(r"^\| (\d+) \| .* \| (.*) \|$", (ROOT / "docs/reference" / page).read_text(), re.M)
+    (section.partition("\n")[0], int(number)): tests
+    for section in (ROOT / "tests/swarm-pitfalls.md").read_text().split("\n## ")
+    for number, tests in re.findall(r"^\| (\d+) \| .* \| (.*) \|$", section, re.M)
 }
 
 
 def test_every_mistake_has_a_row() -> None:
-    assert list(ROWS) == [(page, number) for page, count in COUNTS.items() for number in range(1, count + 1)]
+    assert list(ROWS) == [(section, number) for section, count in COUNTS.items() for number in range(1, count + 1)]
 
 
 @pytest.mark.parametrize("row", ROWS, ids=str)
