@@ -20,29 +20,30 @@ import time
 from collections.abc import Awaitable, Iterator
 from pathlib import Path
 
-from pyswarm.worker.agent.usage.task_sampler import TaskSampler
-
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
+from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.entropy import SeededEntropy
 from lib.images.busybox import make_rootfs
 from lib.runtime_host import RuntimeHost, runtime_host
 from lib.scale.sessions import leader_of
 from lib.scale.usage import sample_of
 
+from pyswarm.common.clock import SystemClock
 from pyswarm.common.heartbeat_timing import period_seconds
 from pyswarm.common.usage_rows import sample_period_seconds
 from pyswarm.manager.api.access.rights import UNRESTRICTED
-from pyswarm.manager.features.usage.collector import UsageCollector, run_sliced
+from pyswarm.manager.features.usage.collector import UsageCollector
 from pyswarm.manager.features.usage.history import STEP_SECONDS
 from pyswarm.manager.features.usage.query import UsageQuery
 from pyswarm.manager.store.gc_tuning import set_up_collector
+from pyswarm.manager.time_slices import run_sliced
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.v1 import dispatcher_pb2, usage_pb2
 from pyswarm.worker.agent.usage.sampler import FIRST_SAMPLE_SECONDS, UsageSampler
+from pyswarm.worker.agent.usage.task_sampler import TaskSampler
 from pyswarm.worker.runtime.client import RuntimeClient
 
 TASKS_PER_NODE, TASKS_PER_SERVICE = 30, 75
@@ -68,7 +69,7 @@ def _objects(node_count: int) -> Iterator[Object]:
 async def _measure_leader(nodes: int) -> dict[str, float]:
     heartbeat_seconds, clock, rng = (
         period_seconds(ClusterSpec().heartbeat_period_seconds, nodes),
-        FakeClock(),
+        SystemClock(),
         random.Random(1),
     )
     period = sample_period_seconds(heartbeat_seconds)
@@ -86,10 +87,10 @@ async def _measure_leader(nodes: int) -> dict[str, float]:
         summing, summing_slice = await _cost(collector.summary())
         summary = await collector.summary()
         assert sum(len(service.sampled) for service in summary.services.values()) == nodes * TASKS_PER_NODE
-        recording, recording_slice = await _cost(run_sliced(collector.history.record(snapshot, summary)))
+        recording, recording_slice = await _cost(run_sliced(collector.history.record(snapshot, summary), clock))
         top = usage_pb2.GetUsageRequest(with_tasks=True, order=usage_pb2.USAGE_ORDER_CPU, limit=20)
         query = UsageQuery(top, UNRESTRICTED, snapshot=snapshot, summary=summary, oom_kills={})
-        answering, answering_slice = await _cost(run_sliced(query.answer()))
+        answering, answering_slice = await _cost(run_sliced(query.answer(), clock))
         return {
             "nodes": nodes,
             "tasks": nodes * TASKS_PER_NODE,
