@@ -2,6 +2,8 @@
 
 A backup is made in two steps: `save_draft` writes a snapshot tagged `incomplete`, and `complete` retags it once the
 caller knows that it is whole and consistent. A crash in between leaves a draft, which `forget` later removes.
+Tagging it complete from the start would save a process, but a read error and then a crash would list a partial backup.
+The passwords are random and need no stretching, but restic cannot lower scrypt's cost of a second for each backup.
 A backup is protected from expiry by a marker: a snapshot of its own, with the tag `protects=ID`.
 Without pyswarm, the latest backup of the repository PATH is restored by:
 

@@ -2,6 +2,7 @@
 
 `pyswarm up` puts it into the image that carries the files. A node compares it with the last one that it has merged into
 the folder's volume (agent_runtime/volume/merge).
+The author's id is not in it, or a deploy from another account would restart the services and change all owners.
 """
 
 import stat

@@ -37,7 +37,7 @@ class SpecField(NamedTuple):
     """The field of `ContainerConfig`, or of its mounts, that carries the setting and that an older runtime ignores."""
     guarded: bool = True
     """For fields added in format 3 or later: whether to refuse an update from an older client that would drop the field
-    (common/specs/newer_fields.py).
+    (common/specs/newer_fields.py). Released managers accept the removal of some fields, and programs may rely on that.
     """
     label: str = ""
     """The field's name in that error message, if it differs from the Python name."""

@@ -2,6 +2,9 @@
 
 Providers put credentials into URLs, exceptions and debugging output. Their output is therefore discarded, and a
 failure is described only by its type and HTTP status.
+
+Only the name servers show whether a record was written: the RFC 2136 provider reports success for a refused update.
+Only one job at a time may change records, because providers such as Route 53 and Azure rewrite all values of a name.
 """
 
 import base64

@@ -3,6 +3,10 @@
 A hash blocks one of HAProxy's threads, and every site waits for it. Credentials that were right are therefore cached.
 All others must pass three limits before they are hashed: on the client's failures, on the time spent for the route's
 secret, and on the time spent for all secrets.
+
+`Authorization` is removed, because Grafana and others try it against their own users, and services can share a secret.
+The hashes are in haproxy.cfg, which is then a secret. A second file would change the container's command, and a task
+with the old command could not load the new rules while it is being replaced.
 """
 
 from collections.abc import Mapping

@@ -2,6 +2,8 @@
 
 HAProxy counts in a stick table with an entry for each route. The entry's array of general purpose counters holds the
 buckets of a latency histogram, and then the numbers of 4xx and 5xx responses.
+HAProxy 2.6 can only increment these, so the histogram has no sum. HAProxy's own statistics are for each backend, which
+routes share, and parsing an access log would cost Python time for each request.
 """
 
 import json
