@@ -138,12 +138,12 @@ def clone_tree(path: Path, *, recursive: bool = True) -> int:
     return syscall("open_tree", n.AT_FDCWD, os.fsencode(path), flags)
 
 
-def clone_beneath(directory: str, path: str, *, recursive: bool = True) -> int:
+def clone_beneath(directory: str, path: str) -> int:
     """Return `clone_tree` of a path in a directory. Raises OSError (EXDEV if a symlink leads outside it)."""
     with closing_descriptor(os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root:
         target = openat2(root, path, os.O_PATH | os.O_CLOEXEC, resolve=n.RESOLVE_BENEATH | n.RESOLVE_NO_MAGICLINKS)
     with closing_descriptor(target):
-        flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH | (n.AT_RECURSIVE if recursive else 0)
+        flags = n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC | n.AT_EMPTY_PATH | n.AT_RECURSIVE
         return syscall("open_tree", target, b"", flags)
 
 

@@ -86,8 +86,8 @@ def interaction_of(*, yes: bool = False, timeout: float = Interaction.timeout_se
     return Interaction(echo_progress, confirm, timeout)
 
 
-def open_deployment(name: str | None, *, timeout: float = Interaction.timeout_seconds) -> Deployment:
-    return Deployment(records.existing(name), interaction_of(timeout=timeout))
+def open_deployment(name: str | None) -> Deployment:
+    return Deployment(records.existing(name), interaction_of())
 
 
 def artefact_from_flags(package: str | None, sha256: str) -> Artefact | None:

@@ -77,7 +77,7 @@ def checked_output(result: CommandResult, failure: str, *, remedy: str = RETRY_R
     return result.output
 
 
-def run_parallel(items: Sequence[T], function: Callable[[T], R], *, at_once: int = _MAX_PARALLEL) -> list[R]:
+def run_parallel(items: Sequence[T], function: Callable[[T], R]) -> list[R]:
     """Call `function` on all items in parallel. Raise all failures together, so the user can fix them at once."""
 
     def result_or_error(item: T) -> R | SwarmError:
@@ -86,7 +86,7 @@ def run_parallel(items: Sequence[T], function: Callable[[T], R], *, at_once: int
         except SwarmError as error:
             return error
 
-    pool = ThreadPoolExecutor(at_once)
+    pool = ThreadPoolExecutor(_MAX_PARALLEL)
     try:
         outcomes = list(pool.map(result_or_error, items))
     finally:

@@ -114,21 +114,12 @@ def link_up(index: int) -> Request:
     return _NEWLINK, 0, _link(index=index, up=True)
 
 
-def set_link(
-    name: str,
-    *,
-    up: bool = False,
-    mtu: int = 0,
-    alias: str = "",
-    namespace: int | None = None,
-    group: int = 0,
-    master: int = 0,
-) -> Request:
+def set_link(name: str, *, up: bool = False, mtu: int = 0, alias: str = "", group: int = 0, master: int = 0) -> Request:
     """Change the given attributes of a link; the others are unchanged."""
     numbers = ((_MTU, mtu), (_GROUP, group), (_MASTER, master))
     settings = b"".join(wire.number(kind, value) for kind, value in numbers if value)
     alias_attribute = attribute(_ALIAS, alias.encode()) if alias else b""
-    return _NEWLINK, 0, _link(name, up=up) + settings + alias_attribute + _in_namespace(namespace)
+    return _NEWLINK, 0, _link(name, up=up) + settings + alias_attribute
 
 
 def set_hardware_address(name: str, address: str) -> Request:
