@@ -113,7 +113,7 @@ class Auditor:
         if call is not None and changes:
             self.on_operation_refused(describe_write(snapshot, changes, _write_action(call.method)), error)
         elif call is not None and call.method == _WRITE_STREAM:
-            self.on_operation_refused(_describe_request(snapshot, call.method, call.request), error)
+            self.on_operation_refused(describe_request(snapshot, call.method, call.request), error)
 
     def on_operation_refused(self, operation: Operation, error: SwarmError) -> None:
         if (call := current_call.get()) is not None:
@@ -127,7 +127,7 @@ class Auditor:
             return
         caller, operation = caller or Caller(), Operation(action_of(method))
         if caller.user_id or caller.node_id or caller.is_local:
-            operation = _describe_request(snapshot, method, call.request if call and request is None else request)
+            operation = describe_request(snapshot, method, call.request if call and request is None else request)
         elif call is not None and (user_id := _holder_of(snapshot, call.key_id)):
             caller = Caller(peer=_anonymous_source(snapshot, caller), user_id=user_id, key_id=call.key_id)
             operation = Operation(operation.action, _name_of_user(snapshot, user_id), user_id)
@@ -179,10 +179,6 @@ class Auditor:
         is_root = caller.role is Role.MANAGER and rule_of(method).local
         name = ROOT if is_root else f"node:{name_of_node(snapshot, caller.node_id)}"
         return Actor(name, _address(caller.peer), node_id=caller.node_id)
-
-
-def _describe_request(snapshot: Snapshot, method: str, request: object) -> Operation:
-    return describe_request(snapshot, method, request)
 
 
 def _holder_of(snapshot: Snapshot, key_id: str) -> str:

@@ -13,11 +13,9 @@ from msgspec.structs import replace
 from pyswarm.common.values.network_address import is_remote_host_address
 from pyswarm.manager.core.dispatcher.networks.data_paths import printable_line
 from pyswarm.manager.core.dispatcher.networks.mesh import is_entry
-from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.placement import is_drained, is_lost
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import FloatingAssignment, FloatingStatus
-from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.states import Availability
 
 PEERS_MAX: Final = 8
 """The holder sends each advertisement to every peer, and each peer needs a priority of its own."""
@@ -39,13 +37,13 @@ def floating_assignments(snapshot: Snapshot) -> dict[str, FloatingAssignment]:
         for node in entries
         if (status := node.floating) is not None and status.address == address and status.lan_address
     ]
-    candidates.sort(key=lambda pair: (is_lost(pair[0]), not pair[1].is_holder, _is_drained(pair[0]), pair[0].number))
+    candidates.sort(key=lambda pair: (is_lost(pair[0]), not pair[1].is_holder, is_drained(pair[0]), pair[0].number))
     chosen = sorted(candidates[:PEERS_MAX], key=lambda pair: pair[0].number)
     peers = tuple(dict.fromkeys(status.lan_address for _, status in chosen))
     # Unicast keeps clusters on one LAN apart even if their router ids collide.
     inquiry = FloatingAssignment(address=address, router_id=1 + zlib.crc32(f"{cluster.id}/{address}".encode()) % 255)
     return dict.fromkeys((node.id for node in entries), inquiry) | {
-        node.id: replace(inquiry, peers=peers, own_peer=status.lan_address, is_drained=_is_drained(node))
+        node.id: replace(inquiry, peers=peers, own_peer=status.lan_address, is_drained=is_drained(node))
         for node, status in chosen
     }
 
@@ -67,10 +65,6 @@ def _are_interfaces(texts: tuple[str, ...]) -> bool:
         return len(texts) <= _INTERFACES_MAX and all(str(IPv4Interface(text)) == text for text in texts)
     except ValueError:
         return False
-
-
-def _is_drained(node: Node) -> bool:
-    return node.spec.availability is Availability.DRAIN
 
 
 def _ipv4_or_empty(text: str) -> str:
