@@ -36,16 +36,6 @@ class UserIdentity(Struct, frozen=True):
     cluster_id: str
 
 
-def subject(identity: NodeIdentity) -> x509.Name:
-    return x509.Name(
-        [
-            x509.NameAttribute(NameOID.ORGANIZATION_NAME, identity.cluster_id),
-            x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, OU_OF_ROLE[identity.role]),
-            x509.NameAttribute(NameOID.COMMON_NAME, identity.node_id),
-        ]
-    )
-
-
 def key_id_of(public_key: CertificatePublicKeyTypes) -> str:
     """Return the id of a user's key: 128 bits of its SHA-256, in the form of other ids."""
     digest = hashlib.sha256(public_key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).digest()

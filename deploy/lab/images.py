@@ -61,10 +61,6 @@ class Image:
     def digest(self) -> str:
         return _digest(self.manifest)
 
-    @property
-    def diff_ids(self) -> list[str]:
-        return list(json.loads(self.config)["rootfs"]["diff_ids"])
-
 
 def busybox_files() -> dict[str, bytes | str]:
     """Return busybox and a link to it for each of its applets. Raises RuntimeError naming the package."""

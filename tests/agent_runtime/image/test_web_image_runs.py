@@ -1,6 +1,7 @@
 """The lab's web image in a pyswarm container: it serves, logs that, and stops promptly on request."""
 
 import asyncio
+import json
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -20,7 +21,7 @@ async def web_host(tmp_path: Path) -> AsyncIterator[RuntimeHost]:
     made = lab_images.web_image("1.2-rc")
     blob, layers = tmp_path / "blob", LayerStore(tmp_path / "layers")
     blob.write_bytes(made.layer)
-    (diff_id,) = made.diff_ids
+    (diff_id,) = json.loads(made.config)["rootfs"]["diff_ids"]
     layers.unpack(blob, diff_id, diff_id)
     async with runtime_host(layers.path(diff_id)) as running:
         yield running

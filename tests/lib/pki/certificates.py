@@ -11,7 +11,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from pyswarm.common.pki.identity import NodeIdentity, subject
+from pyswarm.common.pki.identity import NodeIdentity
+from pyswarm.common.pki.roles import OU_OF_ROLE
 from pyswarm.proto.model.states import Role
 
 DAY = datetime.timedelta(days=1)
@@ -45,7 +46,7 @@ class CertificateMaker:
         The certificate is valid for a day before and after `days_ago`.
         """
         key = ec.generate_private_key(ec.SECP256R1())
-        name = subject(NodeIdentity(node_id, role, cluster_id or self.cluster_id))
+        name = _subject(NodeIdentity(node_id, role, cluster_id or self.cluster_id))
         names: list[x509.GeneralName] = [x509.DNSName(node_id), x509.DNSName("swarm-manager")]
         names += [x509.IPAddress(ipaddress.ip_address(address)) for address in addresses]
         certificate = (
@@ -85,3 +86,13 @@ def insecure_client_context() -> ssl.SSLContext:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context
+
+
+def _subject(identity: NodeIdentity) -> x509.Name:
+    return x509.Name(
+        [
+            x509.NameAttribute(NameOID.ORGANIZATION_NAME, identity.cluster_id),
+            x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, OU_OF_ROLE[identity.role]),
+            x509.NameAttribute(NameOID.COMMON_NAME, identity.node_id),
+        ]
+    )
