@@ -5,28 +5,31 @@ docs/decisions/212-restart-defaults.md gives the reasons for the default restart
 
 from msgspec.structs import replace
 
+from pyswarm.cli.compose.containers.companions import map_container_tables
 from pyswarm.cli.compose.containers.variables import ReadText
 from pyswarm.cli.compose.deploy import has_restart_setting
-from pyswarm.cli.compose.document import failure
+from pyswarm.cli.compose.document import Node, Sequence, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.parse import StackFile, parse_tree
-from pyswarm.cli.compose.project.file_owners import with_file_owners
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.service_keys import as_stack_tree
 from pyswarm.cli.compose.reader import Section
-from pyswarm.cli.compose.trees import services_of
+from pyswarm.cli.compose.secrets_configs import mode_of
+from pyswarm.cli.compose.trees import services_of, text_node, with_entries
 from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, stack_service_name
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.spec import ServiceSpec, containers_of
 from pyswarm.proto.model.states import FailureAction, PublishMode, RestartCondition, StartCondition, UpdateOrder
 
+_READABLE_BY_ALL = 0o004
+
 
 def stack_of_project(project: Project, read_text: ReadText) -> StackFile:
     """Return the project's stack. Its warnings include the project's. Raises InvalidStackFile."""
     _check_services(project)
     warnings = Warnings()
-    tree = as_stack_tree(with_file_owners(project.tree, warnings), warnings)
+    tree = as_stack_tree(_with_file_owners(project.tree, warnings), warnings)
     stack = parse_tree(
         tree,
         stack=project.name,
@@ -88,3 +91,37 @@ def _can_overlap(spec: ServiceSpec) -> bool:
         or any(network.network_name == HOST for network in task.networks)
         or any(c.confinement and (c.confinement.devices or c.confinement.device_requests) for c in containers_of(task))
     )
+
+
+def _with_file_owners(tree: Table, warnings: Warnings) -> Table:
+    """Give secrets and configs with a restrictive `mode` to the container's user, who must read them.
+
+    A file with a `uid` or a `gid` stays as it is. Raises InvalidStackFile.
+    """
+
+    def owned(container: Section, kind: str, node: Node) -> Node:
+        if not isinstance(node, Table) or not node.entries.keys().isdisjoint(("uid", "gid")):
+            return node
+        if mode_of(Section(node, container.name(kind)), _READABLE_BY_ALL, is_text_octal=True) & _READABLE_BY_ALL:
+            return node
+        uid, _, gid = container.text("user").partition(":")
+        if not uid.isdecimal():
+            advice = (
+                f"the file belongs to root, so user {uid} cannot read it with this mode: set uid to that user's number"
+            )
+            warnings.add(node.location, f"{container.name(kind)}:", advice)
+            return node
+        owner = {"uid": uid, "gid": gid} if gid.isdecimal() else {"uid": uid}
+        return with_entries(node, {key: text_node(value, node.location) for key, value in owner.items()})
+
+    def rewrite(container: Section) -> Table:
+        if container.text("user").partition(":")[0] in ("", "root", "0"):
+            return container.table
+        uses = {
+            kind: Sequence(tuple(owned(container, kind, node) for node in container.items(kind)), listed.location)
+            for kind in ("secrets", "configs")
+            if (listed := container.get(kind)) is not None
+        }
+        return with_entries(container.table, uses)
+
+    return map_container_tables(tree, rewrite)

@@ -2,8 +2,8 @@
 
 A member campaigns when its election timeout expires. It does so much sooner once the stream to the leader has ended,
 which happens immediately when the leader's process dies on a running machine. A live leader is heard again before that
-shorter timeout expires. A member campaigns later than usual after terms were lost to timeouts (backoff.py), and while
-the leader is only stalled, which is detected by the TCP acknowledgements that the leader's kernel still sends.
+shorter timeout expires. A member campaigns later than usual after terms were lost to timeouts, and while the leader is
+only stalled, which is detected by the TCP acknowledgements that the leader's kernel still sends.
 
 This adds three rules that the core lacks. Pre-vote: a member campaigns only after a majority has agreed to vote for it,
 so a partitioned member does not depose the leader when it returns. Leader stickiness: a member that heard a leader
@@ -13,7 +13,6 @@ within the minimum election timeout does not help to depose it. Each vote counts
 from collections.abc import Callable
 from typing import Final
 
-from pyswarm.manager.raft.guard.backoff import ElectionBackoff
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
 
 Uniform = Callable[[float, float], float]
@@ -26,6 +25,12 @@ PROBE_HEARTBEATS: Final = 1.5
 
 STALL_GRACE_SECONDS: Final = 4.0
 """For this long after a peer's last message, its kernel's TCP acknowledgements count as signs of life."""
+
+GROWTH_SECONDS_MAX: Final = 6.0
+"""The maximum growth of the election timeout's upper bound."""
+
+HALF_LIFE_SECONDS: Final = 30.0
+STALL_FACTOR_MAX: Final = 2.0
 
 
 class Elections:
@@ -204,3 +209,32 @@ class Elections:
             return False
         self._voters.add(voter)
         return True
+
+
+class ElectionBackoff:
+    """Lengthens the election timeout after stalls, and after the terms that `Elections` counts as lost.
+
+    An election adds load: a new leader rebuilds its state, and all agents reconnect. With a fixed timeout, that load
+    deposes the next leader too, and an election that takes longer than the timeout never ends.
+    """
+
+    def __init__(self, election_seconds: tuple[float, float], now: float) -> None:
+        self._low, high = election_seconds
+        self._factor_max = 1 + GROWTH_SECONDS_MAX / high
+        self._decayed_at = now
+        self.factor = 1.0
+        """The multiplier of both ends of the configured range."""
+
+    def term_lost(self, now: float) -> None:
+        self.decay(now)
+        self.factor = min(self.factor * 2, self._factor_max)
+
+    def stalled(self, seconds: float, now: float) -> None:
+        """This member was stalled. The others probably have a similar load, so allow them a similar delay."""
+        self.decay(now)
+        self.factor = max(self.factor, min(1 + seconds / self._low, STALL_FACTOR_MAX, self._factor_max))
+
+    def decay(self, now: float) -> None:
+        if self.factor > 1.0:
+            self.factor = max(1.0, self.factor * 0.5 ** ((now - self._decayed_at) / HALF_LIFE_SECONDS))
+        self._decayed_at = now

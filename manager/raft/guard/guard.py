@@ -7,7 +7,7 @@ time and durability notifications. The parts:
     terms.py               which senders are accepted; handling of older and newer terms
     follower.py            a leader's appends and heartbeats (appends.py: the consistency check)
     snapshot_traffic.py    sending and receiving snapshots (install.py: chunks and streams)
-    election_handler.py    pre-vote, votes, leadership transfer (elections.py: timers, vote counting; backoff.py)
+    election_handler.py    pre-vote, votes, leadership transfer (elections.py: timers, vote counting, backoff)
     leader.py              replication to followers (progress.py: per-follower progress)
     gate.py                holds messages until the journal is durable
     context.py             shared state; which peers the core may send to

@@ -7,11 +7,13 @@ Those counters are described in proc_stat(5) and the kernel's psi.rst.
 import asyncio
 import errno
 import os
-from collections.abc import Awaitable, Callable, Collection, Sequence
+import resource
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+from pyswarm.common.daemon.supervisor_client import request_supervisor
 from pyswarm.common.dedicated_thread import run_in_dedicated_thread
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.resource_probes import PROC, sample_memory
@@ -19,7 +21,7 @@ from pyswarm.common.usage_rows import TaskRow, pack_sample, sample_period_second
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1 import usage_pb2
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet
-from pyswarm.worker.agent.usage.daemons import sample_daemons
+from pyswarm.proto.v1.usage_pb2 import DaemonUsage
 from pyswarm.worker.agent.usage.rates import (
     Reading,
     cpu_cores,
@@ -34,6 +36,8 @@ FIRST_SAMPLE_SECONDS: Final = 1.0
 """The interval between the first two readings after the agent starts."""
 
 DISK_WAIT_SECONDS: Final = 1.0
+
+STATUS_SECONDS: Final = 2.0
 
 
 class UsageSampler:
@@ -183,3 +187,31 @@ def read_disk(directory: Path) -> usage_pb2.DiskSpace:
     return usage_pb2.DiskSpace(
         used_bytes=used_blocks * stats.f_frsize, total_bytes=(used_blocks + stats.f_bavail) * stats.f_frsize
     )
+
+
+async def sample_daemons(supervisor_socket: Path) -> list[DaemonUsage]:
+    """Read the memory and open files of this node's daemons from /proc. pyswarmd says which processes they are.
+
+    Raises OSError, ValueError if pyswarmd's reply is not JSON, and RuntimeError if no thread can be started.
+    """
+    status = await request_supervisor(supervisor_socket, {"op": "status"}, seconds=STATUS_SECONDS)
+    # In a thread, because a daemon that leaks files may have hundreds of thousands to list.
+    return await run_in_dedicated_thread(partial(_read_daemons, status or {}), name="daemon-usage")
+
+
+def _read_daemons(status: Mapping[str, Any]) -> list[DaemonUsage]:
+    pids = {daemon["name"]: daemon["pid"] for daemon in status.get("daemons", ())} | status.get("other_pids", {})
+    return [usage for name, pid in pids.items() if pid and (usage := _read_daemon(name, pid)) is not None]
+
+
+def _read_daemon(name: str, pid: int) -> DaemonUsage | None:
+    """Return None if the process has exited."""
+    try:
+        lines = Path(f"/proc/{pid}/status").read_bytes().splitlines()
+        open_files = len(os.listdir(f"/proc/{pid}/fd"))
+        limit, _ = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    except (FileNotFoundError, ProcessLookupError):
+        return None
+    # Leaked memory is never touched again, so it is the first to be swapped out.
+    kilobytes = sum(int(line.split()[1]) for line in lines if line.startswith((b"RssAnon:", b"VmSwap:")))
+    return DaemonUsage(name=name, pid=pid, memory_bytes=kilobytes * 1024, open_files=open_files, open_files_limit=limit)

@@ -5,8 +5,7 @@ import json
 import sys
 from pathlib import Path
 
-from pyswarm.worker.agent.usage.daemons import sample_daemons
-from pyswarm.worker.agent.usage.sampler import UsageSampler
+from pyswarm.worker.agent.usage.sampler import UsageSampler, sample_daemons
 
 LEAKY = """
 import os, resource, sys
