@@ -18,7 +18,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.node.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity
 from pyswarm.common.node.resource_pressure import DiskSample, disk_conditions
 from pyswarm.common.node_config.schema import NodeSettings
-from pyswarm.common.values.human import binary_size
+from pyswarm.common.values.units import format_bytes
 from pyswarm.proto.errors import PermissionDenied, Reason, ResourceExhausted
 from pyswarm.proto.model.conditions import DISK_FULL, INODES_EXHAUSTED, NodeCondition
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -85,7 +85,7 @@ def out_of_memory_remedy(limit_bytes: int, node_memory_bytes: int) -> str:
         else "raise the build's own limit (`x-memory` under `build`, or --memory)"
     )
     return (
-        f"The step ran out of memory: a build may use {binary_size(limit_bytes)}, or less if the node's services "
+        f"The step ran out of memory: a build may use {format_bytes(limit_bytes)}, or less if the node's services "
         f"need it. Make the step use less, for example with fewer parallel jobs, or {setting}."
     )
 

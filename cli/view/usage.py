@@ -5,7 +5,8 @@ from typing import Final
 
 from pyswarm.cli.view.table import SHORT_ID, Column, Row, column
 from pyswarm.common.rules.layer_usage import describe_layer
-from pyswarm.common.values.human import binary_size, size
+from pyswarm.common.values.human import size
+from pyswarm.common.values.units import format_bytes
 from pyswarm.proto.v1 import usage_pb2 as pb
 from pyswarm.proto.v1.types_pb2 import LayerUsage
 
@@ -103,7 +104,7 @@ def daemon_rows(response: pb.GetUsageResponse) -> list[Row]:
             "Hostname": node.hostname,
             "Name": daemon.name,
             "PID": daemon.pid,
-            "MemUsage": binary_size(daemon.memory_bytes),
+            "MemUsage": format_bytes(daemon.memory_bytes),
             "MemBytes": daemon.memory_bytes,
             "OpenFiles": daemon.open_files,
             "OpenFilesLimit": daemon.open_files_limit,
@@ -153,7 +154,7 @@ def _usage_fields(usage: pb.ResourceUsage | None) -> Row:
     return {
         "CPU": f"{usage.cpu_cores:.2f}",
         "CPUPerc": _percent(usage.cpu_cores, usage.cpu_limit_cores),
-        "MemUsage": binary_size(usage.memory_bytes),
+        "MemUsage": format_bytes(usage.memory_bytes),
         "MemPerc": _percent(usage.memory_bytes, usage.memory_limit_bytes),
         "NetIO": f"{size(received)}/s / {size(sent)}/s" if has_network else UNKNOWN,
         "Pressure": _pressure(usage),
@@ -176,9 +177,9 @@ def _node_row(node: pb.NodeUsage) -> Row:
         "CPU": f"{usage.cpu_cores:.2f}" if is_known else UNKNOWN,
         "CPUReserved": f"{node.cpu_reserved_cores:.2f}",
         "CPUTotal": f"{node.cpu_total_cores:g}",
-        "MemUsage": binary_size(usage.memory_bytes) if is_known else UNKNOWN,
-        "MemReserved": binary_size(node.memory_reserved_bytes),
-        "MemTotal": binary_size(node.memory_total_bytes),
+        "MemUsage": format_bytes(usage.memory_bytes) if is_known else UNKNOWN,
+        "MemReserved": format_bytes(node.memory_reserved_bytes),
+        "MemTotal": format_bytes(node.memory_total_bytes),
         "Disk": f"{_percent(disk.used_bytes, disk.total_bytes)} of {size(disk.total_bytes)}" if has_disk else UNKNOWN,
         "Pressure": _pressure(usage),
         "CPUCores": round(usage.cpu_cores, 4) if is_known else None,

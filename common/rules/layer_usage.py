@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from pyswarm.common.values.human import binary_size
+from pyswarm.common.values.units import format_bytes
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.v1.types_pb2 import LayerUsage
 
@@ -22,4 +22,4 @@ def failed_with_full_layer(task: Task) -> bool:
 
 
 def describe_layer(layer: LayerUsage) -> str:
-    return f"{binary_size(layer.used_bytes)} / {binary_size(layer.limit_bytes)}{' (full)' if layer.is_full else ''}"
+    return f"{format_bytes(layer.used_bytes)} / {format_bytes(layer.limit_bytes)}{' (full)' if layer.is_full else ''}"

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from pyswarm.common.values.human import binary_size
+from pyswarm.common.values.units import format_bytes
 from pyswarm.proto.v1.volume_jobs_pb2 import PoolReport
 
 LOW_PERCENT: Final = 80
@@ -25,7 +25,7 @@ class PoolUsage(NamedTuple):
     def shortage(self, low_percent: int = LOW_PERCENT) -> str:
         """Describe the shortage as the end of a sentence about the pool, or return "" if there is none."""
         if self.percent >= low_percent:
-            return f"is {self.percent}% full, with {binary_size(self.capacity_bytes - self.used_bytes)} left"
+            return f"is {self.percent}% full, with {format_bytes(self.capacity_bytes - self.used_bytes)} left"
         if self.capacity_bytes and not self.available_bytes:
             return "no longer has the space that its volumes reserve with required-bytes"
         return ""

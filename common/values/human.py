@@ -58,13 +58,3 @@ def size(count: int, digits: int = 3) -> str:
             return f"{value:.{digits}g}{unit}"
         value /= 1000
     return f"{value:.{digits}g}PB"
-
-
-def binary_size(count: int) -> str:
-    """Format bytes in binary units with four significant digits: 67108864 → `64MiB`."""
-    value = float(count)
-    for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
-        if value < 1024:
-            return f"{value:.4g}{unit}"
-        value /= 1024
-    return f"{value:.4g}PiB"

@@ -96,7 +96,7 @@ def parse_bytes(text: str) -> int:
 
 
 def format_bytes(size: int) -> str:
-    """Like `human.binary_size`, which is not imported here so that shell completion stays fast."""
+    """Format bytes in binary units with four significant digits: 67108864 → `64MiB`."""
     value = float(size)
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if value < 1024:

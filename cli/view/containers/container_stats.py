@@ -5,7 +5,8 @@ from collections.abc import Mapping, Sequence
 
 from pyswarm.cli.view.table import Row, column
 from pyswarm.cli.view.usage import layer_fields
-from pyswarm.common.values.human import binary_size, size
+from pyswarm.common.values.human import size
+from pyswarm.common.values.units import format_bytes
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 STATS_COLUMNS = (
@@ -62,7 +63,7 @@ def _stats_row(before: pb.ContainerStats | None, after: pb.ContainerStats, name:
         "Container": after.id,
         "Name": name,
         "CPUPerc": f"{cpu_percent(before, after):.2f}%",
-        "MemUsage": f"{binary_size(after.memory_bytes)} / {binary_size(after.memory_limit_bytes)}",
+        "MemUsage": f"{format_bytes(after.memory_bytes)} / {format_bytes(after.memory_limit_bytes)}",
         "MemPerc": f"{memory:.2f}%",
         "NetIO": f"{size(after.net_received_bytes)} / {size(after.net_sent_bytes)}",
         "BlockIO": f"{size(after.block_read_bytes)} / {size(after.block_written_bytes)}",

@@ -13,8 +13,8 @@ from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.pool_space import PoolUsage
 from pyswarm.common.specs.cluster_volumes import CLUSTER
-from pyswarm.common.values.human import ago, binary_size, size
-from pyswarm.common.values.units import format_duration
+from pyswarm.common.values.human import ago, size
+from pyswarm.common.values.units import format_bytes, format_duration
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1.volumes_pb2 import PoolStatus
 
@@ -92,9 +92,9 @@ def _pool_fields(pool: PoolStatus) -> Row:
     usage = PoolUsage(pool.capacity_bytes, pool.used_bytes, pool.available_bytes)
     status = "node down" if pool.is_node_lost else "failed" if pool.is_failed else "low" if pool.is_low else "ok"
     texts = {
-        "Used": f"{binary_size(usage.used_bytes)} ({usage.percent}%)",
-        "Capacity": binary_size(usage.capacity_bytes),
-        "Available": binary_size(usage.available_bytes),
+        "Used": f"{format_bytes(usage.used_bytes)} ({usage.percent}%)",
+        "Capacity": format_bytes(usage.capacity_bytes),
+        "Available": format_bytes(usage.available_bytes),
     }
     return {
         "Status": status,
@@ -126,8 +126,8 @@ def state_summary(info: ClusterVolumeInfo) -> str:
 
 def usage_summary(info: ClusterVolumeInfo) -> str:
     """Return `12GiB / 50GiB`. The units are binary, as they are in `limit-bytes`."""
-    used = "N/A" if info.used_bytes is None else binary_size(info.used_bytes)
-    return f"{used} / {binary_size(info.limit_bytes)}" if info.limit_bytes else used
+    used = "N/A" if info.used_bytes is None else format_bytes(info.used_bytes)
+    return f"{used} / {format_bytes(info.limit_bytes)}" if info.limit_bytes else used
 
 
 def standby_summary(info: ClusterVolumeInfo) -> str:

@@ -7,7 +7,7 @@ has init containers or sidecars.
 
 from enum import Enum
 
-from pyswarm.common.values.human import binary_size
+from pyswarm.common.values.units import format_bytes
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.healthcheck.state import HealthState
@@ -102,5 +102,7 @@ def final_status(container: pb.Container, *, was_requested: bool) -> tuple[TaskS
         return TaskState.FAILED, "failed", f"out of memory: task: non-zero exit ({container.exit_code})"
     if container.error:
         return TaskState.FAILED, "failed", container.error
-    cause = f"writable layer full ({binary_size(container.config.layer_limit_bytes)}): " if container.layer_full else ""
+    cause = (
+        f"writable layer full ({format_bytes(container.config.layer_limit_bytes)}): " if container.layer_full else ""
+    )
     return TaskState.FAILED, "failed", f"{cause}task: non-zero exit ({container.exit_code})"

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import OPEN_FILES_RATIO_MAX, Subject, new_alert
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.values.human import binary_size
+from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.features.alerts.predicates.findings import Findings, node_down_key, unsampled_subjects
 from pyswarm.manager.features.usage.samples import daemon_memory_threshold
 from pyswarm.manager.features.usage.summary import NodeSummary
@@ -35,7 +35,7 @@ def daemon_alerts(snapshot: Snapshot, usage: Mapping[str, NodeSummary], firing: 
 def _alerts(node: Node, daemon: DaemonUsage, threshold_bytes: int) -> Iterator[Alert]:
     causes = {}
     if daemon.memory_bytes > threshold_bytes:
-        causes[_MEMORY] = f"it uses {binary_size(daemon.memory_bytes)}, more than {binary_size(threshold_bytes)}"
+        causes[_MEMORY] = f"it uses {format_bytes(daemon.memory_bytes)}, more than {format_bytes(threshold_bytes)}"
     if daemon.open_files > OPEN_FILES_RATIO_MAX * daemon.open_files_limit:
         causes[_OPEN_FILES] = f"it has {daemon.open_files:,} of {daemon.open_files_limit:,}"
     for rule, cause in causes.items():

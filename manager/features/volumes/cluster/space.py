@@ -12,7 +12,7 @@ from pyswarm.common.specs.cluster_volumes import (
     declared_options,
     slot_count,
 )
-from pyswarm.common.values.human import binary_size
+from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume
@@ -41,7 +41,7 @@ def pool_status(snapshot: Snapshot, pools: PoolReports, node_id: str) -> pb.Pool
 
 def largest_volumes(pool: PoolState) -> str:
     entries = (pool.volumes[id] for id in pool.largest_ids)
-    names = ", ".join(f"{entry.name} ({binary_size(occupied_bytes(entry))})" for entry in entries)
+    names = ", ".join(f"{entry.name} ({format_bytes(occupied_bytes(entry))})" for entry in entries)
     return names and f"most is used by {names}"
 
 
@@ -84,6 +84,6 @@ def _limit_problem(volume: ManagedVolume, options: Mapping[str, str], pools: Poo
     if entry is None or not 0 < new_bytes <= entry.used_bytes or 0 < old_bytes <= new_bytes:
         return ""
     return (
-        f"volume {volume.name} uses {binary_size(entry.used_bytes)}, so with a limit of {binary_size(new_bytes)} "
+        f"volume {volume.name} uses {format_bytes(entry.used_bytes)}, so with a limit of {format_bytes(new_bytes)} "
         'every write fails with "Disk quota exceeded"'
     )

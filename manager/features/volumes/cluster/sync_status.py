@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from pyswarm.common.values.human import binary_size
+from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import cluster_of
@@ -40,7 +40,7 @@ def sync_problem(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports) 
     entries = filter(None, (pools.entry(volume, id) for id in (node_id, volume.node_id)))
     cause = report.error or next((entry.standby_error for entry in entries if entry.standby_error), "")
     if state == CATCHING_UP:
-        message = f"{subject} is {CATCHING_UP}, with {binary_size(report.behind_bytes)} left to copy"
+        message = f"{subject} is {CATCHING_UP}, with {format_bytes(report.behind_bytes)} left to copy"
         return message, "Keep the volume's node running: until then it has the only complete copy.", cause
     remedy = "Check that both nodes have disk space for limit-bytes, and reach each other on UDP port 7947."
     if state == ONE_COPY:
