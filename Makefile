@@ -76,6 +76,11 @@ package: build xterm $(VENV)/.ready-for-packages  ## Build the wheels, tarballs 
 	@deploy/install-prerequisites.sh binutils
 	@$(PY) -m pyswarm.deploy.package --windows $(PYTHONS)
 
+# Needs RELEASE_URL and SIGNING_KEY: docs/guides/releasing.md.
+.PHONY: release
+release:  ## Build and sign a release of this commit in dist/VERSION
+	@release/build.sh
+
 # This pip is run by each of PYTHONS, and Debian 12's fails under 3.12 and later.
 $(VENV)/.ready-for-packages: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
 	@$(PY) deploy/package/locked.py pip > $(VENV)/package.lock
