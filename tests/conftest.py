@@ -84,7 +84,7 @@ def pytest_configure(config: pytest.Config) -> None:
         prerequisites_plugin.restrict_programs(config)
 
 
-_APART = [Path(__file__).parent / name for name in ("vm", "package", "platforms", "cloud", "e2e/windows")]
+_APART = [Path(__file__).parent / name for name in ("vm", "package", "platforms", "release", "cloud", "e2e/windows")]
 
 
 _TIMEOUT_SECONDS = {

@@ -161,3 +161,10 @@ test-clients: test-prerequisites
 .PHONY: test-compose-projects
 test-compose-projects: test-prerequisites
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/peers/compose_projects.py $(PROJECTS) $(OPTIONS)
+
+# Two releases of HEAD from a local server, on newly installed Debian 12 and 13: the install script, tampered downloads,
+# `apt upgrade` under a running container, and purge.
+.PHONY: test-release
+test-release: test-prerequisites
+	@deploy/install-prerequisites.sh apt-utils gnupg gpgv mmdebstrap slirp4netns
+	@$(PYTEST) -q tests/release $(OPTIONS)
