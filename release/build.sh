@@ -44,20 +44,23 @@ git -C "$work/pyswarm" -c tag.gpgSign=false tag "v$version"
 # Fetched once here: installing npm in each root takes longer than the build.
 (cd "$work" && /usr/bin/python3 -B -m pyswarm.deploy.package.xterm)
 
-# For networks whose proxy intercepts TLS.
-local_cas=/usr/local/share/ca-certificates
-mkdir "$work/release"
-for suite in "${!PYTHON_OF[@]}"; do
+build_on() {
+  local suite=$1 local_cas=/usr/local/share/ca-certificates # for networks whose proxy intercepts TLS
   echo "Building pyswarm $version on Debian $suite"
-  env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root TMPDIR="$work" work="$work" local_cas=$local_cas \
+  env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root TMPDIR="$work" work="$work" suite="$suite" local_cas=$local_cas \
     mmdebstrap --mode=root --variant=apt --format=null --dpkgopt=force-unsafe-io --include=ca-certificates,git,make \
     --setup-hook='if [ -d $local_cas ]; then cp -r --parents $local_cas "$1"; fi' \
     --customize-hook='cp -a "$work/pyswarm" "$1/root/"' \
     --customize-hook='env -u TMPDIR -u APT_CONFIG chroot "$1" make -C /root/pyswarm --assume-old=xterm package' \
-    --customize-hook='cp "$1"/root/pyswarm/dist/pyswarm* "$work/release/"' \
-    "$suite" < /dev/null > "$work/log" 2>&1 || fail "the build on $suite failed:"$'\n'"$(tail -n 40 "$work/log")"
-done
+    --customize-hook='cp -r "$1/root/pyswarm/dist" "$work/$suite"' \
+    "$suite" > "$work/$suite.log" 2>&1 || fail "the build on $suite failed:"$'\n'"$(tail -n 40 "$work/$suite.log")"
+}
+export -f build_on fail
+printf '%s\n' "${!PYTHON_OF[@]}" | work=$work version=$version xargs --max-procs=0 -I SUITE bash -c 'build_on SUITE'
 
+mkdir "$work/release"
+# Each root builds the same sdist and the same wheel for clients.
+for suite in "${!PYTHON_OF[@]}"; do mv "$work/$suite"/pyswarm* "$work/release/"; done
 /usr/bin/python3 "$work/pyswarm/release/libraries.py" "$work/release"/*.deb > "$work/release/LIBRARIES.md"
 "$work/pyswarm/release/sign.sh" "$work/release"
 mkdir -p "$(dirname "$folder")"
