@@ -1,4 +1,4 @@
-# The suites that take too long for every change. This workflow has not been run on GitHub yet.
+# Each suite of `make test-all`, in a job of its own. This workflow has not been run on GitHub yet.
 name: Scheduled suites
 
 on:
@@ -10,12 +10,25 @@ permissions:
   contents: read
 
 jobs:
+  list:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    outputs:
+      suites: ${{ steps.list.outputs.suites }}
+    steps:
+      - uses: actions/checkout@v7
+      - id: list
+        run: |
+          suites=$(python3 tests/run_all.py --list)
+          echo "suites=$suites" >> "$GITHUB_OUTPUT"
+
   suite:
+    needs: list
     strategy:
       fail-fast: false
       matrix:
-        target: [test-clients, test-e2e-all, test-lifecycle, test-migration-trixie, test-platforms, test-soak, test-thorough]
+        suite: ${{ fromJSON(needs.list.outputs.suites) }}
     uses: ./.github/workflows/debian.yml
     with:
-      command: make ${{ matrix.target }}
+      command: make test-all ONLY=${{ matrix.suite }}
       timeout-minutes: 360

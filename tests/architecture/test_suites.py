@@ -1,5 +1,6 @@
 """`make test-all` runs every test target, test file and benchmark."""
 
+import json
 import re
 import subprocess
 from pathlib import Path
@@ -75,8 +76,9 @@ def test_one_target_runs_every_end_to_end_file_that_pytest_does_not_collect_by_i
     assert uncollected - selected == set()
 
 
-def test_the_scheduled_workflow_calls_the_long_suites():
-    workflow = yaml.safe_load((ROOT / ".github/workflows/scheduled.yml").read_text())
-    targets = workflow["jobs"]["suite"]["strategy"]["matrix"]["target"]
-    assert {"test-e2e-all", "test-lifecycle", "test-platforms", "test-soak", "test-thorough"} <= set(targets)
-    subprocess.run(["make", "--dry-run", *targets], cwd=ROOT, capture_output=True, check=True)
+def test_the_scheduled_workflow_runs_each_suite(tmp_path: Path):
+    jobs = yaml.safe_load((ROOT / ".github/workflows/scheduled.yml").read_text())["jobs"]
+    environment = {"PATH": "/usr/bin", "GITHUB_OUTPUT": str(tmp_path / "output")}
+    subprocess.run(["sh", "-ec", jobs["list"]["steps"][-1]["run"]], cwd=ROOT, env=environment, check=True)
+    (line,) = (tmp_path / "output").read_text().splitlines()
+    assert json.loads(line.removeprefix("suites=")) == [suite.name for suite in _SUITES if not suite.needs]
