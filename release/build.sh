@@ -61,6 +61,8 @@ printf '%s\n' "${!PYTHON_OF[@]}" | work=$work version=$version xargs --max-procs
 mkdir "$work/release"
 # Each root builds the same sdist and the same wheel for clients.
 for suite in "${!PYTHON_OF[@]}"; do mv "$work/$suite"/pyswarm* "$work/release/"; done
+[ -e "$work/release/pyswarm_cluster-$version-py3-none-any.whl" ] ||
+  fail "the packages lack the version $version, as when \`make package\` changes a tracked file: $(ls "$work/release")"
 /usr/bin/python3 "$work/pyswarm/release/libraries.py" "$work/release"/*.deb > "$work/release/LIBRARIES.md"
 "$work/pyswarm/release/sign.sh" "$work/release"
 mkdir -p "$(dirname "$folder")"
