@@ -100,7 +100,8 @@ def test_a_repository_with_another_key_is_refused_and_the_earlier_sources_stay(
 
 
 def _with_os_release(fields: str) -> str:
-    return f"""printf '{fields}' > /srv/os; unshare --mount sh -c 'mount --bind /srv/os /etc/os-release; {INSTALL}'"""
+    restore = "trap 'mv /srv/os-release /etc/' EXIT"
+    return f"set -e; mv /etc/os-release /srv/; {restore}; printf '{fields}' > /etc/os-release; {INSTALL}"
 
 
 @pytest.mark.parametrize(
