@@ -47,7 +47,9 @@ git -C "$work/pyswarm" -c tag.gpgSign=false tag "v$version"
 build_on() {
   local suite=$1 local_cas=/usr/local/share/ca-certificates # for networks whose proxy intercepts TLS
   echo "Building pyswarm $version on Debian $suite"
+  # In a mount namespace, so that an interrupted build leaves no mounts.
   env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root TMPDIR="$work" work="$work" suite="$suite" local_cas=$local_cas \
+    unshare --mount \
     mmdebstrap --mode=root --variant=apt --format=null --dpkgopt=force-unsafe-io --include=ca-certificates,git,make \
     --setup-hook='if [ -d $local_cas ]; then cp -r --parents $local_cas "$1"; fi' \
     --customize-hook='cp -a "$work/pyswarm" "$1/root/"' \
