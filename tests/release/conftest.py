@@ -19,7 +19,8 @@ def releases(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Releases]:
         environment = {"PATH": os.environ["PATH"], "RELEASE_URL": URL, **key}
         if given := os.environ.get("PYSWARM_RELEASES"):
             shutil.copytree(given, clone / "dist")
-            for folder in (clone / "dist").iterdir():
+            # In order: apt ignores an index that is dated before the one it has.
+            for folder in sorted((clone / "dist").iterdir()):
                 subprocess.run([ROOT / "release/sign.sh", folder], env=environment, check=True)
         else:
             for version in ("9.0.0", "9.0.1"):
