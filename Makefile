@@ -11,6 +11,9 @@ export PATH := $(abspath $(VENV))/bin:$(PATH)
 # Tests and labs start thousands of processes, and each would compile all it imports.
 unexport PYTHONDONTWRITEBYTECODE
 
+# An ordinary user can run these: deploy/install-prerequisites.sh then names missing packages and continues.
+dev docs-site test-quick: export PREREQUISITES ?= optional
+
 .PHONY: build
 build: $(VENV)/.ready  ## Install what a node needs into .venv
 	@deploy/turn-off-services.sh
@@ -31,7 +34,9 @@ $(VENV)/pyvenv.cfg: FORCE
 
 .PHONY: FORCE
 
-$(VENV)/.ready: $(VENV)/pyvenv.cfg pyproject.toml setup.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
+# An ordinary user may have built without a compiler. Root installs one and builds again.
+REBUILD := $(if $(wildcard manager/_huge_pages.*.so),,$(if $(filter 0,$(shell id -u)),FORCE))
+$(VENV)/.ready: $(REBUILD) $(VENV)/pyvenv.cfg pyproject.toml setup.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
   agent_runtime/kernel/_unlocked.c manager/raft/disk/_disk_writer.c manager/store/_untrack.c manager/_huge_pages.c
 	@deploy/install-prerequisites.sh
 	@$(PY) deploy/package/locked.py grpcio-tools > $(VENV)/node.lock
@@ -94,7 +99,7 @@ WORKERS ?= 2
 
 .PHONY: lab lab-down
 lab: build  ## Start a cluster of five hosts on this machine
-	@deploy/install-prerequisites.sh --lab
+	@deploy/install-prerequisites.sh --node --lab
 	@$(XTERM) --optional
 	@pyswarm lab up --managers $(MANAGERS) --workers $(WORKERS)
 
@@ -114,14 +119,15 @@ test-prerequisites: dev
 
 TESTS ?= tests
 .PHONY: test test-long test-quick lint
-test: test-prerequisites  ## Run the quick tests; TESTS=PATH selects some
+test: test-prerequisites  ## Run the quick tests, as root; TESTS=PATH selects some
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "not long"
 
 # Tests that take more than about two seconds, most end-to-end tests, and the property tests with all their examples.
 test-long: long-prerequisites  ## Run the slower tests, which CI runs too
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "(long or hypothesis) and not thorough"
 
-test-quick: test-prerequisites  ## Run the tests that need neither root nor a lab
+# Skips the tests whose programs are not installed.
+test-quick: dev  ## Run the quick tests that need no root
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "not kernel and not e2e and not long"
 
 # The suites of tests/all_suites.toml. OPTIONS=--help lists the options.

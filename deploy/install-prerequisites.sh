@@ -6,7 +6,8 @@
 #     deploy/install-prerequisites.sh --list ...                                               print their names without installing
 #
 # The packages' own services are not started, neither now nor after a boot. Every name must exist in Debian 12, 13 and
-# testing, so none has a version. With PREREQUISITES=installed nothing is checked or installed.
+# testing, so none has a version. With PREREQUISITES=installed nothing is checked or installed. With
+# PREREQUISITES=optional a user other than root needs only Python and its venv module.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -112,6 +113,21 @@ is_new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' &>/
 is_installed() { [[ $(dpkg-query --show --showformat='${Status}' "$1" 2>/dev/null) == *"ok installed"* ]]; }
 is_available() { [[ $(LC_ALL=C apt-cache policy "$1") =~ Candidate:\ [0-9] ]]; }
 
+missing=()
+for package in "${packages[@]}"; do is_installed "$package" || missing+=("$package"); done
+
+if [ "${PREREQUISITES:-}" = optional ] && [ "$(id -u)" -ne 0 ]; then
+  for python in "${PYTHON:-/usr/bin/python3}" python3; do
+    if is_new_enough "$python"; then break; fi
+  done
+  if ! is_new_enough "$python" || ! "$python" -c 'import ensurepip' &>/dev/null; then
+    echo "Python 3.11 or later with its venv module is missing. Install python3-venv, or set PYTHON=PATH." >&2
+    exit 1
+  fi
+  [ ${#missing[@]} -eq 0 ] || echo "Continuing without these Debian packages, which only root can install: ${missing[*]}" >&2
+  exit 0
+fi
+
 mapfile -t everything < <(printf '%s\n' "${node[@]}" "${lab[@]}" "${packages[@]}" | sort -u)
 if ! command -v apt-get >/dev/null || ! command -v dpkg-query >/dev/null; then
   unsupported "Cannot install packages: this system has no apt." "${everything[@]}"
@@ -120,8 +136,6 @@ if command -v python3 >/dev/null && ! is_new_enough "${PYTHON:-/usr/bin/python3}
   unsupported "This system's $(python3 --version 2>&1) is too old." "${everything[@]}"
 fi
 
-missing=()
-for package in "${packages[@]}"; do is_installed "$package" || missing+=("$package"); done
 if [ ${#missing[@]} -eq 0 ]; then exit 0; fi
 
 if [ "$(id -u)" -ne 0 ]; then
