@@ -216,7 +216,6 @@ class UpgradeScenario:
 @pytest.fixture(scope="module")
 def versions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     commit = request.param
-    assert release.is_in_history(commit), f"this clone lacks commit {commit}: `git fetch --unshallow`"
     old, new = (tmp_path_factory.mktemp(name) for name in ("old", "new"))
     return release.built(commit, old), release.importable(release.REPOSITORY, new)
 

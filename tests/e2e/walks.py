@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from lib.machine_room import Site
 from lib.own_node import busybox_image
+from lib.release import require_commit
 from lib.source import ROOT
 
 from pyswarm.deploy.lab import images
@@ -81,6 +82,7 @@ def test_the_tour_of_commands_can_be_typed_in_order(site: Callable[..., Site], t
 
 
 def test_a_released_cluster_whose_certificates_have_expired_is_upgraded(site: Callable[..., Site], tmp_path: Path):
+    require_commit(RELEASE)
     here, release = site(managers=2, workers=1), tmp_path / "release"
     release.mkdir()
     subprocess.run(f"git -C {ROOT} archive {RELEASE} | tar -x -C {release}", shell=True, check=True)

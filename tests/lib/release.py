@@ -18,14 +18,18 @@ _COMMAND_LINE = "from pyswarm.manager.cli.main import main; main()"
 """As the console script of every version begins."""
 
 
-def is_in_history(commit: str) -> bool:
-    """A shallow clone, or sources without git, may lack it."""
-    asked = ["git", "-C", str(REPOSITORY), "cat-file", "-e", commit]
-    return subprocess.run(asked, capture_output=True, check=False).returncode == 0
+def require_commit(commit: str) -> None:
+    """Fail with a remedy in a shallow clone, or in sources without git."""
+    check = subprocess.run(["git", "-C", str(REPOSITORY), "cat-file", "-e", commit], capture_output=True, check=False)
+    assert check.returncode == 0, (
+        f"this test builds an earlier release from commit {commit}, which {REPOSITORY} lacks. In a shallow clone, run "
+        "`git fetch --unshallow`. Sources from an archive have no history: run the test in a clone."
+    )
 
 
 def built(commit: str, folder: Path) -> Path:
     """Build the version of this commit in an empty folder, and return its entry for PYTHONPATH."""
+    require_commit(commit)
     archive = subprocess.run(["git", "-C", str(REPOSITORY), "archive", commit], capture_output=True, check=True)
     subprocess.run(["tar", "-xf", "-", "-C", str(folder)], input=archive.stdout, check=True)
     packages = [package for package in PACKAGES if (folder / package).is_dir()]

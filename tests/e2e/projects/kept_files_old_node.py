@@ -22,7 +22,6 @@ pytestmark = pytest.mark.timeout(900)
 
 @pytest.fixture(scope="module")
 def mixed_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    assert release.is_in_history(RELEASE), f"this clone lacks commit {RELEASE}: `git fetch --unshallow`"
     lab = Lab.create(f"k{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("k"))
     try:
         release.install(release.built(RELEASE, tmp_path_factory.mktemp("old")), lab.host("w1"))

@@ -36,7 +36,6 @@ pytestmark = pytest.mark.timeout(900)
 
 @pytest.fixture(scope="module")
 def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    assert release.is_in_history(RELEASE), f"this clone lacks commit {RELEASE}: `git fetch --unshallow`"
     return release.built(RELEASE, tmp_path_factory.mktemp("old"))
 
 

@@ -91,7 +91,6 @@ class Site:
 
 @pytest.fixture(scope="module")
 def versions(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    assert release.is_in_history(RELEASE), f"this clone lacks commit {RELEASE}: `git fetch --unshallow`"
     old, new = (tmp_path_factory.mktemp(name) for name in ("old", "new"))
     return release.built(RELEASE, old), release.importable(release.REPOSITORY, new)
 

@@ -23,6 +23,7 @@ GAPS_SECONDS = (0, 60, HOUR, 7 * HOUR, DAY, 3 * DAY, 20 * DAY, 200 * DAY, -HOUR,
 
 @pytest.fixture(scope="module")
 def released() -> ModuleType:
+    release.require_commit("f4c4e27c")
     show = ["git", "-C", str(release.REPOSITORY), "show", "f4c4e27c:common/restic/retention.py"]
     module = ModuleType("released_retention")
     exec(subprocess.run(show, capture_output=True, check=True).stdout, module.__dict__)
