@@ -1,4 +1,8 @@
-"""A pytest plugin: tests use only declared programs, and skip only for what the kernel lacks."""
+"""A pytest plugin: tests use only declared programs, and skip only for what the kernel lacks.
+
+`make test-quick` installs no programs and sets PREREQUISITES=optional. Then a test is skipped if it fails after it has
+tried to start a missing program, or if a program that its `needs` marker names is missing.
+"""
 
 import os
 import shutil
@@ -6,6 +10,7 @@ import sys
 import tempfile
 from collections.abc import Generator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from lib import declared_programs
@@ -16,25 +21,62 @@ from pyswarm.deploy.lab import machine
 KERNEL_LACKS = "the kernel lacks "
 NEEDS_ROOT = "needs root"
 """The two ways in which the reason for a skip may begin; the second only for users other than root."""
+NOT_INSTALLED = "not installed: "
+"""A third, where programs are optional."""
+
+ARE_PROGRAMS_OPTIONAL = os.environ.get("PREREQUISITES") == "optional"
+
+_missing_programs: list[str] = []
+"""The programs that the current test has failed to start."""
+_skip_reasons: dict[BaseException, str] = {}
+"""pytest raises the error of a shared fixture again for each test that uses it."""
 
 
 def restrict_programs(config: pytest.Config) -> None:
     """Hide undeclared programs from this process, its children and the hosts of its labs."""
-    if LINKS_VARIABLE not in os.environ:
+    if ARE_PROGRAMS_OPTIONAL:
+        sys.addaudithook(_record_missing_program)
+    elif LINKS_VARIABLE not in os.environ:
         links = Path(tempfile.mkdtemp(prefix=LINKS_PREFIX, dir=LINKS_PARENT))
         config.add_cleanup(lambda: shutil.rmtree(links))
         links.chmod(0o755)  # some tests run commands as an ordinary user
         declared_programs.link_programs(declared_programs.declared_packages(), links)
         os.environ[LINKS_VARIABLE] = str(links)
         os.environ["PATH"] = f"{Path(sys.executable).parent}:{links}"
-    if folder := os.environ[LINKS_VARIABLE]:
+    if folder := os.environ.get(LINKS_VARIABLE):
         machine.SYSTEM_PATH = folder
         declared_programs.refuse_absolute_paths(Path(folder))
 
 
+def _record_missing_program(event: str, arguments: tuple[Any, ...]) -> None:
+    if event == "subprocess.Popen" and not shutil.which(arguments[0]):
+        _missing_programs.append(Path(os.fsdecode(arguments[0])).name)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    _missing_programs.clear()
+    for marker in item.iter_markers("needs"):
+        for program in marker.args:
+            require_program(program)
+
+
+def require_program(name: str) -> str:
+    """Return the path of a program, or else skip the test. That skip is a failure unless programs are optional."""
+    return shutil.which(name) or pytest.skip(NOT_INSTALLED + name)
+
+
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    return _fail_if_wrongly_skipped((yield))
+def pytest_runtest_makereport(
+    item: pytest.Item, call: pytest.CallInfo[None]
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    if report.failed and call.excinfo is not None:
+        if _missing_programs:
+            _skip_reasons[call.excinfo.value] = NOT_INSTALLED + _missing_programs[0]
+        if reason := _skip_reasons.get(call.excinfo.value):
+            report.outcome, report.longrepr = "skipped", (str(item.path), 1, reason)
+    return _fail_if_wrongly_skipped(report)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -45,7 +87,8 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 def _fail_if_wrongly_skipped(report):
     if report.skipped and isinstance(report.longrepr, tuple):
         reason = report.longrepr[2].removeprefix("Skipped: ")
-        if not reason.startswith(KERNEL_LACKS if os.geteuid() == 0 else (KERNEL_LACKS, NEEDS_ROOT)):
+        allowed = {KERNEL_LACKS: True, NEEDS_ROOT: os.geteuid() != 0, NOT_INSTALLED: ARE_PROGRAMS_OPTIONAL}
+        if not any(is_allowed and reason.startswith(start) for start, is_allowed in allowed.items()):
             report.outcome = "failed"
             report.longrepr = (
                 f'skipped because "{reason}". A test may skip only with a reason that begins "{KERNEL_LACKS}…"; '

@@ -1,6 +1,5 @@
 """A real image registry for a test: Debian's docker-registry as a process of its own, on loopback."""
 
-import shutil
 import socket
 import subprocess
 import tempfile
@@ -11,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lib.ports import free_port
+from lib.prerequisites_plugin import require_program
 from lib.timeouts import TIMEOUT_SECONDS
 
 _CONFIG = """\
@@ -48,8 +48,7 @@ def docker_registry(
     With `mirror_of`, it is a pull-through cache of the registry at that URL. With `certificates`, a directory from
     `CertificateMaker.issue`, it speaks only TLS.
     """
-    binary = shutil.which("docker-registry")
-    assert binary is not None, "`apt-get install docker-registry` brings the registry these tests need"
+    binary = require_program("docker-registry")
     with tempfile.TemporaryDirectory(prefix="pyswarm-registry-") as folder:
         storage, config = Path(folder) / "storage", Path(folder) / "config.yml"
         port = free_port()
