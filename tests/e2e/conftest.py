@@ -1,12 +1,16 @@
 """One lab for all end-to-end tests: three managers and two workers. Each test gets it healthy."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack
 
 import pytest
 from lib.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import running_lab
+
+LAB = pytest.StashKey[ExitStack]()
+"""On the last test that uses the shared lab: closing it takes the lab down."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -18,13 +22,24 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
                 item.add_marker(pytest.mark.long)
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
+    """Take the lab down after its last test. Until the end of the session, it would use a seventh of a core."""
+    yield
+    if LAB in item.stash and (nextitem is None or nextitem.path != item.path):  # the module's fixtures may use it
+        item.stash[LAB].close()
+
+
 @pytest.fixture(scope="session")
-def lab_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def lab_cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     if os.geteuid() != 0:
         pytest.skip("needs root: makes namespaces, mounts and cgroups")
-    # Its cgroups are named after it, and several test runs may be active at once.
-    with running_lab(f"e{os.getpid():x}", managers=3, workers=2, labs=tmp_path_factory.mktemp("l")) as lab:
-        yield Cluster(lab)
+    last_test = [item for item in request.session.items if "lab_cluster" in item.fixturenames][-1]
+    with ExitStack() as stack:
+        last_test.stash[LAB] = stack
+        # Its cgroups are named after it, and several test runs may be active at once.
+        lab = running_lab(f"e{os.getpid():x}", managers=3, workers=2, labs=tmp_path_factory.mktemp("l"))
+        yield Cluster(stack.enter_context(lab))
 
 
 @pytest.fixture
