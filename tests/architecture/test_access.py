@@ -30,6 +30,7 @@ VERBS_THAT_LOOK = {
     "Wait",
 }
 WRITE_DESPITE_THEIR_VERB = {"BackupVolume", "ReportPool", "ReportVolumeJob"}
+RULES = rules()
 
 
 @pytest.mark.parametrize("method", every_method(), ids=lambda m: m.full_name.removeprefix("pyswarm.v1."))
@@ -66,11 +67,11 @@ def test_a_method_declares_which_users_may_call_it(method: MethodDescriptor) -> 
     else:
         assert access.user in ("viewer", "operator", "admin", "nobody"), "add `user:` to its `option (access)`"
         assert not access.scoped or access.user in ("viewer", "operator"), "only these roles can be limited to stacks"
-    assert f"/{method.containing_service.full_name}/{method.name}" in rules(), "add its file to common/rpc/access.py"
+    assert f"/{method.containing_service.full_name}/{method.name}" in RULES, "add its file to common/rpc/access.py"
 
 
 def test_a_viewer_may_call_only_read_only_methods() -> None:
-    others = {name for name, rule in rules().items() if rule.user is UserRole.VIEWER and not rule.only_looks}
+    others = {name for name, rule in RULES.items() if rule.user is UserRole.VIEWER and not rule.only_looks}
     # The first writes only the audit log. The second reads, but has never been marked so. The third lets a viewer
     # only list processes (manager/api/access/relay.py).
     assert others <= {
@@ -81,7 +82,7 @@ def test_a_viewer_may_call_only_read_only_methods() -> None:
 
 
 def test_no_user_may_call_what_root_may_not() -> None:
-    assert [name for name, rule in rules().items() if rule.user is not None and not rule.local] == []
+    assert [name for name, rule in RULES.items() if rule.user is not None and not rule.local] == []
 
 
 def test_only_the_bootstrap_services_may_be_called_without_a_certificate() -> None:
