@@ -5,11 +5,13 @@ import fcntl
 import sys
 from pathlib import Path
 
+import pytest
 from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.paths import NodePaths
 
 
+@pytest.mark.kernel
 async def test_a_daemon_that_is_refused_leaves_the_others_unfinished_work_alone(tmp_path: Path) -> None:
     paths = NodePaths(tmp_path)
     unfinished = [paths.runtime / "layers/.new-1", paths.runtime / "load-1"]

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from lib.declared_programs import LINKS_VARIABLE, declared_packages, installed_with, link_programs
+from lib.prerequisites_plugin import ARE_PROGRAMS_OPTIONAL, NOT_INSTALLED
 
 TESTS = Path(__file__).parents[1]
 
@@ -32,20 +33,44 @@ def test_skip_for_the_kernel(): pytest.skip("the kernel lacks WireGuard")
 def test_skip_for_a_program(): pytest.skip("needs strace")
 @pytest.mark.skipif(True, reason="needs strace")
 def test_marked_skip(): pass
+@pytest.mark.needs("strace")
+def test_marked_as_needing_it(): pass
+"""
+OPTIONAL_CASES = """
+import subprocess, pytest
+
+@pytest.fixture(scope="module")
+def server(): subprocess.run(["no-such-program"])
+
+def test_started(): subprocess.run(["no-such-program"])
+def test_fixture(server): pass
+def test_same_fixture(server): pass
+@pytest.mark.needs("sh", "no-such-program")
+def test_marked(): pass
+def test_expected_to_be_missing(): pytest.raises(FileNotFoundError, subprocess.run, ["no-such-program"])
+def test_other_failure(): subprocess.run(["false"], check=True)
 """
 
+all_installed = pytest.mark.skipif(ARE_PROGRAMS_OPTIONAL, reason=NOT_INSTALLED + "the packages of `make test`")
 
+
+def outcomes(cases: str, folder: Path, *, prerequisites: str = "") -> dict[str, str]:
+    (folder / "conftest.py").write_text(CONFTEST)
+    (folder / "test_cases.py").write_text(cases)
+    environment = {name: value for name, value in os.environ.items() if name != LINKS_VARIABLE}
+    environment |= {"PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PREREQUISITES": prerequisites}
+    run = subprocess.run(
+        [sys.executable, "-m", "pytest", "-v"], cwd=folder, env=environment, capture_output=True, text=True
+    )
+    print(run.stdout, run.stderr)
+    lines = [line.split() for line in run.stdout.splitlines() if line.startswith("test_cases.py::")]
+    return {words[0].partition("::test_")[2]: words[1] for words in lines}
+
+
+@pytest.mark.needs("strace", "ip")
 def test_undeclared_programs_and_skips_for_them_fail(tmp_path: Path) -> None:
     assert Path("/usr/bin/strace").exists()
-    (tmp_path / "conftest.py").write_text(CONFTEST)
-    (tmp_path / "test_cases.py").write_text(CASES)
-    environment = {name: value for name, value in os.environ.items() if name != LINKS_VARIABLE}
-    environment |= {"PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    run = subprocess.run(
-        [sys.executable, "-m", "pytest", "-v"], cwd=tmp_path, env=environment, capture_output=True, text=True
-    )
-    lines = [line.split() for line in run.stdout.splitlines() if line.startswith("test_cases.py::")]
-    assert {words[0].partition("::test_")[2]: words[1] for words in lines} == {
+    assert outcomes(CASES, tmp_path) == {
         "declared": "PASSED",
         "essential": "PASSED",
         "by_name": "FAILED",
@@ -55,18 +80,33 @@ def test_undeclared_programs_and_skips_for_them_fail(tmp_path: Path) -> None:
         "skip_for_the_kernel": "SKIPPED",
         "skip_for_a_program": "FAILED",
         "marked_skip": "ERROR",
-    }, run.stdout
+        "marked_as_needing_it": "ERROR",
+    }
 
 
+def test_where_programs_are_optional_only_the_tests_that_need_a_missing_one_are_skipped(tmp_path: Path) -> None:
+    assert outcomes(OPTIONAL_CASES, tmp_path, prerequisites="optional") == {
+        "started": "SKIPPED",
+        "fixture": "SKIPPED",
+        "same_fixture": "SKIPPED",
+        "marked": "SKIPPED",
+        "expected_to_be_missing": "PASSED",
+        "other_failure": "FAILED",
+    }
+
+
+@all_installed
 def test_this_run_is_restricted() -> None:
     assert Path(shutil.which("strace") or "").parent == Path(os.environ[LINKS_VARIABLE])
 
 
+@all_installed
 def test_every_declared_package_is_installed() -> None:
     packages = set(declared_packages())
     assert packages - installed_with(packages) == set(), "run `make test-prerequisites`"
 
 
+@all_installed
 @pytest.mark.parametrize(("package", "program"), [("gcc", "cc"), ("gcc", "ld"), ("iptables", "iptables")])
 def test_a_package_includes_its_alternatives_and_dependencies(package: str, program: str, tmp_path: Path) -> None:
     link_programs([package], tmp_path)

@@ -10,8 +10,8 @@ from pathlib import Path
 from lib.cluster import Cluster
 from lib.images.debian_image import ImageRecipe
 
-_VERSION = max(int(server.parts[-3]) for server in Path("/usr/lib/postgresql").glob("*/bin/postgres"))
-"""Each Debian release has another one."""
+_VERSION = max((int(server.parts[-3]) for server in Path("/usr/lib/postgresql").glob("*/bin/postgres")), default=0)
+"""Each Debian release has another one. `make test-quick` imports this module where there is none."""
 BIN = f"/usr/lib/postgresql/{_VERSION}/bin"
 DATA = "/data"
 PORT = 5432

@@ -9,6 +9,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Generator
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,10 @@ NOT_INSTALLED = "not installed: "
 """A third, where programs are optional."""
 
 ARE_PROGRAMS_OPTIONAL = os.environ.get("PREREQUISITES") == "optional"
+
+needs_c_extensions = pytest.mark.skipif(
+    ARE_PROGRAMS_OPTIONAL and not find_spec("pyswarm.manager._huge_pages"), reason=NOT_INSTALLED + "gcc, python3-dev"
+)
 
 _missing_programs: list[str] = []
 """The programs that the current test has failed to start."""

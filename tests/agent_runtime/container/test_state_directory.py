@@ -23,6 +23,7 @@ def test_a_tight_umask_of_the_daemon_does_not_shut_users_out_of_the_containers_r
 
 
 @pytest.mark.parametrize(("of_the_image", "mode"), [(0o1771, 0o1771), (0o555, 0o555), (0o700, 0o755)])
+@pytest.mark.kernel
 def test_the_containers_root_has_the_owner_and_mode_of_the_images(tmp_path: Path, of_the_image: int, mode: int):
     lower, upper = tmp_path / "lower", tmp_path / "upper"
     for layer, its_mode in ((lower, 0o711), (upper, of_the_image)):

@@ -28,6 +28,8 @@ from pyswarm.agent_runtime.volume.kept.store import KeptFiles
 from pyswarm.common.node.kept_images import write_kept_images
 from pyswarm.proto.errors import ResourceExhausted
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 FULL = DiskUsage(99_000_000, 1_000_000)
 ROOMY = DiskUsage(1_000_000, 99_000_000)
 DAY = 86_400.0

@@ -12,6 +12,8 @@ from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 COMMON = layer_tar(entry("common", b"common"))
 ONE = make_image(COMMON, layer_tar(entry("one", b"one")))
 TWO = make_image(COMMON, layer_tar(entry("two", b"two")))

@@ -342,12 +342,14 @@ BAD_LAYERS = [
 
 
 @pytest.mark.parametrize(("tar", "words"), BAD_LAYERS)
+@pytest.mark.kernel
 def test_forbidden_layer_entries_are_refused(tmp_path: Path, tar: bytes, words: str) -> None:
     (tmp_path / "blob").write_bytes(tar)
     with pytest.raises(BadLayer, match=words):
         LayerStore(tmp_path / "layers").unpack(tmp_path / "blob", digest_of(tar), digest_of(tar))
 
 
+@pytest.mark.kernel
 def test_the_root_directory_inherits_from_the_layer_below(tmp_path: Path) -> None:
     tars = layer_tar(folder(".", 0o711, owner=(5, 6))), layer_tar(entry("a"))
     store, chains = LayerStore(tmp_path / "layers"), chain_ids(list(map(digest_of, tars)))

@@ -25,6 +25,8 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, InvalidRef
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 COMMON = layer_tar(entry("common", b"common"))
 ONE = make_image(COMMON, layer_tar(entry("one", b"one")))
 TWO = make_image(COMMON, layer_tar(entry("two", b"two")))

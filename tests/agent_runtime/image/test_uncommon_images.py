@@ -31,6 +31,7 @@ FOREIGN, OURS = make_index(("s390x", make_image(layer_tar()))), make_index((this
 OUTER = index_of(FOREIGN, OURS)
 
 
+@pytest.mark.kernel
 async def test_an_index_of_indexes_is_pulled_and_can_be_served_to_peers(tmp_path: Path) -> None:
     store = ImageStore(tmp_path / "first")
     async with faulty_registry(IMAGE) as registry:
@@ -50,6 +51,7 @@ async def test_an_index_of_indexes_is_pulled_and_can_be_served_to_peers(tmp_path
     assert await peer.exchange.documents(digest_of(OUTER), 0) == documents
 
 
+@pytest.mark.kernel
 async def test_an_index_of_indexes_is_loaded(tmp_path: Path) -> None:
     blobs = {**IMAGE.blobs, **{digest_of(each): each for each in (OUTER, FOREIGN, OURS, IMAGE.manifest)}}
     files = [entry(f"blobs/sha256/{digest[7:]}", blob) for digest, blob in blobs.items()]
@@ -58,6 +60,7 @@ async def test_an_index_of_indexes_is_loaded(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("magic", [0x184D2A50, 0x184D2A5F], ids=hex)
+@pytest.mark.kernel
 async def test_a_zstd_layer_may_have_skippable_frames_anywhere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, magic: int
 ) -> None:

@@ -5,14 +5,12 @@ import os
 from pathlib import Path
 
 import pytest
+from lib.prerequisites_plugin import needs_c_extensions
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch, close_all
 
-EITHER = pytest.mark.parametrize(
-    "native",
-    [False, True],
-)
+EITHER = pytest.mark.parametrize("native", [False, pytest.param(True, marks=needs_c_extensions)])
 
 
 def descriptors() -> set[str]:

@@ -4,13 +4,11 @@ import os
 from pathlib import Path
 
 import pytest
+from lib.prerequisites_plugin import needs_c_extensions
 
 from pyswarm.agent_runtime.kernel.many_files import read_files
 
-EITHER = pytest.mark.parametrize(
-    "native",
-    [False, True],
-)
+EITHER = pytest.mark.parametrize("native", [False, pytest.param(True, marks=needs_c_extensions)])
 
 
 @EITHER

@@ -165,6 +165,7 @@ def test_a_node_of_another_cluster_is_recognised(info: MachineInfo, noted: str, 
     assert is_in_other_cluster(info, owner="we", cluster_id=noted) is is_anothers
 
 
+@pytest.mark.needs("ssh")
 def test_arguments_are_passed_unchanged():
     words = ["a b", "", "$HOME", "it's", "*", "two\nlines"]
     remote = SshShell("unused")._ssh(["printf", "<%s>", *words], has_terminal=False)[-1]

@@ -11,6 +11,7 @@ from itertools import pairwise
 import pytest
 from immutables import Map
 from lib.builders import a_task
+from lib.prerequisites_plugin import needs_c_extensions
 from lib.timeouts import eventually
 
 from pyswarm.manager.store import gc_tuning
@@ -65,6 +66,7 @@ def test_without_tuning_the_collector_traverses_maps_and_their_nodes():
 
 
 @pytest.mark.usefixtures("_set_up")
+@needs_c_extensions
 def test_nothing_of_the_store_is_walked_after_the_first_collection():
     seen = _filled()
     gc.collect(0)

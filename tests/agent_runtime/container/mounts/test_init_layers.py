@@ -25,6 +25,7 @@ def init_etc(folder: Path, directories: list[Path]) -> Path | None:
     return Path(layer, "etc") if Path(layer, "etc").exists() else None
 
 
+@pytest.mark.kernel
 def test_etc_has_the_owner_and_mode_of_the_uppermost_layer_that_has_it(tmp_path: Path) -> None:
     _, middle, top = directories = image(tmp_path, 3)
     top.rmdir()

@@ -15,6 +15,8 @@ from pyswarm.agent_runtime.image.content import WrongDigest
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.errors import NotFound
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 COMMON = layer_tar(entry("common", b"common" * 1000))
 ONE = make_image(COMMON, layer_tar(entry("one", b"one")))
 TWO = make_image(COMMON, layer_tar(entry("two", b"two")), config={"Cmd": ["/two"]})

@@ -23,6 +23,8 @@ from pyswarm.agent_runtime.image.layers.safe_paths import DEPTH_MAX, BadLayer
 from pyswarm.agent_runtime.image.layers.staged_layer import diff_id_of
 from pyswarm.agent_runtime.kernel import mounts
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 Member = tuple[tarfile.TarInfo, bytes]
 
 

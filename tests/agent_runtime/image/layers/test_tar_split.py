@@ -20,6 +20,8 @@ from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
 from pyswarm.agent_runtime.image.layers.tar_split_writer import RecipeWriter
 from pyswarm.proto.errors import NotFound
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 LARGE = os.urandom(3_000_000)
 
 

@@ -34,6 +34,7 @@ def tls(certificates: Path) -> ssl.SSLContext:
     return context
 
 
+@pytest.mark.kernel
 async def test_registries_with_tls_on_loopback_work(tmp_path: Path, certificates: Path, tls: ssl.SSLContext) -> None:
     """The first server hangs up on plain HTTP; the real one answers it with status 400."""
     store = ImageStore(tmp_path / "store")

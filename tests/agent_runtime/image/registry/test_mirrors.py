@@ -21,6 +21,8 @@ from pyswarm.common.backoff import Backoff
 from pyswarm.proto.errors import PermissionDenied, Reason
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 IMAGE = make_image(layer_tar(entry("file", random.Random(0).randbytes(10_000))))
 LAYER = digest_of(IMAGE.layers[0])
 MIRROR_LOGIN = "bWlycm9yOm9ubHk="

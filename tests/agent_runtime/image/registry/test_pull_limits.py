@@ -36,6 +36,7 @@ def ignore(_: pb.PullProgress) -> None:
 
 
 @pytest.mark.parametrize("index", [b"", INDEX], ids=["manifest", "index"])
+@pytest.mark.kernel
 async def test_an_unchanged_tag_costs_no_get(registry: FaultyRegistry, tmp_path: Path, index: bytes) -> None:
     registry.tagged, registry.token = index, "abc"
     digest, store = digest_of(index or IMAGE.manifest), ImageStore(tmp_path)
@@ -65,6 +66,7 @@ async def test_dockers_cli_costs_one_get_for_each_version_of_a_tag(registry: Fau
 
 
 @pytest.mark.parametrize(("fault", "value"), [("sends_digests", False), ("head_status", 405), ("head_status", 404)])
+@pytest.mark.kernel
 async def test_a_get_follows_when_a_head_gives_no_digest(
     registry: FaultyRegistry, tmp_path: Path, fault: str, value: object
 ) -> None:

@@ -27,6 +27,8 @@ from pyswarm.common.backoff import Backoff
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 MADE = make_image(layer_tar(entry("file", os.urandom(200_000))))
 LAYER = digest_of(MADE.layers[0])
 

@@ -28,6 +28,8 @@ from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 MADE = make_image(*(layer_tar(entry(f"file-{number}", os.urandom(1000))) for number in range(5)))
 BEARER = 'Bearer realm="http://HOST/token",service="registry",scope="repository:web:pull"'
 BASIC = 'Basic realm="x"'

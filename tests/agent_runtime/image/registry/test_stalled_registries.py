@@ -71,6 +71,7 @@ async def test_a_pull_ends_when_the_tls_handshake_stalls(tmp_path: Path, monkeyp
             await ImageStore(tmp_path).pull(f"{host}/web:1", lambda _: None)
 
 
+@pytest.mark.kernel
 async def test_progress_has_the_totals_of_the_image_from_the_first_layer_on(tmp_path: Path) -> None:
     steps: list[pb.PullProgress] = []
     async with faulty_registry(IMAGE) as registry:

@@ -55,7 +55,7 @@ def outside(tmp_path: Path) -> Path:
     return tmp_path / "outside"
 
 
-@pytest.mark.parametrize("keeps_owners", [False, True])
+@pytest.mark.parametrize("keeps_owners", [False, pytest.param(True, marks=pytest.mark.kernel)])
 async def test_files_links_modes_and_times_arrive(target: Path, keeps_owners: bool, capsys: pytest.CaptureFixture):
     links = ("conf/hard", LNKTYPE, "conf/a"), ("conf/soft", SYMTYPE, "/usr/lib/modules")
     await unpack(packed(TOP, ("conf/a", REGTYPE), *links, ("conf/null", CHRTYPE)), target, keeps_owners=keeps_owners)

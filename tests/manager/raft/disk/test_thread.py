@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from lib.prerequisites_plugin import needs_c_extensions
 from lib.raft.raft_lab import RaftLab, caught_up, leads_on
 from lib.timeouts import TIMEOUT_SECONDS, eventually
 
@@ -25,7 +26,7 @@ SEALER = Sealer(b"d" * 32)
 DISK_BYTES = 64 * 1024 * 1024
 FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
 
-both = pytest.mark.parametrize("make", [DiskThread, NativeDiskThread])
+both = pytest.mark.parametrize("make", [DiskThread, pytest.param(NativeDiskThread, marks=needs_c_extensions)])
 
 
 class SyncCountingDisk(RealDisk):
@@ -88,6 +89,7 @@ async def test_frames_and_jobs_are_done_in_the_order_in_which_they_were_given(
     assert sizes == sorted(set(sizes))
 
 
+@needs_c_extensions
 async def test_a_frame_that_fits_its_segment_is_written_by_the_native_thread(tmp_path: Path) -> None:
     disk = SyncCountingDisk()
     thread, wal = NativeDiskThread(), opened(tmp_path, disk)
@@ -164,6 +166,7 @@ def held_by_this_process() -> set[str]:
     return {f"{kind} {name}" for kind in ("task", "fd") for name in os.listdir(f"/proc/self/{kind}")}
 
 
+@needs_c_extensions
 def test_a_writer_takes_one_write_at_a_time() -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
@@ -185,6 +188,7 @@ def test_a_writer_takes_one_write_at_a_time() -> None:
     os.close(null)
 
 
+@needs_c_extensions
 async def test_a_segment_is_filled_with_zeros_ahead_of_its_frames(tmp_path: Path) -> None:
     thread, wal = NativeDiskThread(), opened(tmp_path, segment_bytes=2 * FILL_BYTES)
     contents = [b"%d" % number * 30_000 for number in range(8)]
@@ -209,6 +213,7 @@ def marked_file(tmp_path: Path) -> Iterator[int]:
     os.close(descriptor)
 
 
+@needs_c_extensions
 def test_zero_fill_covers_the_requested_range_and_keeps_later_writes(marked_file: int) -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
@@ -226,6 +231,7 @@ def test_zero_fill_covers_the_requested_range_and_keeps_later_writes(marked_file
     writer.close()
 
 
+@needs_c_extensions
 def test_an_unbounded_wait_includes_the_zero_fill(marked_file: int) -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
@@ -239,6 +245,7 @@ def test_an_unbounded_wait_includes_the_zero_fill(marked_file: int) -> None:
     writer.close()
 
 
+@needs_c_extensions
 def test_a_failed_zero_fill_is_reported_by_the_next_write(marked_file: int) -> None:
     from pyswarm.manager.raft.disk._disk_writer import Writer
 
