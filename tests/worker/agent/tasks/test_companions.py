@@ -289,6 +289,7 @@ async def test_replicas_whose_sidecars_share_a_volume_do_not_wait_for_each_other
 
 
 @on_a_virtual_clock
+@pytest.mark.kernel
 async def test_only_the_container_whose_file_was_replaced_is_signalled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(SecretFiles, "_ready", lambda _: elapse(0))
 
