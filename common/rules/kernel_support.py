@@ -17,7 +17,7 @@ BLKIO_WEIGHT, BLKIO_RATES = "blkio-weight", "blkio-rates"
 REAL_TIME, CPUSET = "real-time", "cpuset"
 """A container that requests one of these two is rejected if the kernel lacks it."""
 USER_NAMESPACES, LAYER_LIMITS = "user-namespaces", "layer-limits"
-"""The same for these, which a node also announces as features, so that the scheduler keeps such tasks off the others."""
+"""The same for these, which a node also announces as features, so the scheduler keeps such tasks off the others."""
 
 _UNMOUNTED: Final = "or the cgroup is not mounted"
 
