@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 from lib.user_cluster import UserCluster, user_cluster
 
-from pyswarm.manager.features.volumes.api import stack_volumes
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.objects import STACK_LABEL
@@ -66,8 +65,7 @@ class Shop:
 
 
 @pytest.fixture
-def shop(cluster: UserCluster, pyswarm: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
-    monkeypatch.setattr(stack_volumes, "IMAGE_QUERY_SECONDS", 0)  # each deploy asks the node, which has no agent
+def shop(cluster: UserCluster, pyswarm: Any, tmp_path: Path) -> Shop:
     pyswarm.paths = cluster.leader.paths
     return Shop(cluster, pyswarm, tmp_path)
 
