@@ -25,6 +25,8 @@ from pyswarm.deploy.lab import images as lab_images
 from pyswarm.proto.errors import NotFound, PermissionDenied, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 
 @pytest.fixture(scope="module")
 def registry() -> Iterator[LocalRegistry]:

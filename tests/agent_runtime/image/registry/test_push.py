@@ -16,6 +16,8 @@ from pyswarm.common.backoff import Backoff
 from pyswarm.proto.errors import InvalidReference, NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
+pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+
 COMMON = layer_tar(entry("common", b"common" * 100_000))
 MADE = make_image(COMMON, layer_tar(entry("made", b"made")), COMMON)
 
