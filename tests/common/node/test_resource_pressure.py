@@ -78,7 +78,7 @@ def test_a_write_that_lacks_space_outweighs_the_free_blocks() -> None:
         ("var/lib/pyswarm/worker", "for n in $(seq 49); do : > $0/$n; done", INODES_EXHAUSTED),
     ],
 )
-@pytest.mark.needs("mount")
+@pytest.mark.kernel
 def test_each_file_system_that_tasks_need_is_probed(tmp_path: Path, directory: str, damage: str, expected: str) -> None:
     (tmp_path / directory).mkdir(parents=True)
     script = f'mount -t tmpfs -o size=4M,nr_inodes=50 none $0; "$@"; echo damaged; {damage}; "$@"'
