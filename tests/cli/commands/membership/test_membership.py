@@ -445,7 +445,7 @@ def test_help_does_not_import_command_dependencies() -> None:
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False, env=os.environ)
     assert done.returncode == 0, done.stderr
-    assert "Initialize a cluster with this node as its first manager" in done.stdout
+    assert "Start a new cluster, with this node as its first manager" in done.stdout
 
 
 def test_a_missing_docker_command_suggests_an_alternative(pyswarm: Any) -> None:
