@@ -60,6 +60,7 @@ async def test_a_paused_container_is_frozen_until_it_is_unpaused(host: RuntimeHo
     await asking
 
 
+@pytest.mark.long
 async def test_a_pause_outlives_the_daemon(host: RuntimeHost) -> None:
     await start_listener(host)
     await pause(host, "box")
@@ -126,6 +127,7 @@ async def test_updated_limits_apply_to_a_later_start_and_survive_the_daemon(host
     assert (usage.memory_limit, usage.pids_limit) == (48 * MIB, 7)
 
 
+@pytest.mark.long
 async def test_limits_that_would_kill_or_make_no_sense_are_refused(host: RuntimeHost) -> None:
     script = "x=$(head -c 30000000 /dev/zero | tr '\\0' x); echo up; sleep 1000; echo $x"
     await host.start("box", "sh", "-c", script, limits=types.Resources(memory_bytes=256 * MIB))

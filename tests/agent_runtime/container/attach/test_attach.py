@@ -72,6 +72,7 @@ async def test_several_clients_attach_and_a_detach_does_not_affect_the_others(bo
 @kernel
 @on_one_loop
 @pytest.mark.parametrize("driver", ["json-file", "none"])
+@pytest.mark.long
 async def test_a_client_that_does_not_read_blocks_nothing(box: RuntimeHost, driver: str) -> None:
     flood = "read go; head -c 50000000 /dev/zero; exit 3"
     await box.start("flood", "sh", "-c", flood, open_stdin=True, log_driver=types.LogDriver(name=driver))

@@ -61,6 +61,7 @@ async def test_what_goes_through_cat_comes_out_exactly(shared_host: RuntimeHost,
 
 @kernel
 @on_one_loop
+@pytest.mark.long
 async def test_a_container_waits_for_a_client_that_does_not_read_until_it_disconnects(shared_host: RuntimeHost) -> None:
     for name, count in (("c", 50), ("unheard", 100)):
         words = "dd", "if=/dev/zero", "bs=1M", f"count={count}"

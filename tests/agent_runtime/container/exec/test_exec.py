@@ -138,6 +138,7 @@ async def test_without_input_it_reads_eof_at_once(host: RuntimeHost) -> None:
     assert (await execute(host, "cat")).code == 0
 
 
+@pytest.mark.long
 async def test_large_output_arrives_whole(host: RuntimeHost) -> None:
     result = await execute(host, *sh("head -c 20000000 /dev/zero"))
     assert result.stdout == bytes(20_000_000)
