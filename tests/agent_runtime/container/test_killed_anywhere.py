@@ -177,18 +177,24 @@ async def assert_a_run_is_not_lost(host: RuntimeHost) -> str:
 
 
 async def killed_at_any_step(
-    host: RuntimeHost, lifecycle: Life, check: Callable[[RuntimeHost], Awaitable[str]]
-) -> set[str]:
-    """Kill the daemon at the steps of a lifecycle, calling `check` each time. Return the containers' outcomes."""
+    host: RuntimeHost, lifecycle: Life, check: Callable[[RuntimeHost], Awaitable[str]], outcomes: set[str]
+) -> None:
+    """Kill the daemon at the steps of a lifecycle, and assert that `check` has returned each of these `outcomes`.
+
+    A few rounds can miss a short phase, so further steps are tried until each outcome was seen.
+    """
     await host.kill_daemon()
     steps = await count_steps(host, lifecycle)
     at_rest = len(list(Path(f"/proc/{host.spawner_pid()}/fd").iterdir()))
     assert steps > 50, "the hook sees the steps"
     seen = set()
-    first = random.Random(SEED).randrange(steps)
+    chance = random.Random(SEED)
+    first = chance.randrange(steps)
+    spread = [(first + (number if steps <= ROUNDS else number * steps // ROUNDS)) % steps for number in range(ROUNDS)]
     print(f"KILL_SEED={SEED}", file=sys.stderr)
-    for number in range(ROUNDS):
-        at = (first + (number if steps <= ROUNDS else number * steps // ROUNDS)) % steps
+    for number, at in enumerate((*spread, *chance.sample(range(steps), steps))):
+        if number >= ROUNDS and outcomes <= seen:
+            break
         await host.kill_daemon()
         host.environment = {VARIABLE: str(at)}
         await host.start_daemon()
@@ -203,31 +209,29 @@ async def killed_at_any_step(
         assert await host.clear() == [], f"killed at step {at} of {steps}"
         await assert_no_descriptor_is_left(host, at_rest)
     print(f"{ROUNDS} kills over {steps} steps: {sorted(seen)}", file=sys.stderr)
-    return seen
+    assert outcomes <= seen
 
 
 @pytest.mark.long
 async def test_a_daemon_killed_at_any_step_leaves_a_running_container_or_nothing(host: RuntimeHost) -> None:
-    seen = await killed_at_any_step(host, run_lifecycle, assert_nothing_is_lost)
-    assert {"gone", "created", "running"} <= seen
+    await killed_at_any_step(host, run_lifecycle, assert_nothing_is_lost, {"gone", "created", "running"})
 
 
 @pytest.mark.long
 async def test_a_daemon_killed_at_any_step_of_a_run_leaves_an_exit_status_or_nothing(host: RuntimeHost) -> None:
-    seen = await killed_at_any_step(host, run, assert_a_run_is_not_lost)
-    assert {"gone", "created", "ended"} <= seen
+    await killed_at_any_step(host, run, assert_a_run_is_not_lost, {"gone", "created", "ended"})
 
 
 @pytest.mark.long
 async def test_a_daemon_killed_at_any_step_of_two_runs_leaves_a_restartable_container(host: RuntimeHost) -> None:
-    seen = await killed_at_any_step(host, run_twice, assert_it_can_run_again)
-    assert {"CREATED", "CONTAINER_RUNNING"} <= seen
+    await killed_at_any_step(host, run_twice, assert_it_can_run_again, {"CREATED", "CONTAINER_RUNNING"})
 
 
 @pytest.mark.long
 async def test_a_daemon_killed_at_any_step_leaves_a_usable_limited_layer_or_none(host: RuntimeHost) -> None:
-    seen = await killed_at_any_step(host, partial(run_twice, layer_limit_bytes=16 << 20), assert_it_can_run_again)
-    assert {"CREATED", "CONTAINER_RUNNING"} <= seen
+    await killed_at_any_step(
+        host, partial(run_twice, layer_limit_bytes=16 << 20), assert_it_can_run_again, {"CREATED", "CONTAINER_RUNNING"}
+    )
     await until(lambda: host.root.name not in subprocess.getoutput("losetup --all"))
 
 
