@@ -52,6 +52,7 @@ from pyswarm.common.specs import (
     security_options,
     variable_expansion,
 )
+from pyswarm.common.specs.storage_options import parse_layer_limit
 from pyswarm.common.template import actions, engine, expression, payload_template, placeholders
 from pyswarm.common.validation import confinement, host_settings, network, secrets_configs, specs
 from pyswarm.common.validation.users import key_label, validate_user_spec
@@ -345,6 +346,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/values/network_address.py:is_remote_host_address": is_remote_host_address,
     "common/values/network_address.py:unmapped_address": _ip_address,
     "common/template/placeholders.py:escape_placeholders": placeholders.escape_placeholders,
+    "common/specs/storage_options.py:parse_layer_limit": lambda text: parse_layer_limit({"size": text, text: "1"}),
     "common/specs/variable_expansion.py:expand_command": lambda text: variable_expansion.expand_command(
         [f"A={text}"], [text, "$(" * len(text), "$(B)" * len(text)], {"B": "b"}
     ),
