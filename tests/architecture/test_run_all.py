@@ -122,4 +122,4 @@ def test_the_report_keeps_a_failure_that_did_not_happen_again(root: Path) -> Non
     (root / "build/fail").unlink()
     status, report = run(root, "workers")
     assert (status, ran(root)) == (0, ["a", "b", "b"])
-    assert "- workers: failed in an earlier attempt: test_b.py::test_ends" in report
+    assert "- workers: failed in an earlier attempt: test_b.py::test_ends (AssertionError" in report

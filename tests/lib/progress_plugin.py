@@ -85,5 +85,7 @@ class _Recorder:
 def _outcome(report: pytest.TestReport | pytest.CollectReport) -> Outcome:
     if hasattr(report, "wasxfail"):
         return Outcome(report.nodeid, report.outcome, f"expected failure: {report.wasxfail}")
+    if report.failed:
+        return Outcome(report.nodeid, report.outcome, report.longreprtext)
     reason = report.longrepr[2].removeprefix("Skipped: ") if isinstance(report.longrepr, tuple) else ""
     return Outcome(report.nodeid, report.outcome, reason)

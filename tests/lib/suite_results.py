@@ -27,6 +27,7 @@ class Outcome:
     result: str
     """passed, failed or skipped; or void, which withdraws all earlier outcomes of the same command."""
     reason: str = ""
+    """Why it was skipped, or the traceback: pytest prints that only at the end, which a killed suite never reaches."""
 
 
 @dataclass(frozen=True)
@@ -114,7 +115,7 @@ def render_report(results: Results, suites: Sequence[str]) -> str:
         notes += [f"- {suite}: {count} skipped: {reason}" for reason, count in skips.items()]
         notes += [f"- {suite}: {line}" for line in lines if line.startswith(_LEFT_OUT)]
         notes += [
-            f"- {suite}: {'failed' if outcome in current else 'failed in an earlier attempt'}: {test}"
+            f"- {suite}: {'failed' if outcome in current else 'failed in an earlier attempt'}: {test}{_error(outcome)}"
             for test, outcome in failures.items()
         ]
         if not commands and not suite.startswith("bench-"):
@@ -125,3 +126,8 @@ def render_report(results: Results, suites: Sequence[str]) -> str:
     passed = sum(map(results.has_passed, suites))
     header = ["| suite | commit | result | duration | tests | earlier attempts |", "|---|---|---|---|---|---|"]
     return "\n".join([f"{passed} of {len(suites)} suites have passed.", "", *header, *rows, "", *notes]).rstrip() + "\n"
+
+
+def _error(outcome: Outcome) -> str:
+    """Return the first line of a failure's exception, which pytest marks with an E."""
+    return next((f" ({line[1:].strip()[:200]})" for line in outcome.reason.splitlines() if line.startswith("E ")), "")
