@@ -192,7 +192,7 @@ class Preparer:
 
         directory, ids = f"{self.state.root}/{record.id}", record.ids
         layers = self.lower_layers(record, has_started=True)
-        rootfs = close_later(self.overlay(record, directory, layers, read_only=bool(ids.first)))
+        rootfs = close_later(self.overlay(record, directory, layers, volatile=bool(ids.first)))
         spec, generated = self._set_up_files(record, spec, rootfs, layers, devices)
         images = image_mounts.image_mounts_of(record, self.host)
         writers = {
@@ -384,11 +384,11 @@ class Preparer:
         directory: str,
         layers: Sequence[str],
         *,
-        read_only: bool = False,
+        volatile: bool = False,
         namespace: UserNamespace = NODE_NAMESPACE,
     ) -> int:
-        """Return the detached mount of a container's writable layer on `layers`."""
-        is_durable = record.config.restartable and not record.config.volatile and not read_only
+        """Return the detached mount of a container's writable layer on `layers`. `volatile`: never sync it."""
+        is_durable = record.config.restartable and not record.config.volatile and not volatile
         writable = self.state.writable(record)
         try:
             return namespace.overlay(

@@ -84,7 +84,7 @@ class PersistentVolumes:
 
     def _populate(self, record: ContainerRecord) -> None:
         state_path = str(self._preparer.state.path(record.id))
-        rootfs = self._preparer.overlay(record, state_path, record.created.layers, read_only=True)
+        rootfs = self._preparer.overlay(record, state_path, record.created.layers, volatile=True)
         with closing_descriptor(rootfs):
             for mount in _volumes_of(record):
                 if not origin_of(mount.volume).is_mounted and not self._volumes.origin_of(mount.source).is_mounted:

@@ -93,7 +93,7 @@ def _open_in_thread(enter: Callable[[], int], descriptors: list[int]) -> int:
 def _attached_rootfs(preparer: Preparer, record: ContainerRecord, *, to_write: bool) -> int:
     directory = preparer.state.path(record.id)
     layers = preparer.lower_layers(record, has_started=bool(record.etc_directory))
-    root, point = preparer.overlay(record, str(directory), layers, read_only=not to_write), directory / "rootfs"
+    root, point = preparer.overlay(record, str(directory), layers, volatile=not to_write), directory / "rootfs"
     point.mkdir(exist_ok=True)
     syscall("move_mount", root, b"", n.AT_FDCWD, os.fsencode(point), n.MOVE_MOUNT_F_EMPTY_PATH)
     return root
