@@ -18,6 +18,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
 import grpc.aio
 from lib.features import FEATURES
 from msgspec.structs import replace
