@@ -52,7 +52,9 @@ def test_prometheus_scrapes_a_lab(tmp_path: Path, tmp_path_factory):
             text = ""
             cluster.until(is_settled, "samples of the task and both nodes")
             host.run("promtool", "check", "metrics", input=text)
-            return set(re.findall(r"^(pyswarm_.*) \S+$", text, re.MULTILINE))
+            series = re.findall(r"^(pyswarm_.*) \S+$", text, re.MULTILINE)
+            # These two daemons start with a node's first task.
+            return {name for name in series if not re.search('daemon="pyswarm-(spawner|names)"', name)}
 
         deploy(0)
         (tmp_path / "rules.yml").write_text(cluster.pyswarm("metrics", "--rules"))

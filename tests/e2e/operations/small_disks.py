@@ -120,7 +120,7 @@ def test_deploys_succeed_while_another_node_has_room_and_spare_copies_leave_the_
 
     deploy(developer, 0, MB)
     # Above the reserve, but too little for the context and its layer.
-    fill(site, "w1", leaving_bytes=50 * MB)
+    fill(site, "w1", leaving_bytes=38 * MB)
     assert "w1 ran out of disk space; trying again" in deploy(developer, 1, 20 * MB)
 
     fill(site, "w1", leaving_bytes=20 * MB)
