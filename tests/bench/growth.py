@@ -20,8 +20,8 @@ from lib.complexity.growth import TooManySteps, growth
 from lib.complexity.parser_shapes import PARSERS, growth_of
 from lib.shapes import ALL
 
-STEPS_OF_AN_OBJECT_MAX = 3_000
-"""A decision that takes more steps is aborted and counts as quadratic."""
+STEPS_OF_AN_OBJECT_MAX = 5_000
+"""As in the tests. A decision that takes more steps is aborted and counts as quadratic."""
 
 
 def main() -> None:
