@@ -118,7 +118,8 @@ def update(
 @click.command(
     cls=Command,
     help=(
-        "Remove the managers' record of a volume's backups. Its data and its repository stay, and "
+        "Remove the managers' record of a `local` volume, with its backup policy. Its data and its repository "
+        "stay, and "
         "`volume target restore` can still restore from that."
     ),
 )

@@ -33,7 +33,7 @@ _LAZY = {
     "backup": Lazy(".volumes.backup:backup", "Back up a volume on any node."),
     "verify": Lazy(".volumes.backup:verify", "Check a volume's backups and standby."),
     "update": Lazy(".volumes.backup:update", "Set a volume's backup schedule, or a cluster volume's options."),
-    "forget": Lazy(".volumes.backup:forget", "Remove the managers' record of a volume's backups."),
+    "forget": Lazy(".volumes.backup:forget", "Remove the managers' record of a `local` volume."),
     "history": Lazy(".volumes.history:history", "List a volume's snapshots, backups and retained copies."),
     "discard": Lazy(".volumes.history:discard", "Delete a snapshot or a retained copy."),
     "restore": Lazy(".volumes.restore:restore", "Restore a volume from a backup, snapshot or retained copy."),

@@ -243,4 +243,8 @@ def _check_unused(snapshot: Snapshot, name: str) -> None:
     running = snapshot.found_by(VolumeOperation, "running", YES)
     is_known = nodes_with_volume(snapshot, name) or find_cluster_volume(snapshot, name)
     if is_known or any(part.name == name for op in running for part in op.volumes):
-        raise AlreadyExists(f"a volume {name} already exists", remedy="Choose another name for --as.")
+        raise AlreadyExists(
+            f"a volume {name} already exists",
+            remedy="Choose another name for --as. If you have deleted an earlier restore of this name, "
+            f"`pyswarm volume forget {name}` frees the name.",
+        )

@@ -13,6 +13,7 @@ from pyswarm.manager.features.alerts.predicates.findings import Findings, Unknow
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.status import cluster_status
 from pyswarm.manager.features.volumes.health import backup_health, last_success_at
+from pyswarm.manager.features.volumes.sets import services_using
 from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert
@@ -35,7 +36,7 @@ def volume_alerts(snapshot: Snapshot, pools: PoolReports, *, now: float) -> Find
     users = ClusterUsers(snapshot)
     for volume in (*snapshot.all(ManagedVolume), *(unrecorded_volumes(snapshot) if snapshot.count("home") else ())):
         yield from _backup_alerts(snapshot, volume, now)
-        if (problem := local_data_problem(snapshot, volume)) is not None:
+        if (problem := local_data_problem(snapshot, volume)) is not None and _is_needed(snapshot, volume):
             yield _volume_alert("PyswarmVolumeDataLost", volume, cause=problem.message, remedy=problem.remedy)
         if volume.cluster is not None:
             info = ClusterVolumeInfo(volume, cluster_status(snapshot, volume, pools, users, now=now))
@@ -49,6 +50,14 @@ def volume_alerts(snapshot: Snapshot, pools: PoolReports, *, now: float) -> Find
             rule, cause = "PyswarmClusterBackupFailed", _with_last_success(backup.error, backup.succeeded_at)
             alert = new_alert(rule, subject, cause=cause, since=backup.attempted_at, target=target.id)
             yield replace(alert, caused_by=paused.key)
+
+
+def _is_needed(snapshot: Snapshot, volume: ManagedVolume) -> bool:
+    """A record outlives `volume rm`, so one that only `restore --as` or a move has left is no reason for an alert."""
+    if volume.policy.target or volume.backups or volume.copies:
+        return True
+    is_unrecorded = snapshot.find(ManagedVolume, volume.id) is None  # only services' volumes get such a record
+    return is_unrecorded or bool(services_using(snapshot, [volume.name], volume.node_id))
 
 
 def _backup_alerts(snapshot: Snapshot, volume: ManagedVolume, now: float) -> Findings:

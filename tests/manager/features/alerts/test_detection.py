@@ -26,7 +26,7 @@ from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, RebootPhase
 from pyswarm.proto.model.spec import ContainerSpec, CronSchedule, ReplicatedJob, RestartPolicy
 from pyswarm.proto.model.states import JobState, NodeState, RestartCondition, TaskState, UpdateState
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.model.volumes import BackupPolicy, BackupStatus, BackupTarget, ClusterVolume, ManagedVolume
+from pyswarm.proto.model.volumes import Backup, BackupPolicy, BackupStatus, BackupTarget, ClusterVolume, ManagedVolume
 from pyswarm.proto.v1 import metrics_pb2
 from pyswarm.proto.v1.alerts_pb2 import AlertStatus, ListAlertsRequest
 
@@ -52,7 +52,7 @@ async def crash_loop(world: AlertWorld, **of_crash: object) -> None:
 
 @pytest.mark.parametrize("task_state", [TaskState.RUNNING, TaskState.SHUTDOWN])
 async def test_a_lost_node_is_one_incident_that_explains_its_tasks_and_volumes(world: AlertWorld, task_state):
-    world.put(ManagedVolume("v1", name="local", node_id="w1"))
+    world.put(ManagedVolume("v1", name="local", node_id="w1", backups=(Backup("0badc0de", "offsite"),)))
     world.put(ManagedVolume("v2", name="data", node_id="w1", cluster=ClusterVolume(epoch=1)))
     lose_worker(world, task_state)
     assert await world.run(45) == set()

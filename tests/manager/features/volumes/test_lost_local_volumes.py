@@ -12,13 +12,15 @@ from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_
 from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.core.volumes.copies import new_copy, replacement_reason
 from pyswarm.manager.core.volumes.records import record_for
+from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
 from pyswarm.manager.features.volumes.api.node_storage import visible_volumes
 from pyswarm.manager.features.volumes.api.volumes import list_volumes
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.lookup import one_volume
+from pyswarm.manager.features.volumes.requests import forget
 from pyswarm.manager.features.volumes.restore_request import restore
 from pyswarm.manager.store.changes import Create, Update
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
 from pyswarm.proto.model.objects import TaskStatus, VolumeHome
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import ServiceSpec
@@ -166,3 +168,27 @@ def test_the_copy_that_a_move_left_on_a_drained_node_comes_before_the_backup():
         assert advice.split("`")[1:4:2] == ["pyswarm volume restore pg c1", "pyswarm volume restore pg 0badc0de"]
     plan = restore(world.snapshot, volume, id="c1", **options)
     assert plan.written(VolumeOperation, 0).destination_node_id == "n2"
+
+
+def test_a_lost_node_raises_no_alert_for_a_volume_without_a_service_or_backups():
+    """`restore --as` leaves such a record, and the managers do not learn of a later `volume rm`."""
+    world = written_on_n1()
+    world.apply([Create(record_for(world.snapshot, name, "n1")) for name in ("pg", "check")])
+    world.apply([Create(replace(record_for(world.snapshot, "old", "n1"), backups=(Backup("0badc0de", "offsite"),)))])
+    world.kill("n1")
+    world.settle()
+    alerts = volume_alerts(world.snapshot, PoolReports(), now=world.clock.now())
+    assert sorted(alert.subject_name for alert in alerts if alert.rule == "PyswarmVolumeDataLost") == ["old", "pg"]
+
+
+def test_the_refusal_of_a_used_name_says_how_to_free_it():
+    world = written_on_n1()
+    record_backup(world)
+    world.apply([Create(record_for(world.snapshot, "check", "n1"))])
+    change_node(world, "n1", description=replace(world.snapshot.node("n1").description, features=(VOLUME_JOBS,)))
+    volume, options = one_volume(world.snapshot, "pg", ""), {"now": world.clock.now(), "new_id": world.new_id}
+    with pytest.raises(AlreadyExists, match="already exists") as refused:
+        restore(world.snapshot, volume, new_name="check", **options)
+    assert "`pyswarm volume forget check`" in refused.value.remedy
+    world.apply(forget(world.snapshot, one_volume(world.snapshot, "check", "")).changes)
+    assert restore(world.snapshot, volume, new_name="check", **options).changes
