@@ -253,7 +253,10 @@ class Membership:
                 raise FailedPrecondition(
                     "You are attempting to leave the cluster on a node that is participating as a manager.",
                     remedy="Demote it first (`pyswarm node demote`), or use --force and accept that the others may "
-                    "lose their quorum.",
+                    "lose their quorum."
+                    if any(manager.node_id != record.node_id for manager in record.managers)
+                    else "Demote it first, after promoting another node (`pyswarm node promote`). It is the only "
+                    "manager, so --force deletes the cluster with its services and secrets.",
                 )
             await report("stopping this node's containers")
             if self.daemons.uses_docker_engine or (
@@ -333,10 +336,13 @@ class Membership:
     async def _membership_transaction(self) -> AsyncIterator[None]:
         """Context in which a machine outside any cluster becomes a node. On failure, the attempt is rolled back."""
         async with self._lock:
-            if self.record() is not None:
+            if (record := self.record()) is not None:
+                remedy = 'Use "pyswarm leave" to leave this cluster and join another one.'
+                if not (record.is_manager or record.engine_address):
+                    remedy = f"To promote it, run `pyswarm node promote {record.node_id}` on a manager. {remedy}"
                 raise FailedPrecondition(
                     "This node is already part of a cluster.",
-                    remedy='Use "pyswarm leave" to leave this cluster and join another one.',
+                    remedy=remedy,
                     reason=Reason.ALREADY_IN_CLUSTER,
                 )
             node_file.remove_cluster_state(self._paths)  # a crash may have left state from an earlier membership

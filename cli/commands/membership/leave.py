@@ -55,6 +55,7 @@ def _local_volume_warnings(paths: NodePaths) -> list[str]:
         f"the local volume {volume} of service {service} stays on this machine, and its tasks may wait for it. "
         f"On a manager, `pyswarm why {service}` lists the ways to continue."
         for volume, service in sorted(read_kept_volumes(paths.kept_volumes_file).items())
+        if service
     ]
 
 

@@ -217,10 +217,11 @@ def test_leave_passes_force_on(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
 
 def test_leave_warns_of_services_whose_data_is_on_the_node(pyswarm: Any, pyswarmd: FakeSupervisor) -> None:
     pyswarm.paths.worker.mkdir(parents=True, exist_ok=True)
-    write_kept_volumes(pyswarm.paths.kept_volumes_file, {"shop_data": "shop_db"})
+    write_kept_volumes(pyswarm.paths.kept_volumes_file, {"shop_data": "shop_db", "restored": ""})
     result = pyswarm.run("leave", "--force")
     assert result.status == 0
     assert "Warning: the local volume shop_data of service shop_db stays on this machine" in result.err
+    assert "restored" not in result.err
 
 
 def test_info_of_a_manager(pyswarm: Any, pyswarmd: FakeSupervisor, control: Any) -> None:
