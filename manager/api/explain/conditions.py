@@ -11,6 +11,7 @@ from pyswarm.manager.core.tasks.conditions import is_node_fault
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.conditions import NodeCondition, Severity
 from pyswarm.proto.model.objects import Node, Task
+from pyswarm.proto.model.states import NodeState
 
 NODES_MAX: Final = 5
 """Nodes whose conditions are listed for one service."""
@@ -33,6 +34,16 @@ def conditions_of_node(node: Node) -> ConditionNotes:
         facts.append("it gets no new tasks, and its tasks are not replaced until it is marked down")
         remedies.append(SILENT_REMEDY)
     return ConditionNotes(tuple(facts), tuple(remedies))
+
+
+def down_node_remedies(node: Node) -> tuple[str, ...]:
+    if node.status.state is not NodeState.DOWN:
+        return ()
+    demote = f"`pyswarm node demote {node.id}`, then " if node.manager_status is not None else ""
+    remove = f"remove it: {demote}`pyswarm node rm {node.id}`."
+    if node.status.has_left:
+        return (f"A machine that joins again is a new node, so {remove}",)
+    return "Start the machine. If it runs, run `pyswarm doctor` on it.", f"If it is off for good, {remove}"
 
 
 def conditions_of_tasks(snapshot: Snapshot, tasks: Iterable[Task]) -> ConditionNotes:

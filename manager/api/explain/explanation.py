@@ -17,7 +17,7 @@ from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.specs.image_mounts import describe_written_files
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.common.values.human import iso_time
-from pyswarm.manager.api.explain.conditions import conditions_of_node, conditions_of_tasks
+from pyswarm.manager.api.explain.conditions import conditions_of_node, conditions_of_tasks, down_node_remedies
 from pyswarm.manager.api.explain.history import (
     Commits,
     HistoryStep,
@@ -267,7 +267,7 @@ def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanatio
         state=state,
         facts=(*facts, *networks.facts),
         steps=history_of(node, commits, _node_names(snapshot)),
-        remedies=(*conditions.remedies, *networks.remedies),
+        remedies=(*down_node_remedies(node), *conditions.remedies, *networks.remedies),
     )
 
 

@@ -15,8 +15,8 @@ from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.conditions import DISK_FULL
-from pyswarm.proto.model.objects import TaskStatus
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.objects import ManagerStatus, NodeStatus, TaskStatus
+from pyswarm.proto.model.states import NodeState, TaskState
 
 REMEDY = "message of DiskFull. Remedy for DiskFull."
 
@@ -45,6 +45,21 @@ def test_why_names_the_condition_and_its_remedy_for_the_node_its_tasks_and_those
     ):
         assert DISK_FULL in "".join((explanation.state, *explanation.facts))
         assert sum(remedy.endswith(REMEDY) for remedy in explanation.remedies) == 1
+
+
+@pytest.mark.parametrize(
+    ("status", "manager_status", "commands"),
+    [
+        (NodeStatus(NodeState.READY), None, []),
+        (NodeStatus(NodeState.DOWN), None, ["doctor", "node rm n1"]),
+        (NodeStatus(NodeState.DOWN), ManagerStatus("r", "10.0.0.1:2377"), ["doctor", "node demote n1", "node rm n1"]),
+        (NodeStatus(NodeState.DOWN, has_left=True), None, ["node rm n1"]),
+    ],
+)
+def test_why_says_what_to_do_about_a_node_that_is_down(status, manager_status, commands: list[str]) -> None:
+    node = replace(a_node("n1"), status=status, manager_status=manager_status)
+    remedies = explain_node(Snapshot.of(node, version=1), node, ()).remedies
+    assert " ".join(remedies).split("`")[1::2] == [f"pyswarm {command}" for command in commands]
 
 
 def test_raising_and_clearing_a_condition_are_events() -> None:
