@@ -68,7 +68,11 @@ class VolumeLookup:
     def _not_found(self, name: str) -> NotFound:
         if self._only_cluster:
             return no_such_cluster_volume(name)
-        return NotFound(f"no such volume: {name}", remedy="Run `pyswarm volume ls` to list this node's volumes.")
+        return NotFound(
+            f"no such volume: {name}",
+            remedy="This command reaches only this node's `local` volumes. On a manager, "
+            "`pyswarm volume ls --nodes` shows which node has each.",
+        )
 
 
 def no_such_cluster_volume(name: str) -> NotFound:

@@ -159,8 +159,11 @@ def _udp_findings(probe: ManagerProbe, *, is_node: bool) -> Iterator[Finding]:
         else:
             # A tunnel does not answer anyone but its peers, so it looks the same as a firewall.
             message = f"{target}: no answer; either a firewall drops the packets or its overlay networks use the port"
-            hint = "Nodes that share a network probe each other, and this command shows the results."
-            yield Finding("udp", "note" if is_node else "warning", message, f"{remedy} {hint}")
+            normal = (
+                "This is normal once nodes share a network or a published port: they then probe each other, and "
+                f"`data-path` reports any failure. Before that, open udp {port} between all nodes."
+            )
+            yield Finding("udp", "note" if is_node else "warning", message, normal if is_node else remedy)
 
 
 def _mtu_findings(probe: ManagerProbe) -> Iterator[Finding]:

@@ -168,5 +168,6 @@ def check_credentials(url: str, credentials: Mapping[str, str]) -> None:
     else:
         return
     raise InvalidArgument(
-        f"the credentials for {url} are missing or incomplete", remedy=f"Set {required}, as KEY=VALUE lines."
+        f"the credentials for {url} are missing or incomplete",
+        remedy=f"Set {required}, as KEY=VALUE lines, in the secret of --credentials or in --credentials-file.",
     )

@@ -89,6 +89,7 @@ def test_rm_removes_what_it_can_and_reports_the_rest(pyswarm: Any, runtime: Fake
     assert "volume app_data is in use by t1" in pyswarm.fails("volume", "rm", "app_data", "left")
     assert list(runtime.kept) == ["app_data"]
     assert "no such volume: left" in pyswarm.fails("volume", "rm", "left")
+    assert "volume ls --nodes" in pyswarm.fails("volume", "rm", "left")
     assert pyswarm.ok("volume", "rm", "-f", "left") == "left\n"
 
 

@@ -59,6 +59,16 @@ def problems(
     return [(each.check, each.level) for each in findings if each.level != "ok"]
 
 
+@pytest.mark.parametrize(("node", "start"), [(NODE, "This is normal"), (replace(NODE, role=""), "Open udp 4789")])
+def test_a_silent_udp_port_is_normal_only_on_a_node(node: Node, start: str) -> None:
+    probe = replace(REACHABLE, udp={4789: Reply.NO_RESPONSE})
+    facts = Facts(
+        machine=MACHINE, node=node, data_path_port=4789, raft_port=7946, layers_port=7947, manager_probes=(probe,)
+    )
+    (finding,) = (each for each in connectivity_findings(facts) if each.check == "udp")
+    assert finding.remedy.startswith(start)
+
+
 def test_a_healthy_node_has_no_problems() -> None:
     assert problems() == []
 

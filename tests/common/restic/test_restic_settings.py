@@ -7,7 +7,7 @@ import pytest
 from pyswarm.common.restic import commands
 from pyswarm.common.restic.failures import RepositoryMissing, explain_failure, is_permanent_failure
 from pyswarm.common.restic.output import ResticSnapshot, parse_error_line
-from pyswarm.common.restic.repository import Repository, check_target_url, parse_credentials
+from pyswarm.common.restic.repository import Repository, check_credentials, check_target_url, parse_credentials
 from pyswarm.common.restic.retention import expired_snapshots
 from pyswarm.common.values.keep_policy import parse_keep
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
@@ -161,3 +161,9 @@ def test_each_rule_keeps_the_newest_backup_of_its_periods(policy: str, expired: 
     backups = [ResticSnapshot(name, f"2026-{time}:00:00.123456789Z") for name, time in times.items()]
     a_year_later = backups[-1].created_at + 365 * 86_400
     assert "".join(each.id for each in expired_snapshots(backups, parse_keep(policy), now=a_year_later)) == expired
+
+
+def test_missing_credentials_name_the_flag() -> None:
+    with pytest.raises(InvalidArgument, match="missing or incomplete") as refused:
+        check_credentials(S3.url, {})
+    assert "--credentials" in refused.value.remedy
