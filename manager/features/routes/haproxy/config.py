@@ -156,7 +156,7 @@ def _frontend(spec: ProxySpec, protocol: str, thumbprint: str, sections: Iterabl
 
 
 def _backend(spec: ProxySpec, section: Section, password_files: Mapping[str, PasswordFile]) -> str:
-    lines = [*access.access_rules(section, password_files), *statistics.section_log_lines(spec, section)]
+    lines = statistics.with_failure_marks(spec, section, access.access_rules(section, password_files))
     if section.action is Action.FORWARD:
         lines += [*options.forwarding_lines(section), *servers.server_lines(section), *sticky.sticky_rules(section)]
     elif section.action is Action.UNAVAILABLE:

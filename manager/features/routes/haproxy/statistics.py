@@ -62,13 +62,18 @@ def frontend_log_lines(spec: ProxySpec) -> list[str]:
     return [*_log_format(spec), *_counting_rules()]
 
 
-def section_log_lines(spec: ProxySpec, section: Section) -> list[str]:
-    """Mark the requests that get no valid response from their service. Without the access log, only they are logged."""
+def with_failure_marks(spec: ProxySpec, section: Section, access_rules: list[str]) -> list[str]:
+    """Mark the requests that get no valid response from their service. Without the access log, only they are logged.
+
+    The mark is set after `access_rules` have admitted a request, and cleared before they can replace its response.
+    """
     if section.action is not Action.FORWARD:
-        return []
+        return access_rules
     if spec.has_access_log:
-        return ["http-request set-var(txn.outcome) 'str(request failed)'", "http-response unset-var(txn.outcome)"]
-    return ["http-request set-log-level err", "http-response set-log-level silent"]
+        mark, clear = "set-var(txn.outcome) 'str(request failed)'", "unset-var(txn.outcome)"
+    else:
+        mark, clear = "set-log-level err", "set-log-level silent"
+    return [f"http-response {clear}", *access_rules, f"http-request {mark}"]
 
 
 def statistics_sections() -> list[str]:

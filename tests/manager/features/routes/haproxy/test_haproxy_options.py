@@ -41,6 +41,7 @@ INHERITING = [
     )
 ]
 PREFLIGHT = ("-XOPTIONS", "-HOrigin: https://app.test", "-HAccess-Control-Request-Method: PUT")
+PASSWORDS = {"users": parse_htpasswd(b"ann:$2y$04$" + b"." * 53)}
 CURL_TRANSFER_ERRORS = (55, 56)
 
 
@@ -113,8 +114,7 @@ def proxy(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackProxy]:
         backend("headers.test", response_headers=LARGEST_HEADERS, hsts_seconds=60, compress=True),
     ]
     certificates = dict.fromkeys((each.route.host for each in backends), self_signed("shop.test"))
-    passwords = {"users": parse_htpasswd(b"ann:$2y$04$" + b"." * 53)}
-    proxy.write(backends, certificates, ProxySpec(trusted_proxies=("127.0.0.1/32",)), passwords)
+    proxy.write(backends, certificates, ProxySpec(trusted_proxies=("127.0.0.1/32",)), PASSWORDS)
     assert not proxy.check()
     with serving(proxy):
         yield proxy
@@ -208,10 +208,27 @@ def test_a_preflight_gets_the_cors_headers_and_nothing_else(proxy: LoopbackProxy
     path = "/?access-control-allow-origin=https://app.test&access-control-allow-methods=GET,PUT"
     status, *lines = proxy.curl("cors.test", protocol, *PREFLIGHT, path=path).stdout.strip().splitlines()
     assert status.split()[:2] == [protocol.replace("--http", "HTTP/"), "204"]
-    assert set(lines) - {"content-length: 0"} == {
+    assert set(lines) - {"content-length: 0", "connection: close"} == {
         "access-control-allow-origin: https://app.test",
         "access-control-allow-methods: GET,PUT",
     }
+
+
+def test_a_preflight_is_not_logged_as_a_failure(tmp_path: Path, capfd: pytest.CaptureFixture[str]):
+    lines: list[str] = []
+
+    def has_logged_the_failure() -> bool:
+        lines.extend(line for line in capfd.readouterr().err.splitlines() if line.startswith("request failed"))
+        return any("status=502" in line for line in lines)
+
+    proxy = LoopbackProxy(tmp_path)
+    backends = [backend("cors.test", basic_auth="users", cors_preflight=True)]
+    proxy.write(backends, {"cors.test": self_signed("cors.test")}, password_files=PASSWORDS)
+    with serving(proxy):
+        assert proxy.curl("cors.test", *PREFLIGHT).stdout.split()[1] == "204"
+        proxy.curl("cors.test", *PREFLIGHT, path="/close")
+        asyncio.run(eventually(has_logged_the_failure))
+    assert len(lines) == 1, lines
 
 
 @pytest.mark.parametrize(
