@@ -38,7 +38,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.scale.managers import cpu_seconds
-from peers_interface import ControlPlane, RealCluster, poll_until, run_name
+from peers_interface import ControlPlane, RealCluster, directory_prefix, lab_name, nomad_cgroup, poll_until
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
@@ -141,7 +141,7 @@ def install(side: str) -> bool:
 
 def run_isolated(side: str, measurement: str, replicas: int, options: argparse.Namespace, figures: Figures) -> bool:
     """Run one measurement in new namespaces, add its results to `figures`, and return whether it ran to its end."""
-    with tempfile.TemporaryDirectory(prefix="peers-") as temporary:
+    with tempfile.TemporaryDirectory(prefix=directory_prefix()) as temporary:
         directory = Path(temporary)
         inside = ["--inside", side, measurement, str(replicas), temporary]
         process = subprocess.Popen([*ISOLATE, sys.executable, *sys.argv, *inside], start_new_session=True)
@@ -154,7 +154,7 @@ def run_isolated(side: str, measurement: str, replicas: int, options: argparse.N
                 # `unshare` ends after its child, and that one only after every process of its namespace.
                 os.kill(only_child(process.pid), signal.SIGKILL)
                 process.wait()
-            for cgroup in (f"pyswarm-lab/{run_name(directory)}", f"pyswarm-{run_name(directory)}"):
+            for cgroup in (f"pyswarm-lab/{lab_name(directory)}", nomad_cgroup(directory)):
                 remove_cgroup_tree(cgroup)
         with suppress(FileNotFoundError):  # it failed before its first figure
             for line in (directory / "figures").read_text().splitlines():

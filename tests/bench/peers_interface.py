@@ -5,6 +5,7 @@ therefore use any port of 127.0.0.0/8, and need not stop what it starts: all its
 """
 
 import asyncio
+import os
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -97,9 +98,17 @@ class RealCluster(ABC):
         """Return when the worker is ready again."""
 
 
-def run_name(directory: Path) -> str:
-    """Return a name for the lab and the cgroups of the measurement in `directory`, by which peers.py removes them."""
-    return f"p{directory.stat().st_ino:x}"[:12]
+def directory_prefix() -> str:
+    """A measurement runs in a PID namespace, and takes the pid for its resources' names from its directory's name."""
+    return f"peers-{os.getpid()}-"
+
+
+def lab_name(directory: Path) -> str:
+    return f"p{int(directory.name.split('-')[1]):x}"
+
+
+def nomad_cgroup(directory: Path) -> str:
+    return f"pyswarm-{directory.name}"
 
 
 async def poll_until(condition: Callable[[], Awaitable[bool]]) -> None:

@@ -21,8 +21,8 @@ from peers_interface import (
     SLEEP,
     ControlPlane,
     RealCluster,
+    nomad_cgroup,
     poll_until,
-    run_name,
 )
 from peers_nomad_node import CORE_MHZ, RPC_PORT, SimulatedNode
 
@@ -202,7 +202,7 @@ class NomadCluster(RealCluster):
     heartbeats: ClassVar[dict[str, Any]] = {}
 
     async def start(self, workers: int) -> None:
-        confine_cgroups(f"pyswarm-{run_name(self.directory)}")
+        confine_cgroups(nomad_cgroup(self.directory))
         self._agents = Agents(self.directory)
         self._clients: dict[str, subprocess.Popen[bytes]] = {}
         await self._agents.start_servers(1, self.heartbeats)

@@ -14,8 +14,8 @@ from peers_interface import (
     SLEEP,
     ControlPlane,
     RealCluster,
+    lab_name,
     poll_until,
-    run_name,
 )
 
 from pyswarm.common.pki.csr import make_csr
@@ -85,7 +85,7 @@ class PyswarmControlPlane(ControlPlane):
 
 class PyswarmLab(RealCluster):
     async def start(self, workers: int) -> None:
-        self._lab = lab = Lab.create(run_name(self.directory), managers=1, workers=workers, labs=self.directory)
+        self._lab = lab = Lab.create(lab_name(self.directory), managers=1, workers=workers, labs=self.directory)
         lab.start_network()
         lab.form_cluster()
         self._image = demo.push_web_image(lab, "1")

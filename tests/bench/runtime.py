@@ -27,6 +27,8 @@ from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+import os
+
 from lib.images.busybox import make_rootfs
 from lib.runtime import oci_peers
 from lib.runtime.listing_benchmark import listings
@@ -359,7 +361,7 @@ PARTS = {each.__name__: each for each in (lives, throughput, starts, isolation, 
 
 async def measure(effort: Effort, parts: Sequence[str], folder: Path) -> dict[str, float]:
     layer = make_rootfs(folder / "layer")
-    parent = f"pyswarm-bench-{folder.name}"
+    parent = f"pyswarm-bench-{os.getpid()}"
     figures: dict[str, float] = {}
     async with AsyncExitStack() as stack:
         ours = PyswarmRuntime(await stack.enter_async_context(runtime_host(layer)))

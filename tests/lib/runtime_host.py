@@ -54,7 +54,7 @@ class RuntimeHost:
         self.layer = layer
         self.prefix = prefix
         self.python = python or Path(sys.executable)
-        self.cgroup_parent = f"pyswarm-test-{os.path.basename(self.root)}"
+        self.cgroup_parent = f"pyswarm-test-{os.getpid()}-{self.root.name}"
         self.cgroups = Cgroups(layout.detect(), self.cgroup_parent)
         self.paths.config_file.parent.mkdir(parents=True)
         self.paths.config_file.write_text(f'cgroup-parent = "{self.cgroup_parent}"\n{settings}')
