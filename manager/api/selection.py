@@ -158,8 +158,14 @@ def _single_match(matches: Sequence[T], kind: str, reference: str) -> T:
     if not matches:
         raise no_such_object(kind, reference)
     if len(matches) > 1:
-        ids = ", ".join(o.id for o in matches[:5])
+        ids = ", ".join(_describe_node(o) if isinstance(o, Node) else o.id for o in matches[:5])
         raise InvalidArgument(
             f"{reference} is ambiguous: it matches {len(matches)} {kind}s: {ids}", remedy="Use the full ID."
         )
     return matches[0]
+
+
+def _describe_node(node: Node) -> str:
+    """A machine that leaves and joins again is listed twice, with one name."""
+    address = f" at {node.status.addr}" if node.status.addr else ""
+    return f"{node.id} ({node.status.state.name.lower()} {node.role.name.lower()}{address})"
