@@ -310,9 +310,17 @@ def _plan_deploy(
     view, proxy_network = prepare_proxy_network(view, specs)
     changes += proxy_network
     keeps_proxy = has_routes_after(view, specs)
+    # Services are scheduled in the order of their ids. Sorted ids give a deploy the same order as its plan.
+    new_service_id = iter(sorted(new_id() for spec in specs if view.service_by_name(spec.name) is None)).__next__
     for requested in _port_releasers_first(snapshot, specs):
         step, stack_change = _service_step(
-            view, name, requested, new_id, keeps_proxy=keeps_proxy, recreates=requested.name in recreated, starts=starts
+            view,
+            name,
+            requested,
+            new_service_id,
+            keeps_proxy=keeps_proxy,
+            recreates=requested.name in recreated,
+            starts=starts,
         )
         changes += step
         outcome.append(stack_change)

@@ -39,6 +39,14 @@ def test_a_new_stack_shows_where_its_tasks_would_go_and_writes_nothing():
     assert world.snapshot is before
 
 
+def test_new_services_go_where_the_plan_said_although_the_deploy_draws_other_ids():
+    world, specs = World(nodes=3), (of_shop("db"), of_shop("web"))
+    _, forecasts = foreseen(world, *specs)
+    plan, _ = apply_stack(world.snapshot, "shop", specs, prune=False, new_id=iter("ba").__next__)
+    began, _ = _happened(world, plan, forecasts)
+    assert began == {name: Counter((p.slot, p.node) for p in each.starts) for name, each in forecasts.items()}
+
+
 def test_an_update_shows_which_tasks_stop_and_where_they_are_today():
     world = World(nodes=2)
     plan, _ = foreseen(world, of_shop("web", replicas=2))
