@@ -193,10 +193,16 @@ def _troubled_health(troubled: Sequence[SlotHealth], serving: int, desired: int,
     else:
         state = HealthState.DEGRADED if serving else HealthState.DOWN
     since = max(slot.since for slot in troubled) if state is HealthState.DOWN else worst.since
-    count = sum(slot.reason is worst.reason for slot in troubled)
-    message = f"{_replicas(count, desired)} {_SLOT_MESSAGES[worst.reason]}"
+    problem = _slot_message(worst)
+    message = f"{_replicas(sum(_slot_message(slot) == problem for slot in troubled), desired)} {problem}"
     cause, task = _slot_cause(worst, ports)
     return ServiceHealth(state, worst.reason, message, cause, task.id, since)
+
+
+def _slot_message(slot: SlotHealth) -> str:
+    """A task that the scheduler has refused counts as starting for `PENDING_SECONDS`, but nothing is starting it."""
+    is_refused = slot.reason is HealthReason.STARTING and slot.task.state is TaskState.PENDING and slot.task.status.err
+    return "waiting for a node" if is_refused else _SLOT_MESSAGES[slot.reason]
 
 
 def _slot_cause(slot: SlotHealth, ports: PortCheck) -> tuple[str, Task]:

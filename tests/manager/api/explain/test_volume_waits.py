@@ -54,6 +54,16 @@ def test_a_drained_node_gets_the_remedy_to_reactivate_it():
     )
 
 
+def test_a_task_that_waits_for_its_drained_node_is_not_called_starting():
+    world, data_node = a_world()
+    world.drain(data_node, Availability.DRAIN)
+    world.settle()
+    (waiting,) = [task for task in world.tasks("db") if task.is_live]
+    facts = explain(world.snapshot, "db", [], now=waiting.status.timestamp + 1).facts
+    assert facts[0].endswith(": its task is waiting for a node")
+    assert facts[-1].startswith(f"1 pending: waits for node {data_node}, which has its volumes")
+
+
 def test_a_removed_node_gets_the_remedy_to_reattach_its_volumes():
     world, data_node = a_world()
     world.kill(data_node)
