@@ -30,7 +30,9 @@ from pyswarm.proto.model.volumes import Backup
 @pass_settings
 def history(settings: Settings, node: str, format_: str, no_trunc: bool, quiet: bool, name: str) -> None:
     report = find_volume(settings, name, node=node)
-    rows = history_rows(report.volume, SYSTEM_CLOCK.now(), no_trunc=no_trunc)
+    nodes = call(settings, lambda client: client.control.nodes()) if report.retained_copies else ()
+    removed = {copy.node_id for copy in report.retained_copies} - {node.id for node in nodes}
+    rows = history_rows(report.volume, SYSTEM_CLOCK.now(), no_trunc=no_trunc, removed_node_ids=removed)
     echo_list(rows, HISTORY_COLUMNS, format_=format_, quiet=quiet)
     if report.operation is not None:
         echo_stderr(f"In progress: {describe_operation(report.operation)}.")

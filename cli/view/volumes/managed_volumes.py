@@ -1,6 +1,6 @@
 """The managers' records of volumes: selecting one, its status, and the rows of `volume history` (pure)."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -172,27 +172,29 @@ def last_backup_at(volume: ManagedVolume) -> float:
     return max((volume.status.succeeded_at, *(backup.created_at for backup in volume.backups)))
 
 
-def history_rows(volume: ManagedVolume, now: float, *, no_trunc: bool = False) -> list[Row]:
+def history_rows(
+    volume: ManagedVolume, now: float, *, no_trunc: bool = False, removed_node_ids: Container[str] = ()
+) -> list[Row]:
     """Return the snapshots, backups and copies, newest first."""
     return [
         {
             "ID": entry.id if no_trunc else entry.id[:SHORT_ID],
             "CreatedAt": rfc3339_micros(entry.created_at),
             "CreatedSince": ago(entry.created_at, now),
-            **_entry_fields(volume, entry, now),
+            **_entry_fields(volume, entry, now, removed_node_ids),
         }
         for entry in sorted(_history(volume), key=lambda entry: -entry.created_at)
     ]
 
 
-def _entry_fields(volume: ManagedVolume, entry: HistoryEntry, now: float) -> Row:
+def _entry_fields(volume: ManagedVolume, entry: HistoryEntry, now: float, removed_node_ids: Container[str]) -> Row:
     if isinstance(entry, VolumeSnapshot):
         details = "scheduled" if entry.is_scheduled else entry.label
         return {"Size": "N/A", "SizeBytes": 0, "Type": "snapshot", "Location": volume.node_name, "Details": details}
     if isinstance(entry, Backup):
         fields = {"Type": "backup", "Location": entry.target, "Details": backup_details(entry)}
     else:
-        fields = _copy_fields(entry, now)
+        fields = _copy_fields(entry, now, is_node_removed=entry.node_id in removed_node_ids)
     return {"Size": size(entry.size_bytes) if entry.size_bytes else "N/A", "SizeBytes": entry.size_bytes, **fields}
 
 
@@ -202,9 +204,12 @@ def backup_details(backup: Backup) -> str:
     return ", ".join(filter(None, ("protected" * backup.is_protected, consistency)))
 
 
-def _copy_fields(copy: VolumeCopy, now: float) -> dict[str, str]:
+def _copy_fields(copy: VolumeCopy, now: float, *, is_node_removed: bool) -> dict[str, str]:
     expiry = f"expires in {human_duration(copy.expires_at - now).lower()}" if copy.expires_at else ""
     origin = f"the data before the volume was {copy.reason}" if copy_origin(copy).code else copy.reason
     diverged = "diverged (may have writes that the volume lacks)" * copy.is_diverged
-    details = ", ".join(filter(None, (origin, diverged, _COPY_STATES.get(copy.state, expiry))))
+    state = (
+        "its node was removed; `volume discard` drops it" if is_node_removed else _COPY_STATES.get(copy.state, expiry)
+    )
+    details = ", ".join(filter(None, (origin, diverged, state)))
     return {"Type": "copy", "Location": copy.node_name or copy.node_id, "Details": details}

@@ -152,6 +152,15 @@ def test_previous_data_is_not_called_kept_on_a_node_that_is_lost(node_id: str, t
     assert "discard" not in line
 
 
+@pytest.mark.parametrize(
+    ("node_id", "details"),
+    [("id-w2", "its node has yet to take it out of use"), ("gone", "its node was removed; `volume discard` drops it")],
+)
+def test_history_expects_nothing_of_a_removed_node(pyswarm: Any, volumes: ScriptedVolumes, node_id: str, details: str):
+    volumes.volumes = [replace(SHOP_DATA, backups=(), copies=(VolumeCopy("c1", node_id, state=CopyState.RETIRING),))]
+    assert pyswarm.ok("volume", "history", "--format", "{{.Details}}", "shop_data") == f"{details}\n"
+
+
 def test_a_failed_operation_gives_its_cause_and_remedy(pyswarm: Any, volumes: ScriptedVolumes):
     volumes.script = [Phase.FAILED]
     error = pyswarm.fails("volume", "move", "shop_data", "--to", "w2")
