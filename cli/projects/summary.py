@@ -138,6 +138,8 @@ def _reasons(
         field = next(part for part in path.split(".") if part not in _WRAPPERS)
         if field == "mounts" and _mount_layout(spec) == _mount_layout(old):
             yield "shipped files" if _shipped_images(spec) != _shipped_images(old) else "mount options"
+        elif field == "networks" and _network_layout(spec) == _network_layout(old):
+            yield "DNS aliases"
         elif field == "env":
             yield f"environment ({change})"
         elif field != "force_update" and not path.endswith(".platforms"):
@@ -146,6 +148,10 @@ def _reasons(
 
 def _mount_layout(spec: ServiceSpec) -> list[tuple[str, str]]:
     return [(mount.source.partition("@")[0], mount.target) for mount in mounts_of(spec.task_template)]
+
+
+def _network_layout(spec: ServiceSpec) -> dict[str, object]:
+    return {use.network_name: (use.options, use.port_map) for use in spec.task_template.networks}
 
 
 def _shipped_images(spec: ServiceSpec) -> list[str]:

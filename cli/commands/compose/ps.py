@@ -11,7 +11,14 @@ from pyswarm.cli.client.run import query_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.compose.selection import find_tasks, select, services_argument
 from pyswarm.cli.commands.projects.options import group_options
-from pyswarm.cli.commands.shared import echo_list, format_option, no_trunc_option, parse_filters, quiet_option
+from pyswarm.cli.commands.shared import (
+    echo_list,
+    echo_stderr,
+    format_option,
+    no_trunc_option,
+    parse_filters,
+    quiet_option,
+)
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.project_containers import (
     CONTAINER_COLUMNS,
@@ -22,6 +29,7 @@ from pyswarm.cli.view.services.project_containers import (
 )
 from pyswarm.cli.view.table import json_text
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.printable import escape_line
 from pyswarm.proto.model.objects import PROJECT_LABEL
 
 _STATES: Final = ("paused", "restarting", "removing", "running", "dead", "created", "exited")
@@ -51,6 +59,7 @@ def ps(
     services: Sequence[str],
 ) -> None:
     states = (*states, *parse_filters(filters, ["status"], choices={"status": _STATES}).values("status"))
+    is_default_table = not (states or show_all or format_ or quiet or only_services)
     states = states or (_STATES if show_all else ("running", "restarting"))
     selection = select(group_options(), services)
     members, tasks = query_with(
@@ -62,12 +71,16 @@ def ps(
         for member in members
         for history in replicas_of(tasks, member.row.service.id).values()
     ]
+    waiting = dict.fromkeys(row["Service"] for row in rows if row["State"] == "created")
     rows = [row for row in rows if row["State"] in states]
     if quiet or only_services:
         for value in dict.fromkeys(row["ID" if quiet else "Service"] for row in rows):
             click.echo(value)
     else:
         echo_list(rows, CONTAINER_COLUMNS, format_=format_, quiet=False)
+    # Compose hides created containers too, but there they do not wait for a node.
+    if waiting and is_default_table:
+        echo_stderr(escape_line(f"Waiting to start: {', '.join(waiting)}. Add --all for details."))
 
 
 @click.command("ls", cls=Command, help="List the running projects.")

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 import yaml
-from lib.builders import a_service, a_task
+from lib.builders import a_revision, a_service, a_task
+from lib.fakes.control import FakeControl
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.compose.selection import select, selected_members
@@ -14,12 +15,17 @@ from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import DeployedMounts
 from pyswarm.cli.projects.pipeline import translate_project
 from pyswarm.cli.projects.selection import in_dependency_order
+from pyswarm.cli.projects.summary import summarize_services
 from pyswarm.cli.projects.takeover import with_project_label
 from pyswarm.cli.projects.watching import changed_paths, read_stamps, watched_paths
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.services.project_containers import container_state, current_task
+from pyswarm.common.specs.differences import differences
 from pyswarm.proto.errors import FailedPrecondition, NotFound
+from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.v1 import control_pb2 as pb
 
 LONG = "a-service-with-a-name-that-is-much-too-long-for-a-single-label-in-dns"
 FILE = f"""
@@ -94,6 +100,38 @@ def test_a_replica_is_shown_by_the_task_that_serves() -> None:
     assert current_task([old, new]) is old
     waiting = replace(new, start_after=new.created_at + 5)
     assert [container_state(task) for task in (old, new, waiting)] == ["running", "created", "restarting"]
+
+
+def test_ps_names_the_services_that_wait_only_on_standard_error(pyswarm: Any, control: FakeControl) -> None:
+    for key, state in (("db", TaskState.PENDING), ("web", TaskState.RUNNING)):
+        service = a_service(f"shop_{key}")
+        service = replace(service, spec=replace(service.spec, labels={STACK_LABEL: "shop"}))
+        control.add(service, a_revision(service), a_task(key, service=service, state=state))
+    table = pyswarm.run("compose", "-p", "shop", "ps")
+    assert [line.split()[0] for line in table.out.splitlines()] == ["NAME", "shop_web.1"]
+    assert table.err == "Waiting to start: db. Add --all for details.\n"
+    for option in ("--all", "--quiet", "--services", "--format=json", "--status=running"):
+        assert pyswarm.run("compose", "-p", "shop", "ps", option).err == ""
+
+
+def test_the_plan_names_the_aliases_that_change_with_the_replicas() -> None:
+    def spec_of(**keys: Any) -> ServiceSpec:
+        services = {"web": {"image": "r.test/web:1", **keys}}
+        write({"compose.yaml": json.dumps({"name": "shop", "services": services, "networks": {"back": {}}})})
+        return translate_project(load_project(ProjectOptions()), DeployedMounts()).stack.services[0]
+
+    def reasons(**keys: Any) -> set[str]:
+        old, new = spec_of(), spec_of(**keys)
+        planned = pb.PlannedService(change=pb.StackChange(name=new.name), differences=differences(old, new))
+        (summary,) = summarize_services(
+            [new], pb.StackPlan(services=[planned]), {old.name: old}, unbuilt=(), restarted={}
+        )
+        return set(summary.reasons)
+
+    assert reasons(healthcheck={"test": ["CMD", "true"]}) == {"healthcheck"}
+    assert reasons(scale=2) == {"replicas", "DNS aliases"}
+    assert reasons(networks=["back"]) == {"networks"}
+    assert reasons(networks={"default": {"driver_opts": {"a": "b"}}}) == {"networks"}
 
 
 def test_config_lists_parts_with_the_options_before_the_verb(pyswarm: Any) -> None:
