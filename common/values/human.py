@@ -1,4 +1,4 @@
-"""Human-readable times, durations and sizes. Durations and sizes are worded as in Docker."""
+"""Human-readable times, durations, sizes and counts. Durations and sizes are worded as in Docker."""
 
 from datetime import UTC, datetime
 
@@ -58,3 +58,8 @@ def size(count: int, digits: int = 3) -> str:
             return f"{value:.{digits}g}{unit}"
         value /= 1000
     return f"{value:.{digits}g}PB"
+
+
+def plural(number: int, noun: str) -> str:
+    """Return `1 node`, `2 nodes`, `1,000 nodes`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"

@@ -6,11 +6,12 @@ import htpy as h
 
 from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages.components import Column, Content
-from pyswarm.cli.dashboard.pages.figures import clock_time, count
+from pyswarm.cli.dashboard.pages.figures import clock_time
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request
 from pyswarm.cli.dashboard.records import LIST_ENTRIES_MAX, AuditLog, AuditQuery, ClusterView, Query
 from pyswarm.common.audit_record import OK, REFUSED, Record
+from pyswarm.common.values.human import plural
 from pyswarm.proto.model.users import UserRole
 
 _COLUMNS: Final = (
@@ -69,7 +70,7 @@ def _row(record: Record, now: float) -> h.Node:
     others = [f"{op.action} {op.object}" for op in record.also[:_OTHER_OBJECTS_SHOWN]]
     if hidden := len(record.also) - len(others) + record.omitted:
         others.append(f"and {hidden:,} more")
-    repeats = count(record.count, "more time") if record.count else ""
+    repeats = plural(record.count, "more time") if record.count else ""
     details = [record.reason, ", ".join(record.fields), ", ".join(others), repeats]
     cells: list[h.Node] = [
         clock_time(record.time.timestamp(), now),

@@ -12,6 +12,7 @@ import htpy as h
 from msgspec import Struct
 
 from pyswarm.cli.dashboard.pages import figures
+from pyswarm.common.values.human import plural
 
 Unit = Literal["cores", "bytes", "tasks"]
 Point = tuple[float, float]
@@ -24,7 +25,7 @@ _HIGH_RATIO: Final = 0.9
 _FORMATS: Final[dict[Unit, Callable[[float], str]]] = {
     "cores": lambda value: f"{figures.cores(value)} cores",
     "bytes": figures.memory,
-    "tasks": lambda value: figures.count(round(value), "task"),
+    "tasks": lambda value: plural(round(value), "task"),
 }
 
 

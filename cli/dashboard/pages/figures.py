@@ -9,10 +9,6 @@ from pyswarm.common.values.human import ago
 _MINUTE_SECONDS = 60
 
 
-def count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
-
-
 def core_count(value: float) -> str:
     """Return a capacity or a limit, with its unit."""
     return f"{round(value, 3):,g} core{'' if value == 1 else 's'}"

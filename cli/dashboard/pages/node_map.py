@@ -9,7 +9,7 @@ from markupsafe import Markup, escape
 
 from pyswarm.cli.dashboard.pages.charts import Series, sparkline
 from pyswarm.cli.dashboard.pages.components import badge, card, failure, page_of, pager, placeholder, shortcut
-from pyswarm.cli.dashboard.pages.figures import age, count, percent
+from pyswarm.cli.dashboard.pages.figures import age, percent
 from pyswarm.cli.dashboard.pages.status import Status, node_role, node_status
 from pyswarm.cli.dashboard.pages.tasks import display_name, status_in
 from pyswarm.cli.dashboard.pages.urls import Request, node_url, task_url
@@ -17,6 +17,7 @@ from pyswarm.cli.dashboard.pages.usage import gauge_bar, gauge_legend, node_gaug
 from pyswarm.cli.dashboard.records import ClusterView, HistoryQuery, Query, TaskPage, TasksQuery, Usage
 from pyswarm.cli.records import TaskList
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.values.human import plural
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.states import NodeState
 
@@ -125,7 +126,7 @@ def _node_card(view: ClusterView, node: Node, usage: Usage, cpu: Series | None, 
     if chips:
         footer = _chip_list(chips, node_url(node.id))
     else:
-        footer = h.p(".chips.muted")["No tasks" if chips == [] else f"{count(tasks.running, 'task')} running"]
+        footer = h.p(".chips.muted")["No tasks" if chips == [] else f"{plural(tasks.running, 'task')} running"]
     return h.section(class_=["card node", status.tone], data_row=True, data_key=node.id)[
         h.header[h.h3[h.a(href=node_url(node.id))[node_name(node)]], h.span(".muted")[node_role(node)], badge(status)],
         body,
@@ -163,7 +164,7 @@ def _cells(view: ClusterView, request: Request, usage: Usage) -> tuple[h.Node, d
 
 def _cell(view: ClusterView, node: Node, status: Status, usage: Usage) -> str:
     """Return a cell's HTML. Only cells with a problem are tab stops; the nodes page lists the others."""
-    title = f"{node_name(node)}: {status.label}, {count(view.tasks_of_node(node.id).running, 'task')}"
+    title = f"{node_name(node)}: {status.label}, {plural(view.tasks_of_node(node.id).running, 'task')}"
     kind = "" if status.tone == "ok" else f" status {status.tone}"
     sample, nano_cpus = usage.nodes.get(node.id), node.description.resources.nano_cpus
     if sample is not None and sample.HasField("usage") and nano_cpus > 0:

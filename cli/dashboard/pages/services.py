@@ -11,7 +11,6 @@ from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages import crashes
 from pyswarm.cli.dashboard.pages.charts import meter
 from pyswarm.cli.dashboard.pages.components import Column, Content
-from pyswarm.cli.dashboard.pages.figures import count
 from pyswarm.cli.dashboard.pages.routes import route_link
 from pyswarm.cli.dashboard.pages.status import is_updating, service_status
 from pyswarm.cli.dashboard.pages.urls import Request, service_url
@@ -19,6 +18,7 @@ from pyswarm.cli.dashboard.pages.usage import latest, usage_cells, usage_failure
 from pyswarm.cli.dashboard.records import ClusterView, Query, Usage, UsageQuery
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.services.service_rows import job_total, ports_of
+from pyswarm.common.values.human import plural
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import PortConfig
@@ -148,7 +148,7 @@ def _grouped_rows(view: ClusterView, rows: Sequence[ServiceRow], usage: Usage) -
         members = list(group)
         if has_stacks:
             yield h.tr(".group", data_key=f"stack:{stack}")[
-                h.th(colspan=len(_COLUMNS), scope="rowgroup", data_note=count(len(members), "service"))[
+                h.th(colspan=len(_COLUMNS), scope="rowgroup", data_note=plural(len(members), "service"))[
                     stack or "Not in a stack"
                 ]
             ]

@@ -5,12 +5,12 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from pyswarm.cli.dashboard.pages.figures import count
 from pyswarm.cli.dashboard.records import Restarts, TaskCounts
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.cluster.nodes import network_problems
 from pyswarm.cli.view.services.tasks import state_name
 from pyswarm.common.rules.task_waits import task_error, wait_reason
+from pyswarm.common.values.human import plural
 from pyswarm.proto.model.health import HealthReason, HealthState
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import Availability, NodeState, Reachability, TaskState, UpdateState
@@ -107,7 +107,7 @@ def task_status(task: Task, node: Node | None, restarts: Restarts | None = None)
 
 def _restart_status(tone: Tone, label: str, restarts: Restarts, wait: str = "") -> Status:
     """Describe a restart loop. The task history caps the restart count, so long loops also show the attempt number."""
-    summary = count(restarts.count, "restart")
+    summary = plural(restarts.count, "restart")
     if restarts.is_minimum:
         summary = f"{restarts.count}+ restarts in a row, attempt {restarts.attempt + 1:,}"
     elif restarts.count > 1:

@@ -9,13 +9,14 @@ from pyswarm.cli.dashboard.actions import terminal_refusal, write_refusal
 from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages import crashes
 from pyswarm.cli.dashboard.pages.components import Column
-from pyswarm.cli.dashboard.pages.figures import age, count
+from pyswarm.cli.dashboard.pages.figures import age
 from pyswarm.cli.dashboard.pages.status import Status, task_status
 from pyswarm.cli.dashboard.pages.urls import Request, node_url, task_url, terminal_url
 from pyswarm.cli.dashboard.pages.usage import latest, usage_cells
 from pyswarm.cli.dashboard.records import PAGE_ROWS, ClusterView, Query, TaskPage, TasksQuery, Usage, UsageQuery
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.logs import task_name
+from pyswarm.common.values.human import plural
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
@@ -61,7 +62,7 @@ def task_list(view: ClusterView, request: Request, query: TasksQuery) -> h.Node:
             return ui.empty("No tasks on this page", first_page)
         return ui.empty("No tasks")
 
-    title = count(result.value.total, "task") if result.value else "Tasks"
+    title = plural(result.value.total, "task") if result.value else "Tasks"
     options = ui.choices(request, {"": "Current", "history": "With history"})
     return ui.card(title, ui.loaded(result, "the tasks", render), aside=options)
 

@@ -6,7 +6,7 @@ import htpy as h
 
 from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages.components import Column, Content, Entry
-from pyswarm.cli.dashboard.pages.figures import age, count
+from pyswarm.cli.dashboard.pages.figures import age
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request, node_url
 from pyswarm.cli.dashboard.records import PAGE_ROWS, BackupsQuery, ClusterView, NodeVolumes, NodeVolumesQuery, Query
@@ -14,7 +14,7 @@ from pyswarm.cli.view.table import natural_key
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview, cluster_volume_problems
 from pyswarm.cli.view.volumes.cluster_volumes import standby_summary, state_summary, usage_summary
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, last_backup_at
-from pyswarm.common.values.human import size
+from pyswarm.common.values.human import plural, size
 from pyswarm.proto.model.volumes import BackupTarget
 
 _TABS: Final = ("managed", "local")
@@ -104,7 +104,7 @@ def _local_content(view: ClusterView, request: Request) -> Content:
 def _local_volumes(request: Request, volumes: NodeVolumes) -> h.Node:
     failures = [ui.failure(f"{node} is not listed.", error) for node, error in volumes.failures[:_FAILURES_SHOWN]]
     if len(volumes.failures) > _FAILURES_SHOWN:
-        failures.append(ui.failure("The list is incomplete.", f"It lacks {count(len(volumes.failures), 'node')}."))
+        failures.append(ui.failure("The list is incomplete.", f"It lacks {plural(len(volumes.failures), 'node')}."))
     entries = (
         Entry(
             f"{row['NodeID']} {row['Name']}",
