@@ -12,6 +12,7 @@ from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import reported_wait, wait_reason, waits_for_volume_operation
 from pyswarm.common.specs.volume_options import is_node_local_volume
 from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.common.values.human import plural
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.reasons import ReasonCode
@@ -100,7 +101,7 @@ async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, no
         unmoved = [t for t in tasks if t.is_live]
         if unmoved:
             raise FailedPrecondition(
-                f"{len(unmoved)} tasks could not be moved in time and stay where they are",
+                f"{plural(len(unmoved), 'task')} could not be moved in time, and will stay in place",
                 remedy=f"Run `pyswarm why {unmoved[0].id[:12]}` for details.",
             )
         return None

@@ -8,6 +8,7 @@ from pyswarm.cli.view.pretty import Field, render_fields
 from pyswarm.common.node.manager_ports import DEFAULT_PORTS, listening_ports
 from pyswarm.common.node_config.parse import as_toml, settings_of
 from pyswarm.common.specs.log_settings import SECRET_OPTIONS
+from pyswarm.common.values.human import plural
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
 from pyswarm.proto.model.spec import ClusterSpec
 
@@ -195,6 +196,6 @@ def _leader(info: Mapping[str, Any]) -> str:
 def _daemons(daemons: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     return {
         daemon["Name"]: (f"running, pid {daemon['Pid']}" if daemon["Running"] else "not running")
-        + (f", restarted {daemon['Restarts']} times" if daemon["Restarts"] else "")
+        + (f", restarted {plural(daemon['Restarts'], 'time')}" if daemon["Restarts"] else "")
         for daemon in daemons
     }

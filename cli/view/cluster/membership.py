@@ -3,6 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from pyswarm.common.values.human import plural
+
 
 def how_to_unlock(key: str) -> str:
     return (
@@ -45,7 +47,7 @@ def restored(node_id: str, services: int, nodes: int, removed: Sequence[str], *,
     )
     removed_note = f"Removed: {', '.join(removed)}. " if removed else ""
     return f"""Cluster restored: this node ({node_id}) is its only manager.
-It has {services} services and {nodes} nodes.{locked}
+It has {plural(services, "service")} and {plural(nodes, "node")}.{locked}
 
 {removed_note}Workers reconnect automatically if this machine has the address and port of one of the former managers;
 otherwise they must join again, after `pyswarm leave --force`.

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from pyswarm.common.printable import escape_line
+from pyswarm.common.values.human import plural
 from pyswarm.proto.v1 import control_pb2 as pb
 
 _VERBS = {
@@ -25,7 +26,8 @@ def plan_text(plan: pb.StackPlan) -> str:
     stopped = sum(service.stopped for service in plan.services)
     if plan.services:
         unplaced_note = f", {unplaced} of them without a node" if unplaced else ""
-        lines.append(f"\n{len(starts)} tasks would start{unplaced_note}; {stopped} would stop. Nothing has been done.")
+        totals = f"{plural(len(starts), 'task')} would start{unplaced_note}; {stopped} would stop"
+        lines.append(f"\n{totals}. Nothing has been done.")
     elif all(change.action in ("unchanged", "kept") for change in plan.others):
         lines.append("\nNothing would change.")
     return "\n".join(lines)
@@ -37,7 +39,7 @@ def _action(change: pb.StackChange) -> str:
 
 def _service(service: pb.PlannedService) -> Iterator[str]:
     change = service.change
-    kept_note = f" ({service.kept} tasks stay as they are)" if service.kept else ""
+    kept_note = f" (keeps {plural(service.kept, 'task')})" if service.kept else ""
     yield f"Service {change.name}: {_VERBS[change.action]}{kept_note}"
     if service.starts_after:
         yield f"    starts once {service.starts_after}"
@@ -47,4 +49,4 @@ def _service(service: pb.PlannedService) -> Iterator[str]:
         origin = f"{task.instead_of} -> " if task.instead_of else "-> "
         yield f"    {name}  {origin}{task.node or 'nowhere: ' + task.why_not}"
     if len(service.tasks) > _TASKS_SHOWN:
-        yield f"    and {len(service.tasks) - _TASKS_SHOWN} more tasks"
+        yield f"    and {plural(len(service.tasks) - _TASKS_SHOWN, 'more task')}"

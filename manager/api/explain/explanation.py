@@ -16,7 +16,7 @@ from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wai
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.specs.image_mounts import describe_written_files
 from pyswarm.common.values.cron import next_run_time
-from pyswarm.common.values.human import iso_time
+from pyswarm.common.values.human import iso_time, plural
 from pyswarm.manager.api.explain.conditions import conditions_of_node, conditions_of_tasks, down_node_remedies
 from pyswarm.manager.api.explain.history import (
     Commits,
@@ -238,7 +238,7 @@ def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanatio
     tasks = snapshot.tasks_of_node(node.id)
     assigned = [t for t in tasks if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
     stopping = sum(not t.is_wanted for t in assigned)
-    facts = [f"holds {len(assigned)} tasks" + (f", {stopping} of which are stopping" if stopping else "")]
+    facts = [f"holds {plural(len(assigned), 'task')}" + (f", {stopping} stopping" if stopping else "")]
     reasons = [(t, reason) for t in assigned if (reason := t.status.err or wait_reason(t))]
     facts += [f"{task_name(snapshot, task)}: {reason}" for task, reason in reasons[:WAITING_MAX]]
     if is_drained(node) and assigned:
@@ -253,7 +253,7 @@ def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanatio
     table = NodeTable(snapshot)
     facts += [line for t in waiting[:WAITING_MAX] if (line := _refusal_fact(snapshot, node, t, table))]
     if len(waiting) > WAITING_MAX:
-        facts.append(f"{len(waiting) - WAITING_MAX} more tasks wait for a node")
+        facts.append(f"{plural(len(waiting) - WAITING_MAX, 'more task')} waiting for a node")
     state = f"{enum_text(node.status.state)}, availability {enum_text(node.spec.availability)}"
     if node.status.message:
         state += f" ({node.status.message})"
@@ -369,8 +369,8 @@ def _move_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task], hea
     allowed = disruption_budget(service, len(slots_of(service, tasks)))
     order = "the new one first" if starts_first(service) else "the old one stops first"
     return [
-        f"{len(moving)} tasks are to be moved, {order}; at most {allowed} slots may be disrupted at once, "
-        f"and {health.missing} are not running"
+        f"{plural(len(moving), 'task')} to be moved, {order}; at most {plural(allowed, 'slot')} may be disrupted at "
+        f"once, with {health.missing} not running now"
     ]
 
 

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from pyswarm.common.values.human import plural
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.manager.core.allocator.network_usage import may_still_run, tasks_on
 from pyswarm.manager.core.ownership.dependents import Dependents
@@ -101,7 +102,7 @@ def prune_networks(snapshot: Snapshot, ids: Iterable[str]) -> tuple[Plan, tuple[
     ]
     changes = tuple(change for network in unused for change in network_removal_changes(snapshot, network))
     names = tuple(sorted(network.spec.name for network in unused))
-    return Plan(changes, why=f"{len(unused)} networks were pruned" if unused else ""), names
+    return Plan(changes, why=f"{plural(len(unused), 'network')} pruned" if unused else ""), names
 
 
 def network_removal_changes(snapshot: Snapshot, network: Network) -> tuple[Change, ...]:

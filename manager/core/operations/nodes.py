@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from pyswarm.common.values.human import plural
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
@@ -100,7 +101,7 @@ def keep_only_manager(snapshot: Snapshot, node_id: str, status: ManagerStatus, *
         changes += [Delete("node", other.id, other.version), *_orphaned_tasks(snapshot, other.id, now)]
     if snapshot.cluster is not None and others:
         changes.append(Update(_without_nodes(snapshot.cluster, others, now)))
-    return Plan(tuple(changes), why=f"{len(others)} managers were removed")
+    return Plan(tuple(changes), why=f"{plural(len(others), 'manager')} removed")
 
 
 def sync_manager_addresses(

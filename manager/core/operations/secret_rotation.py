@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.values.human import plural
 from pyswarm.manager.core.hooks import Hooks, checked
 from pyswarm.manager.core.operations.payload_removal import unused_versions
 from pyswarm.manager.core.operations.secrets import kind_of_payload, with_preconditions
@@ -75,7 +76,7 @@ def prune_payloads(snapshot: Snapshot, kind: str, *, everything: bool) -> tuple[
         candidates = [p for p in candidates if not _is_newest(snapshot, p, newest_ids)]
     unused = unused_versions(snapshot, candidates)
     names = tuple(sorted(p.spec.name for p in unused))
-    return Plan(_deletes(unused), why=f"{len(unused)} {kind}s were pruned" if unused else ""), names
+    return Plan(_deletes(unused), why=f"{plural(len(unused), kind)} pruned" if unused else ""), names
 
 
 def _is_newest(snapshot: Snapshot, payload: Payload, newest_ids: dict[str, str]) -> bool:

@@ -20,6 +20,7 @@ from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.rules.slot_health import was_stopped_with_service
 from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.common.values.human import plural
 from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.core.orchestrator.jobs import reconcile_job
@@ -344,7 +345,7 @@ class _Pass:
         step = decide_scaling(self.snapshot, self.service, slots, desired)
         if step.remove:
             is_gap = len(slots) == desired
-            change = f"its slots are to be 1 to {desired}" if is_gap else f"scaled down to {desired} replicas"
+            change = f"its slots are to be 1 to {desired}" if is_gap else f"scaled down to {plural(desired, 'replica')}"
             why = f"{change} ({self._replica_count_source()})"
             for slot in step.remove:
                 for task in slot.tasks:

@@ -4,6 +4,7 @@ from itertools import islice
 from operator import attrgetter
 
 from pyswarm.common.rules.platforms import admits_platform
+from pyswarm.common.values.human import plural
 from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK
 from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL, proxy_service
@@ -76,7 +77,7 @@ def remove_surplus_replicas(snapshot: Snapshot, service: Service) -> list[Change
             oldest_by_node.setdefault(node.id, task.slot)
     best_first = list(dict.fromkeys([*oldest_by_node.values(), *(task.slot for task in running), *slots]))
     replicas = desired_replicas(snapshot, service)
-    why = f"scaled down to {replicas} replicas"
+    why = f"scaled down to {plural(replicas, 'replica')}"
     return [
         Update(with_desired_state(task, TaskState.REMOVE, why))
         for key in best_first[replicas:]

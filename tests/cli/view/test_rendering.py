@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 
 from pyswarm.cli.progress.convergence import ServiceProgress, Slot
 from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.cli.view.cluster.membership import restored
 from pyswarm.cli.view.images.local_images import split_reference
 from pyswarm.cli.view.table import column, natural_key, render_list, render_table
 from pyswarm.common.values.human import ago, human_duration, size
@@ -95,3 +96,7 @@ def test_a_terminal_is_redrawn_in_place_and_only_when_something_changed() -> Non
     assert first.count("overall progress: 0 out of 1 tasks\n") == 1
     reporter.show([ServiceProgress("web", 1, 1, (Slot("1", TaskState.RUNNING, True),))])
     assert screen.getvalue()[len(first) :].startswith("\x1b[2A\x1b[Joverall progress: 1 out of 1 tasks\n")
+
+
+def test_a_count_of_one_is_followed_by_the_singular():
+    assert "It has 3 services and 1 node.\n" in restored("n1", 3, 1, (), is_autolocked=False)

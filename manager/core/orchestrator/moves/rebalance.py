@@ -14,6 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.common.values.human import plural
 from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.anti_affinity import label_value
@@ -51,7 +52,7 @@ def rebalance(snapshot: Snapshot, services: Iterable[Service], *, now: float) ->
     table = NodeTable(snapshot)
     moves = [move for service in services for move in _moves(snapshot, service, table, now)]
     marks = [Update(replace(move.task, move=Move("to spread the service evenly", now))) for move in moves]
-    return Plan(tuple(marks), why=f"{len(moves)} tasks are to be moved" if moves else ""), tuple(moves)
+    return Plan(tuple(marks), why=f"{plural(len(moves), 'task')} to be moved" if moves else ""), tuple(moves)
 
 
 def should_rebalance(snapshot: Snapshot, service: Service, *, now: float) -> tuple[bool, float | None]:

@@ -220,7 +220,7 @@ def test_pending_moves_and_their_budget_are_reported():
     world.round()
     service = explain(world.snapshot, "web", [])
     (move_fact,) = [fact for fact in service.facts if "to be moved" in fact]
-    assert move_fact.startswith("2 tasks are to be moved, the new one first; at most 1 slots may be disrupted at once")
+    assert move_fact.startswith("2 tasks to be moved, the new one first; at most 1 slot may be disrupted at once")
     assert any(
         fact.startswith("drained: tasks may stay until 1970-") for fact in explain(world.snapshot, "n1", []).facts
     )
