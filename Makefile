@@ -211,6 +211,8 @@ BENCH_PACKAGES_volumes = rsync
 BENCH_PACKAGES_sync-volumes = mmdebstrap qemu-system-x86
 BENCH_PACKAGES_routes = wrk
 BENCH_PACKAGES_consensus = golang-go golang-etcd-server-dev
+BENCH_PACKAGES_scheduler = golang-go golang-google-grpc-dev $(patsubst %,golang-github-%-dev,docker-go-events docker-go-metrics \
+  gogo-protobuf hashicorp-go-memdb pkg-errors sirupsen-logrus stretchr-testify)
 bench-%: test-prerequisites FORCE  ## Run the benchmark tests/bench/NAME.py, such as bench-scheduler
 	@$(if $(BENCH_PACKAGES_$*),deploy/install-prerequisites.sh $(BENCH_PACKAGES_$*))
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/bench/$(subst -,_,$*).py $(OPTIONS)

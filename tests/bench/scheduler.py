@@ -172,8 +172,6 @@ def main() -> None:
         print(json.dumps([seconds, spent, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024]))
         return
     if not chosen.alone:
-        if command := swarmkit.missing():
-            sys.exit(f"SwarmKit's benchmark cannot be built. Pass --alone, or install what it needs: {command}")
         swarmkit.build()
     figures: dict[str, float] = {}
     peak = 0.0

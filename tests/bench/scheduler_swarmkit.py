@@ -1,37 +1,18 @@
 """The SwarmKit baseline: its own scheduler benchmark, compiled from Debian's source package of docker.io.
 
 No binary package has SwarmKit's source. apt fetches it from the machine's Debian mirrors with temporary package lists,
-so the system's configuration stays as it is. Only the compiled benchmark is kept, in build/.
+so the system's configuration stays as it is. Only the compiled benchmark is kept, in build/. `make bench-scheduler`
+installs Go and the libraries.
 """
 
 import os
 import re
-import shutil
 import subprocess
 import tempfile
 from pathlib import Path
 
 GO_SOURCES = Path("/usr/share/gocode")
-PACKAGES = {
-    "golang-github-docker-go-events-dev": "github.com/docker/go-events",
-    "golang-github-docker-go-metrics-dev": "github.com/docker/go-metrics",
-    "golang-github-gogo-protobuf-dev": "github.com/gogo/protobuf",
-    "golang-github-hashicorp-go-memdb-dev": "github.com/hashicorp/go-memdb",
-    "golang-github-pkg-errors-dev": "github.com/pkg/errors",
-    "golang-github-sirupsen-logrus-dev": "github.com/sirupsen/logrus",
-    "golang-github-stretchr-testify-dev": "github.com/stretchr/testify",
-    "golang-google-grpc-dev": "google.golang.org/grpc",
-}
-"""The Debian packages with SwarmKit's dependencies, and an import path that each provides."""
-
 BINARY = Path(__file__).parents[2] / "build" / "swarmkit-scheduler.test"
-
-
-def missing() -> str:
-    """Return the command that installs what is needed to build the benchmark; "" when nothing is missing."""
-    packages = [] if shutil.which("go") else ["golang-go"]
-    packages += [package for package, path in PACKAGES.items() if not (GO_SOURCES / "src" / path).is_dir()]
-    return f"apt-get install --no-install-recommends {' '.join(packages)}" if packages and not BINARY.exists() else ""
 
 
 def build() -> None:
