@@ -198,7 +198,7 @@ class UpgradeScenario:
         return {host.name for host in self.cluster.up() if answers(host.address)}
 
     @contextmanager
-    def under_load(self) -> Iterator[None]:
+    def under_load(self, *, requests_min: int = 20) -> Iterator[None]:
         """Every host has a replica, so each must serve every request that comes to it."""
         words = (sys.executable, http_load.__file__, str(demo.PORT), *(host.address for host in self.cluster.up()))
         with subprocess.Popen(self.cluster.lab.switch.command(*words), stdout=subprocess.PIPE, text=True) as load:
@@ -210,7 +210,7 @@ class UpgradeScenario:
                 load.terminate()
                 report = json.loads(load.stdout.read())
         assert (report["failed"], report["passed_on"]) == ([], [])
-        assert report["requests"] > 20
+        assert report["requests"] >= requests_min
 
 
 @pytest.fixture(scope="module")
@@ -261,7 +261,7 @@ def test_a_released_cluster_keeps_serving_during_the_upgrade_and_gains_networks(
         assert walk.containers() == before
 
     if has_firewall:
-        with walk.under_load():
+        with walk.under_load(requests_min=1):  # the port may be named already
             cluster.until(lambda: "4789" in walk.typed(NEW, "node", "ls"), "the closed port to be named", 90)
         for host in cluster.up():
             host.run("nft", "delete table ip firewall")
