@@ -13,6 +13,8 @@ from pathlib import Path
 
 from coverage import Coverage
 
+from pyswarm.worker.supervisor.pinned_code import PACKAGES
+
 FOLDER = Path("build/coverage")
 WORST_FILES = 15
 
@@ -27,9 +29,11 @@ def main(folders: list[Path]) -> None:
     coverage.load()
     coverage.combine()
     coverage.save()
-    include = [f"{folder}/*" for folder in folders] or None
-    coverage.json_report(outfile=str(FOLDER / "coverage.json"), include=include)
-    coverage.html_report(directory=str(FOLDER / "html"), include=include)
+    # Named one by one, so that the files that no test has imported count too.
+    roots = folders or [Path(package) for package in PACKAGES]
+    sources = [str(file) for root in roots for file in root.rglob("*.py")]
+    coverage.json_report(sources, outfile=str(FOLDER / "coverage.json"), omit=coverage.config.run_omit)
+    coverage.html_report(sources, directory=str(FOLDER / "html"), omit=coverage.config.run_omit)
     files = json.loads((FOLDER / "coverage.json").read_text())["files"]
     summaries = {Path(name): file["summary"] for name, file in files.items()}
     packages = {Path(*file.parent.parts[:depth]) for file in summaries for depth in (1, 2)}
