@@ -10,6 +10,7 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
+from pyswarm.manager.raft.disk import wal_reading
 from pyswarm.manager.raft.disk.files import RealDisk
 from pyswarm.manager.raft.disk.wal import JournalDamaged, Wal
 from pyswarm.manager.sealing.sealer import Sealer
@@ -119,6 +120,37 @@ def test_foreign_bytes_never_raise_anything_but_a_refusal(foreign: bytes, number
     with written([b"one"]) as log:
         (log.directory / f"{number:012d}.wal").write_bytes(foreign)
         assert outcome(log)[0] in ([b"one"], [])
+
+
+@pytest.mark.parametrize("at", [0, FRAME_BYTES, FRAME_BYTES + 900], ids=["length", "first sector", "later sector"])
+def test_a_complete_last_frame_that_is_damaged_is_refused_rather_than_cut(at: int) -> None:
+    """It may have been acknowledged."""
+    with written([b"one", b"\xa5" * 1000]) as log:
+        (segment,) = log.segments
+        damaged = bytearray(segment.read_bytes())
+        damaged[place_of_last(log.contents)[0] + at] ^= 1
+        segment.write_bytes(damaged)
+        with pytest.raises(JournalDamaged, match="written completely but is damaged"):
+            log.read()
+        assert segment.read_bytes() == damaged
+
+
+def test_an_emptied_first_segment_is_refused() -> None:
+    with written([b"\xa5" * 3000] * 2) as log:
+        log.segments[0].write_bytes(b"")
+        with pytest.raises(JournalDamaged, match="no valid header"):
+            log.read()
+
+
+def test_a_journal_of_a_later_format_is_refused_and_left_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wal_reading, "VERSION", wal_reading.VERSION + 1)
+    with written([b"one"]) as log:
+        monkeypatch.undo()
+        content = log.segments[0].read_bytes()
+        with pytest.raises(JournalDamaged, match="is of format") as refused:
+            log.read()
+        assert refused.value.remedy == "Run the version of pyswarm that wrote it.", "a reset would lose a good state"
+        assert log.segments[0].read_bytes() == content
 
 
 def test_a_segment_of_another_branch_of_the_same_journal_is_refused(tmp_path: Path) -> None:
