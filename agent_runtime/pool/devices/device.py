@@ -68,7 +68,7 @@ class Device:
         self.record = record
 
     def create(self, record: DeviceRecord, size_bytes: int) -> None:
-        """Make the files anew, with a file system if the record `is_new`. A failure leaves nothing behind."""
+        """Make the files anew, with a file system if `is_new`, or else as a standby. A failure leaves nothing."""
         self.erase()
         self.path.mkdir(mode=0o700, parents=True)
         try:
@@ -76,6 +76,8 @@ class Device:
             self.extend(size_bytes)
             if record.is_new:
                 make_file_system(self.data)
+            else:  # before the record: without metadata, the empty file would pass for a local device
+                self.drbd().create_metadata(self.metadata, size_bytes)
             self.write_record(record)
             sync_directory(self.path.parent)
         except BaseException:

@@ -278,7 +278,6 @@ def _perform(step: Step, device: Device, order: Order, view: DeviceView, volume:
         case Step.RESET:
             standby = DeviceRecord(volume.pool.volume_id, volume.name, paired_at=order.device.paired_at)
             device.create(standby, order.size_bytes)
-            drbd.create_metadata(device.metadata, order.size_bytes)
         case Step.CREATE_METADATA:
             drbd.create_metadata(device.metadata, view.file_bytes)
         case Step.ATTACH:

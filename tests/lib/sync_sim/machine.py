@@ -149,8 +149,10 @@ class Machine:
             raise FailedPrecondition("Input/output error")
         self.record = record
 
-    def create(self, record: DeviceRecord, _size_bytes: int) -> None:
+    def create(self, record: DeviceRecord, size_bytes: int) -> None:
         self.erase()
+        if not record.is_new:
+            self._model.create_metadata(self.node_id, size_bytes)
         self.write_record(record)
 
     def erase(self) -> None:
