@@ -1,5 +1,6 @@
 """A member refuses to run on part of its state, and a snapshot that fails replaces none of it."""
 
+import asyncio
 import errno
 import shutil
 from collections.abc import Iterable
@@ -7,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from lib.raft.raft_lab import SETTINGS, LabMember, Ledger, caught_up, raft_lab
-from lib.timeouts import eventually
+from lib.timeouts import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.snapshots import SnapshotWriter
@@ -92,7 +93,7 @@ async def test_a_received_snapshot_that_cannot_be_restored_is_not_found_at_the_n
             task, lagging.task = lagging.task, None
             assert task is not None
             with pytest.raises(Internal, match="another format"):
-                await task
+                await asyncio.wait_for(task, TIMEOUT_SECONDS)
         assert snapshots_of(lagging) == own_snapshots
         await lagging.start()
         await caught_up(lagging, last_index)
@@ -115,7 +116,7 @@ async def test_a_member_that_cannot_delete_old_segments_stops_and_loses_nothing(
             task, member.task = member.task, None
             assert task is not None
             with pytest.raises(Internal, match="failed to remove old journal segments"):
-                await task
+                await asyncio.wait_for(task, TIMEOUT_SECONDS)
         await member.start()
         await caught_up(member, last_index)
         assert member.ledger.entries == WRITES
