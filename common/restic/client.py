@@ -126,8 +126,9 @@ class Restic:
         self, directory: Path, names: Sequence[str], keep: Mapping[str, int] | None = None, *, needs: Sequence[str] = ()
     ) -> ResticSnapshot:
         """Back up files of `directory` that nothing is writing, and apply the retention policy `keep`."""
-        backup, snapshots = await self.complete(await self.save_draft(directory, names, BackupPass.SINGLE), needs=needs)
-        await self.forget(snapshots, keep or {}, newest=backup)
+        draft = await self.save_draft(directory, names, BackupPass.SINGLE)
+        backup, snapshots, may_expire = await self.complete(draft, needs=needs)
+        await self.forget(snapshots, keep if keep and may_expire else {}, newest=backup)
         return backup
 
     async def create_and_save_draft(
@@ -176,8 +177,10 @@ class Restic:
         is_live: bool = False,
         operation_id: str = "",
         needs: Sequence[str] = (),
-    ) -> tuple[ResticSnapshot, list[ResticSnapshot]]:
-        """Turn a draft into a backup, which changes its id. Return it, and all snapshots for `forget`."""
+    ) -> tuple[ResticSnapshot, list[ResticSnapshot], bool]:
+        """Turn a draft into a backup, which changes its id. Return it, all snapshots for `forget`, and whether backups
+        may expire: a snapshot that restic has skipped as unreadable may be the marker of a protected one.
+        """
         await self._run(
             commands.complete(
                 draft.snapshot_id,
@@ -189,10 +192,12 @@ class Restic:
                 needs=needs,
             )
         )
-        snapshots = await self.all_snapshots()
-        for snapshot in snapshots:
+        listing = await self._run(commands.SNAPSHOTS)
+        if unreadable := unreadable_snapshots(listing.error_lines):
+            log.warning("no backup expires while a snapshot is unreadable", path=self.repository.path, id=unreadable[0])
+        for snapshot in (snapshots := parse_snapshots(listing.output)):
             if snapshot.is_complete and snapshot.original.startswith(draft.snapshot_id):
-                return snapshot, snapshots
+                return snapshot, snapshots, not unreadable
         # `restic tag` exits with 0 even if it could not save the snapshot.
         raise FailedPrecondition(
             f"failed to mark snapshot {draft.snapshot_id[:8]} in {self.repository.location} as complete",

@@ -270,7 +270,7 @@ async def _complete(
         partial(layout.estimate_allocated_bytes, source.directory), takes_long=True
     )
     is_live = job.is_live and source.pool_directory is None
-    backup, snapshots = await source.restic.complete(
+    backup, snapshots, may_expire = await source.restic.complete(
         draft,
         allocated_bytes=allocated_bytes,
         pause_seconds=pause_seconds,
@@ -278,7 +278,8 @@ async def _complete(
         operation_id=job.operation_id,
     )
     try:
-        backups = await source.restic.forget(snapshots, source.keep, newest=backup, drafts_max=_DRAFTS_MAX)
+        keep = source.keep if may_expire else {}
+        backups = await source.restic.forget(snapshots, keep, newest=backup, drafts_max=_DRAFTS_MAX)
     except SwarmError as error:
         # The backup is still valid. If the error persists, the next VERIFY reports it.
         log.warning("failed to remove expired backups", volume=source.name, error=error)

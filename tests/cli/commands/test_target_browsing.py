@@ -60,7 +60,7 @@ async def fill_target(root: Path) -> dict[str, Backup]:
         (data / "whose").write_text(folder)
         draft = await restic.save_draft(data.parent, ["_data", "volume.json"], BackupPass.SINGLE)
         operation_id = "together" if folder in ("shop_db-v1", "shop_wal-v2") else folder
-        snapshot, _ = await restic.complete(draft, operation_id=operation_id)
+        snapshot, *_ = await restic.complete(draft, operation_id=operation_id)
         backups[folder] = from_message(listed_backup(snapshot, target="nas", is_protected=False), Backup)
     (root / "target/volumes/lost+found").mkdir()
     (root / "target/volumes/shop_db-failed").mkdir()

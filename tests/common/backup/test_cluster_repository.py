@@ -8,12 +8,13 @@ from lib.backup_node import KEY, weaken_key
 from msgspec.structs import replace
 
 from pyswarm.common.backup import cluster_repository
-from pyswarm.common.backup.cluster_repository import BACKUP_FILE, BackupSource, ClusterRepository
+from pyswarm.common.backup.cluster_repository import BACKUP_FILE, SOURCE_FILE, BackupSource, ClusterRepository
 from pyswarm.common.restic import retention
 from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.failures import RepositoryDamaged
 from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.common.restic.repository import Repository, repository_password
+from pyswarm.proto.errors import FailedPrecondition
 
 
 @pytest.mark.long
@@ -92,3 +93,44 @@ async def test_no_layer_is_deleted_while_a_snapshot_that_may_need_it_is_unreadab
         await repository.upload(tmp_path, BackupSource("c1", "nas"), previous=yesterday, needs=["a"])
     file.write_bytes(content)
     assert set(await repository.images.blobs()) == {"a", "base"}
+
+
+@pytest.fixture
+async def restic(tmp_path: Path) -> Restic:
+    """The cluster's repository in the folder `target`, with one backup."""
+    url, password = str(tmp_path / "target"), repository_password(KEY, "cluster")
+    restic = Restic(Repository(url, "cluster", password))
+    await restic.init()
+    weaken_key(Path(url, "cluster"), password)
+    (tmp_path / BACKUP_FILE).write_text("state")
+    await ClusterRepository(url, key=KEY, credentials={}).upload(tmp_path, BackupSource("c1", "nas"))
+    return restic
+
+
+@pytest.mark.long
+async def test_a_protected_backup_does_not_expire_while_its_marker_is_unreadable(
+    restic: Restic, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cluster_repository, "KEEP", "last=1")
+    monkeypatch.setattr(retention, "MINIMUM_AGE_SECONDS", 0)
+    (first,) = await restic.snapshots()
+    await restic.protect(first)
+    (marker,) = (file for file in tmp_path.glob("target/cluster/snapshots/*") if file.name != first.id)
+    marker.chmod(0o600)
+    marker.write_bytes(b"what a failing store has returned")
+    await ClusterRepository(restic.repository.url, key=KEY, credentials={}).upload(tmp_path, BackupSource("c1", "nas"))
+    assert (await restic.snapshots())[:-1] == [first]
+
+
+@pytest.mark.long
+async def test_a_download_that_fails_writes_nothing_and_names_an_older_backup(restic: Restic, tmp_path: Path) -> None:
+    (first,) = await restic.snapshots()
+    (tmp_path / SOURCE_FILE).write_text("damaged")
+    await restic.backup(tmp_path, [BACKUP_FILE, SOURCE_FILE])
+    repository, file = ClusterRepository(restic.repository.url, key=KEY, credentials={}), tmp_path / "downloaded"
+    with pytest.raises(FailedPrecondition, match="is not a backup of a cluster") as failure:
+        await repository.download(file)
+    assert failure.value.remedy.endswith(f"an older backup: {first.short_id}.")
+    assert not file.exists()
+    await repository.download(file, first.short_id)
+    assert file.read_text() == "state"

@@ -130,6 +130,56 @@ async def test_a_protected_backup_outlasts_its_policy_and_a_verification(
 
 
 @pytest.mark.long
+async def test_a_protected_backup_does_not_expire_while_its_marker_is_unreadable(
+    backed_up: BackupNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(retention, "MINIMUM_AGE_SECONDS", 0)
+    backed_up.weaken_key()
+    restic = backed_up.restic()
+    (first,) = await restic.snapshots()
+    await restic.protect(first)
+    (marker,) = (file for file in backed_up.target.glob(f"{REPOSITORY}/snapshots/*") if file.name != first.id)
+    marker.chmod(0o600)
+    marker.write_bytes(b"what a failing store has returned")
+    made = (await backed_up.backups.backup(backed_up.job(is_live=True))).volumes[0]
+    assert [each.short_id for each in await restic.snapshots()] == [first.short_id, made.backup_id]
+
+
+@pytest.mark.long
+async def test_a_backup_is_listed_only_if_it_was_marked_complete_but_also_if_expiry_fails(
+    backed_up: BackupNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail_to_write(command: ResticCommand, *arguments: Any) -> ResticResult:
+        if command.arguments[0] in statuses:
+            return ResticResult(statuses[command.arguments[0]], b"", ("no space left on device",))
+        return await run_restic(command, *arguments)
+
+    monkeypatch.setattr(retention, "MINIMUM_AGE_SECONDS", 0)
+    monkeypatch.setattr(client, "run_restic", fail_to_write)
+    backed_up.weaken_key()
+    statuses = {"tag": 0}  # as restic exits after it has failed to save the snapshot
+    (first,) = await backed_up.restic().snapshots()
+    with pytest.raises(FailedPrecondition, match="failed to mark"):
+        await backed_up.backups.backup(backed_up.job(is_live=True))
+    assert await backed_up.restic().snapshots() == [first]
+
+    statuses = {"forget": 1}
+    made = (await backed_up.backups.backup(backed_up.job(is_live=True))).volumes[0]
+    assert [each.id for each in made.backups] == [first.short_id, made.backup_id]
+
+
+@pytest.mark.long
+async def test_a_snapshot_of_other_files_is_not_restored_as_a_volume(backed_up: BackupNode, tmp_path: Path) -> None:
+    backed_up.weaken_key()
+    (tmp_path / "volume.json").write_text("{}")
+    (tmp_path / "_data").symlink_to(backed_up.data)
+    await backed_up.restic().backup(tmp_path, ["_data", "volume.json"])
+    with pytest.raises(FailedPrecondition, match="is not a backup of a volume"):
+        await backed_up.backups.fetch(backed_up.job())
+    assert list(backed_up.copies.root.iterdir()) == []
+
+
+@pytest.mark.long
 async def test_a_broken_freeze_leaves_no_backup_and_verify_removes_its_drafts(backed_up: BackupNode) -> None:
     def break_freeze() -> None:
         if len(backed_up.storage.freezes) == 2:
