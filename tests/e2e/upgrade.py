@@ -258,7 +258,7 @@ def test_a_released_cluster_keeps_serving_during_the_upgrade_and_gains_networks(
                 if left or command_line != NEW:
                     output = walk.deploy(command_line, on)
                     assert output.count("is unchanged") == 3, output
-        assert walk.containers() == before
+        assert walk.containers() == before, walk.typed(NEW, "stack", "ps", "--no-trunc", "web")
 
     if has_firewall:
         with walk.under_load(requests_min=1):  # the port may be named already
@@ -290,7 +290,7 @@ def test_a_cluster_with_networks_and_volumes_keeps_serving_during_the_upgrade(
                 walk.use(command_line, on)
                 output = walk.deploy(command_line, on)
                 assert output.count("is unchanged") == 3, output
-        assert walk.containers() == before
+        assert walk.containers() == before, walk.typed(NEW, "stack", "ps", "--no-trunc", "web")
         assert [task.id for task in cluster.running("db")] == [database]
         if step < len(hosts):
             _check_operations_name_the_upgrade(walk, left=hosts[step:])
@@ -333,7 +333,7 @@ def test_a_route_and_a_cluster_volume_keep_serving_during_the_upgrade(walk: Upgr
         assert [each.id for each in cluster.running("vault_keep")] == [task.id]
 
     assert [client.get(ROWS_URL).body for client in clients] == [rows] * len(hosts)
-    assert walk.containers() == before
+    assert walk.containers() == before, walk.typed(NEW, "stack", "ps", "--no-trunc", "web")
     wait_for_standby(cluster, "vault_data")
 
 
@@ -428,7 +428,7 @@ def test_kubernetes_workloads_run_beside_released_nodes_and_clients(walk: Upgrad
     _check_old_worker_reaches_pods(walk)
     first_release = release.command_line(release.built(FORMAT_1_RELEASE, tmp_path))
     _check_old_clients_list_and_keep_pods(walk, first_release)
-    assert walk.containers() == before
+    assert walk.containers() == before, walk.typed(NEW, "stack", "ps", "--no-trunc", "web")
     _check_old_runtime_gets_no_task_volume(walk)
     assert "Secret shop_db" in walk.typed(walk.old, "stack", "rm", "shop")
 
