@@ -16,6 +16,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.snapshots import Snapshotter
+from pyswarm.agent_runtime.volume.copies import tar
 from pyswarm.agent_runtime.volume.freeze import Freeze
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
@@ -161,6 +162,39 @@ async def test_only_a_later_epoch_reopens_a_sealed_or_retired_copy(node: PoolNod
         with pytest.raises(FailedPrecondition, match="does not match"):
             await node.run(late)
     (copy / "rows").touch()
+
+
+async def test_a_new_limit_does_not_reopen_a_sealed_copy(node: PoolNode) -> None:
+    copy = await node.create(job_volume())
+    await node.run(Job.SEAL)
+    await node.run(Job.CONFIGURE, job_volume(limit_bytes=8 * MIB))
+    with pytest.raises(OSError, match="Read-only"):
+        (copy / "rows").touch()
+
+
+async def test_a_damaged_record_does_not_make_the_active_copy_discardable(node: PoolNode) -> None:
+    copy = await node.create(job_volume())
+    os.setxattr(copy.parents[1], "user.pyswarm", b"{")
+    with pytest.raises(FailedPrecondition, match="is damaged"):
+        await node.run(Job.DISCARD)
+    assert copy.exists()
+
+
+async def test_a_conversion_that_cannot_read_every_file_leaves_no_copy(
+    node: PoolNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail_at_the_end(directory: Path) -> AsyncIterator[bytes]:
+        async for chunk in archive(directory):
+            yield chunk
+        raise tar.TarFailed("rows: Read error")  # tar reports it by its exit status, after a well-formed archive
+
+    archive = tar.archive
+    monkeypatch.setattr(tar, "archive", fail_at_the_end)
+    source = local_volume(node)
+    with pytest.raises(FailedPrecondition, match="Read error"):
+        await node.run(Job.CREATE, job_volume(is_conversion=True))
+    assert await node.pool.find_copy(job_volume()) is None
+    assert not source.with_name("converted").exists()
 
 
 async def test_an_arriving_volume_takes_its_name_from_one_whose_removal_the_node_missed(node: PoolNode) -> None:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 from lib.file_kinds import add_every_kind, metadata
-from lib.pool import job_volume
+from lib.pool import job_volume, pool_job
 from lib.replication import ReplicationNode, replication_nodes
 from lib.timeouts import eventually
 
@@ -152,6 +152,30 @@ async def test_only_a_volume_that_is_sealed_for_this_move_is_handed_over(nodes: 
     assert "not sealed" in await b.error_of(Job.RECEIVE, job_volume(epoch=2), peer=a)
     assert "no complete snapshot" in await b.error_of(Job.PROMOTE)
     assert not b.path("copies/c1").exists()
+
+
+async def test_a_failover_uses_only_the_latest_snapshot_and_keeps_later_writes_when_repeated(nodes: Nodes) -> None:
+    a, b, _ = nodes
+    a.assign(Job.SERVE, peer=b)
+    await b.run(Job.PRECOPY, peer=a)
+    await b.run(Job.PROMOTE, job_volume(copy_id="c2"))
+    a.path("copies/c1/file").write_text("second")
+    await b.run(Job.PRECOPY, peer=a)
+    assert "not made from the latest snapshot" in await b.error_of(Job.PROMOTE, job_volume(copy_id="c2"))
+    await b.run(Job.PROMOTE, job_volume(copy_id="c3"))
+    await b.run(Job.ACTIVATE, job_volume(copy_id="c3", epoch=2))
+    with b.path("copies/c3/file").open("a") as file:
+        file.write(", third")
+    await b.run(Job.PROMOTE, job_volume(copy_id="c3"))
+    assert b.path("copies/c3/file").read_text() == "second, third"
+
+
+async def test_a_primary_of_an_earlier_epoch_offers_no_snapshot(nodes: Nodes) -> None:
+    """Its outdated data would replace the standby's, as that of the later epoch."""
+    request = pb.SnapshotRequest(job=pool_job(Job.SERVE, job_volume(epoch=2)))
+    with pytest.raises(Unavailable, match="disagree on which copy is current"):
+        await nodes[0].runtime.OfferSnapshots(request, None)
+    assert nodes[0].internal_snapshots() == []
 
 
 async def test_an_idle_volume_is_not_frozen_and_snapshots_do_not_pile_up(nodes: Nodes) -> None:
