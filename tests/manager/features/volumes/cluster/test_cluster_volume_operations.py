@@ -303,6 +303,32 @@ def test_removal_is_refused_while_in_use_and_waits_for_every_node():
     assert world.events[-1][0] == "destroy"
 
 
+def test_removal_waits_for_a_task_that_is_stopping_and_cannot_be_overtaken_by_a_deploy():
+    world = running()
+    world.apply(remove_service(world.snapshot, world.service("db").id).changes)
+    with pytest.raises(FailedPrecondition, match="in use by task"):
+        remove(world.snapshot, world.volume())
+    world.steps()
+    world.apply(remove(world.snapshot, world.volume()).changes)
+    with pytest.raises(FailedPrecondition, match="is being removed"):
+        world.create(database("pg"))
+
+
+def test_a_copy_is_discarded_only_if_it_is_named_unambiguously_and_is_out_of_use():
+    world = running(standby="10s")
+    old_copy_id = world.cluster.copy_id
+    world.perform(take_snapshot, label=old_copy_id[0])
+    world.kill("n1")
+    world.steps()
+    world.perform(fail_over, pools=world.reports)
+    with pytest.raises(InvalidArgument, match="ambiguous"):
+        discard(world.snapshot, world.volume(), old_copy_id[0])
+    with pytest.raises(NotFound):
+        discard(world.snapshot, world.volume(), world.cluster.copy_id)
+    with pytest.raises(FailedPrecondition, match="has yet to take copy"):
+        discard(world.snapshot, world.volume(), old_copy_id)
+
+
 def test_a_standby_that_is_ahead_of_restored_managers_is_a_conflict_which_a_failover_resolves():
     world = running(standby="10s")
     state = world.snapshot

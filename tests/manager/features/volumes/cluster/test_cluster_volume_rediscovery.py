@@ -8,6 +8,7 @@ from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.features.volumes.cluster.reconcile import apply_report
 from pyswarm.manager.features.volumes.cluster.requests import fail_over, remove, update
 from pyswarm.manager.features.volumes.restore_request import restore
+from pyswarm.proto.model.volumes import SyncDevice
 from pyswarm.proto.v1.volume_jobs_pb2 import PoolReport, PoolVolumeReport, VolumeJob
 
 
@@ -163,3 +164,15 @@ def test_without_a_restore_a_creation_waits_for_no_report():
     world.create(database("pg"))
     world.steps()
     assert world.cluster.epoch == 1
+
+
+def test_an_unknown_volume_in_a_device_is_recorded_with_it_and_never_counts_as_in_sync():
+    world = PoolWorld()
+    entry = PoolVolumeReport(volume_id="v1", name="pg", active_copy_id="c1", epoch=3, copy_ids=["c1"])
+    entry.device.id, entry.device.number, entry.device.size_bytes = "d1", 7, 1 << 30
+    for _ in range(2):
+        world.clock.advance(60)
+        deliver(world, PoolReport(volumes=[entry]))
+    assert world.cluster.device == SyncDevice("d1", 7, 1 << 30, is_unconfirmed=True)
+    assert world.cluster.options == {"standby": "sync", "limit-bytes": str(1 << 30)}
+    assert world.cluster.conflict

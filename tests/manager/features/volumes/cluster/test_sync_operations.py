@@ -13,8 +13,9 @@ from pyswarm.manager.features.volumes.cluster.requests import fail_over, take_sn
 from pyswarm.manager.features.volumes.cluster.standbys import REPLACE_AFTER_SECONDS
 from pyswarm.manager.features.volumes.requests import back_up, move
 from pyswarm.manager.features.volumes.restore_request import restore
+from pyswarm.manager.features.volumes.transitions import cancel, unfinished_operations
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.volumes import OperationPhase
+from pyswarm.proto.model.volumes import ManagedVolume, OperationPhase
 from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest, VolumeJob
 
 GIB = 2**30
@@ -239,6 +240,49 @@ def test_a_failed_conversion_is_repeated_only_when_the_option_is_set_again():
     world.until(lambda: world.status().sync_state == "in sync")
 
 
+def revert_activation(world: SyncWorld) -> None:
+    """Fail the activation of the operation that is about to run, and cancel the operation."""
+    world.failing = {VolumeJob.ACTIVATE}
+    world.until(lambda: any(operation.retry.error for operation in unfinished_operations(world.snapshot)))
+    (operation,) = unfinished_operations(world.snapshot)
+    assert operation.phase is OperationPhase.ACTIVATING
+    world.apply(cancel(world.snapshot, operation, now=world.now).changes)
+    world.failing = set()
+    world.until(lambda: not unfinished_operations(world.snapshot) and world.task_nodes())
+    world.steps()
+
+
+def test_a_conversion_whose_activation_fails_returns_to_the_pool():
+    world = plain()
+    copy_id = world.cluster.copy_id
+    world.set_options(standby="sync")
+    revert_activation(world)
+    assert (world.data(), world.cluster.copy_id, world.cluster.device) == ([1], copy_id, None)
+
+
+def test_a_conversion_back_whose_activation_fails_returns_to_the_pair_and_voids_its_earlier_permissions():
+    world = in_sync()
+    before = world.device
+    world.set_options(standby="off")
+    revert_activation(world)
+    assert (world.data(), world.device.id, world.pair) == ([1], before.id, ("n1", "n2"))
+    assert (world.device.paired_at, world.device.counter > before.counter) == (before.paired_at, True)
+
+
+def test_a_snapshot_can_be_restored_after_a_conversion():
+    world = plain()
+    snapshot_id = world.perform(take_snapshot, label="before").volumes[0].new_copy_id
+    world.write(2)
+    world.set_options(standby="sync")
+    world.until(lambda: world.status().sync_state == "in sync")
+    world.steps(after_seconds=2 * 86_400)
+    assert [(copy.id, copy.reason) for copy in world.volume().copies] == [
+        (snapshot_id, "snapshot before of the previous copy")
+    ]
+    world.perform(restore, id=snapshot_id)
+    assert world.data() == [1]
+
+
 def test_a_volume_whose_node_is_down_is_not_converted():
     world = in_sync(failover="manual")
     world.kill("n1")
@@ -267,6 +311,15 @@ def test_a_restore_under_a_new_name_has_no_device():
     world.perform(take_snapshot, label="before")
     world.perform(restore, id="before", new_name="old")
     assert (world.data("old"), world.volume("old").cluster.device) == ([1], None)
+
+
+def test_a_restore_under_a_new_name_whose_activation_fails_removes_only_the_new_volume():
+    world = in_sync()
+    world.perform(take_snapshot, label="before")
+    world.failing = {VolumeJob.ACTIVATE}
+    assert world.perform(restore, id="before", new_name="old").phase is OperationPhase.FAILED
+    assert [volume.name for volume in world.snapshot.all(ManagedVolume)] == ["pg"]
+    assert (world.data(), [snapshot.label for snapshot in world.cluster.snapshots]) == ([1], ["before"])
 
 
 def test_a_backup_is_restored_into_a_new_device_and_the_lost_nodes_data_is_kept():
