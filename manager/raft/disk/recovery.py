@@ -13,7 +13,7 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.manager.raft.disk.journal import Journal, decode_frame
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
 from pyswarm.manager.raft.disk.state import FIRST_INDEX
-from pyswarm.manager.raft.disk.wal import JournalDamaged, Wal
+from pyswarm.manager.raft.disk.wal import Wal
 from pyswarm.manager.raft.port import Member, StateMachine
 from pyswarm.manager.raft.records.commands import NOOP_COMMAND, REGULAR, decode_batch
 from pyswarm.manager.raft.records.settings import RaftSettings
@@ -78,8 +78,7 @@ def write_initial_state(
     journal.setCurrentTerm(term, None)
     staged = journal.take()
     wal = Wal(directory / "journal", sealer, segment_bytes=RaftSettings().segment_bytes, entropy=entropy)
-    if list(wal.recover()):
-        raise JournalDamaged(f"{directory} is not empty")
+    list(wal.recover())  # creates the journal's folder
     wal.append(staged.content, staged.mark)
     wal.close()
     sync_directory(directory)
