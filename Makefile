@@ -136,12 +136,14 @@ test-all: long-prerequisites  ## Run every suite and write a report; ONLY=NAME s
 	@set -f; exec $(PY) tests/run_all.py $(ONLY) $(OPTIONS)
 
 # Measured code is slower, so a test that fails does not keep the report from being written.
+# coverage.py itself imports what test_idle_memory.py forbids.
 COVERAGE_MARKERS ?= not thorough
 .PHONY: coverage
 coverage: long-prerequisites  ## Report branch coverage by package; TESTS=PATH selects tests
 	@rm -rf build/coverage && mkdir -p -m 1777 build/coverage
 	@$(PY) tests/run_with_cleanup.py $(PY) -m coverage run -m pytest -p lib.coverage_plugin -q $(PARALLEL) $(TESTS) \
-	  -m "$(COVERAGE_MARKERS)"; status=$$?; $(PY) tests/coverage_report.py $(OPTIONS) && exit $$status
+	  --deselect tests/architecture/test_idle_memory.py -m "$(COVERAGE_MARKERS)"; \
+	  status=$$?; $(PY) tests/coverage_report.py $(OPTIONS) && exit $$status
 
 # The end-to-end suites that have targets of their own. A failing suite does not stop the others.
 E2E_SUITES = test-upgrade $(DIRECTORY_SUITES) walks
