@@ -155,14 +155,18 @@ def test_a_new_leader_completes_the_reboot_of_an_old_node_that_release_0_4_left_
         create = ("service", "create", "-d", "--network=shop")
         cluster.pyswarm(*create, "--name=db", f"--mount=source=data,target={DATA}", image)
         web = ("--name=web", "--user=0", "--env=VERSION=v1", f"--publish={PORT}:{PORT}", f"--entrypoint={PROGRAM[0]}")
-        cluster.pyswarm(*create, *web, image, *PROGRAM[1:], "web")
+        # Without a check, release 0.4 takes the new task for started before it crashes, and reboots.
+        check = f"{PROGRAM[0]} -Sc 'import socket; socket.create_connection((None, {PORT}))'"
+        health = (f"--health-cmd={check}", "--health-interval=2s", "--health-start-period=2m")
+        cluster.pyswarm(*create, *web, *health, image, *PROGRAM[1:], "web")
         cluster.until(has_started, "the application to start", 240)
         cluster.pyswarm("node", "update", "--availability=active", "m1")
         first_boot = lab.host("w1").init
 
         cluster.pyswarm("node", "reboot", "--yes", "--detach", "w1")
         cluster.until(lambda: any(r.host == "m1" and r.error for r in cluster.replicas("web")), "a crash on m1", 180)
-        assert not cluster.running("db")
+        lab.refresh()
+        assert (cluster.running("db"), lab.host("w1").init) == ([], first_boot), cluster.pyswarm("why", "w1")
         release.upgrade(release.importable(release.REPOSITORY, tmp_path_factory.mktemp("new")), cluster, "m1")
         cluster.until(lambda: cluster.leader() == "m1", "the new manager to lead", 120)
         print(cluster.pyswarm("node", "reboot", "--watch", on="m1", timeout_seconds=500))
