@@ -171,8 +171,13 @@ def test_an_application_keeps_its_writes_and_gets_its_edits(
         assert application.has(event)
 
     def task() -> Replica:
-        application.until(lambda: len(cluster.running(service)) == 1, "a task")
-        return cluster.running(service)[0]
+        def has_one() -> bool:
+            tasks[:] = cluster.running(service)
+            return len(tasks) == 1
+
+        tasks: list[Replica] = []
+        application.until(has_one, "a task")
+        return tasks[0]
 
     application.check_out()
     developer.ok("up")

@@ -87,6 +87,7 @@ def test_a_volume_grows_and_its_snapshot_is_restored_on_the_other_node(cluster, 
 
     cluster.pyswarm("volume", "restore", "pg", "before", "--as", "plain", timeout_seconds=120)
     assert not cluster_status(cluster, "plain").sync_state
+    cluster.pyswarm("volume", "rm", "plain")  # it would keep its node from being removed
 
 
 def test_a_backup_is_restored_onto_both_nodes(cluster, databases):
