@@ -208,7 +208,7 @@ async def assemble(
         adoption.adopt(discover(stored, owned=spawner.owned, machine=machine_identity()))
     mounted.adopt({record.id: record.config.mounts for record in inventory.running()})
     eraser.add_nowait([*state.leftovers(), *volumes.leftovers(), *kept_files.leftovers()])
-    pool_mounts.delete_unfinished_pool()
+    pool_mounts.delete_unfinished()
     images.protect_layers(inventory.layers)
     return RuntimeComponents(
         paths=paths,

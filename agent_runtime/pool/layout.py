@@ -28,6 +28,9 @@ from pyswarm.proto.errors import FailedPrecondition
 
 log = get_logger(__name__)
 
+UNFINISHED_DEVICE: Final = "unfinished"
+"""A file in the directory of a device that is being created or erased. A missing record alone does not prove that."""
+
 _RECORD_XATTR = "user.pyswarm"
 """Unlike a file, an attribute can be written when the pool has no space left for data."""
 UNFINISHED: Final = ".new-"

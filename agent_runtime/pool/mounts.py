@@ -13,23 +13,26 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pyswarm.agent_runtime.kernel import btrfs
-from pyswarm.agent_runtime.pool.layout import VolumeDirectory, no_active_copy
+from pyswarm.agent_runtime.pool.layout import UNFINISHED_DEVICE, VolumeDirectory, no_active_copy
 from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.origin import has_cluster_driver, origin_of
 from pyswarm.agent_runtime.volume.plugins import is_plugin_installed
 from pyswarm.agent_runtime.volume.populate import DEFAULT_MARK, needs_populating, populate_mounted
 from pyswarm.agent_runtime.volume.volumes import Volumes
+from pyswarm.common.log import get_logger
 from pyswarm.common.node.data_root import has_pool_files
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values.container_name import TASK_LABEL
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
-from pyswarm.proto.paths import POOL_FILE
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
+from pyswarm.proto.paths import DEVICES_DIRECTORY, POOL_FILE
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
 if TYPE_CHECKING:
     from pyswarm.agent_runtime.pool.pool import Pool
+
+log = get_logger(__name__)
 
 
 class PoolMounts:
@@ -51,10 +54,16 @@ class PoolMounts:
 
         return node_pool(self._runtime_directory, self._dedicated_mount, self._tasks)
 
-    def delete_unfinished_pool(self) -> None:
-        """Delete the 1 GiB file that a crash during the pool's creation leaves behind. Call before the first job."""
+    def delete_unfinished(self) -> None:
+        """Delete the pool or devices that a crash has left half created or half erased. Call before the first job."""
         if path_exists(unfinished := self._runtime_directory / f"{POOL_FILE}.new"):
             unfinished.unlink()
+        for mark in list(self._runtime_directory.glob(f"{DEVICES_DIRECTORY}/*/{UNFINISHED_DEVICE}")):
+            try:
+                if (device := self.pool.devices.get(mark.parent.name)).record is None:
+                    device.erase()
+            except (OSError, SwarmError) as error:
+                log.warning("failed to delete an unfinished device of a volume", path=mark.parent, error=error)
 
     def has_pool(self) -> bool:
         return "pool" in vars(self) or bool(self._dedicated_mount) or has_pool_files(self._runtime_directory)

@@ -11,6 +11,7 @@ A local device is mounted without DRBD. It is either being filled with a volume'
 import os
 import shutil
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -18,7 +19,7 @@ import msgspec
 from pyswarm.agent_runtime.kernel import btrfs, loop_device
 from pyswarm.agent_runtime.pool.devices.drbd import Drbd
 from pyswarm.agent_runtime.pool.devices.steps import DeviceRecord
-from pyswarm.agent_runtime.pool.layout import VolumeDirectory, prepare_root
+from pyswarm.agent_runtime.pool.layout import UNFINISHED_DEVICE, VolumeDirectory, prepare_root
 from pyswarm.agent_runtime.pool.sizing import growable_bytes
 from pyswarm.agent_runtime.pool.storage import allocate, make_file_system, mount_btrfs, unmount_everywhere
 from pyswarm.common.atomic_file import Sync, atomic_write, sync_directory
@@ -72,6 +73,7 @@ class Device:
         self.erase()
         self.path.mkdir(mode=0o700, parents=True)
         try:
+            (self.path / UNFINISHED_DEVICE).touch()
             self.data.touch(mode=0o600)
             self.extend(size_bytes)
             if record.is_new:
@@ -79,6 +81,7 @@ class Device:
             else:  # before the record: without metadata, the empty file would pass for a local device
                 self.drbd().create_metadata(self.metadata, size_bytes)
             self.write_record(record)
+            (self.path / UNFINISHED_DEVICE).unlink()
             sync_directory(self.path.parent)
         except BaseException:
             self.erase()
@@ -120,10 +123,12 @@ class Device:
     def erase(self) -> None:
         """Delete the files. DRBD must have released them."""
         self.unmount()
-        (self.path / _RECORD).unlink(missing_ok=True)
+        with suppress(FileNotFoundError):
+            (self.path / _RECORD).replace(self.path / UNFINISHED_DEVICE)
         self.record = None
         if path_exists(self.path):
-            for name in os.listdir(self.path):  # not recursively, in case a mount has remained
+            # Not recursively, in case a mount has remained.
+            for name in sorted(os.listdir(self.path), key=lambda name: name == UNFINISHED_DEVICE):
                 (os.rmdir if name == self.root.name else os.unlink)(self.path / name)
             self.path.rmdir()
 
