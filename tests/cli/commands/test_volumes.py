@@ -3,10 +3,12 @@
 import json
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from lib.fakes.control import serving
 
+from pyswarm.cli.commands import prune
 from pyswarm.cli.flags.values import parse_mount
 from pyswarm.common.node.kept_volumes import write_kept_volumes
 from pyswarm.proto.errors import FailedPrecondition, NotFound
@@ -124,6 +126,29 @@ def test_prune_keeps_service_data_and_names_the_service(pyswarm: Any, runtime: F
     assert (result.out, result.err) == ("Nothing to remove.\n", "left is kept: service db has its data in it.\n")
     assert "left" in runtime.kept
     assert pyswarm.ok("volume", "rm", "left") == "left\n"
+
+
+def test_prune_removes_nothing_if_the_user_declines(pyswarm: Any, runtime: FakeRuntime) -> None:
+    result = pyswarm.run("volume", "prune", "-a", input="n\n")
+    assert (result.status, list(runtime.kept)) == (130, ["app_data", "left"])
+    assert "permanently remove: left." in result.err
+
+
+@pytest.mark.parametrize(
+    ("options", "answer", "removed"),
+    [("--all", "y", set()), ("--volumes", "n", set()), ("--all --volumes", "y", {"0a1b"})],
+)
+def test_system_prune_removes_only_anonymous_volumes_without_service_data_and_only_on_request(
+    pyswarm: Any, runtime: FakeRuntime, monkeypatch: pytest.MonkeyPatch, options: str, answer: str, removed: set[str]
+) -> None:
+    for step in ("_remove_containers", "remove_unused_networks", "remove_images", "prune_cache"):
+        monkeypatch.setattr(prune, step, AsyncMock(return_value=0 if step == "prune_cache" else (0, [])))
+    runtime.kept |= {name: pb.Volume(name=name, anonymous=True) for name in ("0a1b", "restored")}
+    pyswarm.paths.kept_volumes_file.parent.mkdir(parents=True)
+    write_kept_volumes(pyswarm.paths.kept_volumes_file, {"restored": ""})
+    before = set(runtime.kept)
+    result = pyswarm.run("system", "prune", *options.split(), input=f"{answer}\n")
+    assert (result.status, before - set(runtime.kept)) == (130 if answer == "n" else 0, removed)
 
 
 @pytest.mark.parametrize(

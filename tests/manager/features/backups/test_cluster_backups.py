@@ -26,7 +26,7 @@ from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
 from pyswarm.manager.features.backups import cluster_backup_writer
 from pyswarm.manager.features.backups import targets as backup_targets
 from pyswarm.manager.features.backups.image_saver import ImageSaver
-from pyswarm.manager.features.backups.loop import back_up_cluster
+from pyswarm.manager.features.backups.loop import TAKEOVER_DELAY_SECONDS, back_up_cluster
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
@@ -129,3 +129,68 @@ async def test_the_state_is_backed_up_during_a_long_upload_of_images(monkeypatch
     # Only the last one may prune: it would delete the drafts of the upload.
     assert backups == [(before, (image.id,), False), (before + 1, (image.id,), False), (before + 1, (), True)]
     assert not backup_targets.target_named(store.view, "nas").cluster_backup.error
+
+
+class SlowTarget:
+    """A cluster whose target `nas` has a recent backup. `uploads` counts the volumes in each further one."""
+
+    UPLOAD_SECONDS = 20
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.store, self.clock = Store(), LoopClock()
+        self.writer = Writer(SingleNodeConsensus(self.store), self.store, clock=self.clock, entropy=SeededEntropy(1))
+        self.recent = BackupStatus(self.clock.now(), self.clock.now())
+        self.uploads: list[int] = []
+        monkeypatch.setattr(cluster_backup_writer, "_upload", self._upload)
+
+    @property
+    def target(self) -> BackupTarget:
+        return backup_targets.target_named(self.store.view, "nas")
+
+    async def create(self) -> None:
+        await self.writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+        await self.writer.write([Create(BackupTarget(id="nas", cluster_backup=self.recent))])
+
+    async def lead_until_mid_upload(self) -> asyncio.Task[None]:
+        loop = asyncio.create_task(back_up_cluster(self.store, self.writer, self.clock, NO_HOLDERS, strict_failures()))
+        await elapse(TAKEOVER_DELAY_SECONDS + self.UPLOAD_SECONDS / 2)
+        return loop
+
+    async def _upload(self, *_: object, is_manual: bool) -> dict[str, str]:
+        volumes = self.store.view.count("volume")
+        await elapse(self.UPLOAD_SECONDS)
+        self.uploads.append(volumes)
+        return {}
+
+
+@on_a_virtual_clock
+async def test_a_backup_that_a_change_of_leader_interrupts_is_made_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    await (cluster := SlowTarget(monkeypatch)).create()
+    (await cluster.lead_until_mid_upload()).cancel()
+    loop = await cluster.lead_until_mid_upload()
+    assert (cluster.uploads, cluster.target.cluster_backup) == ([], cluster.recent)
+    await elapse(600)
+    loop.cancel()
+    assert cluster.uploads == [0]
+    assert cluster.target.cluster_backup.succeeded_at > cluster.recent.succeeded_at
+
+
+@on_a_virtual_clock
+async def test_a_volume_that_is_created_during_a_backup_gets_the_next_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    await (cluster := SlowTarget(monkeypatch)).create()
+    loop = await cluster.lead_until_mid_upload()
+    await cluster.writer.write([Create(ManagedVolume(id="v", name="data", node_id="n1"))])
+    await elapse(60)
+    loop.cancel()
+    assert cluster.uploads == [0, 1]
+
+
+@on_a_virtual_clock
+async def test_a_target_does_not_inherit_the_backup_of_one_that_had_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    await (cluster := SlowTarget(monkeypatch)).create()
+    loop = await cluster.lead_until_mid_upload()
+    await cluster.writer.update(lambda snapshot: backup_targets.remove_target(snapshot, "nas"))
+    await cluster.writer.write([Create(BackupTarget(id="nas", url="/elsewhere"))])
+    await elapse(60)
+    loop.cancel()
+    assert (cluster.uploads, cluster.target.cluster_backup) == ([0], BackupStatus())

@@ -1,0 +1,151 @@
+"""What `down` deletes: the real command, manager and agent's removal, with the node's volumes in memory."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+from lib.builders import a_node, a_revision, a_service
+from lib.fakes.live_manager import LiveManager, live_manager
+from msgspec.structs import replace
+
+from pyswarm.cli.client import stack_volumes
+from pyswarm.cli.commands.projects import down
+from pyswarm.cli.projects.loading import ProjectOptions, load_project
+from pyswarm.cli.projects.mounts import DeployedMounts
+from pyswarm.cli.projects.pipeline import translate_project
+from pyswarm.cli.projects.takeover import with_project_label
+from pyswarm.common.rules.agent_features import TASK_FEATURES
+from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
+from pyswarm.manager.store.changes import Create
+from pyswarm.proto.model.objects import STACK_LABEL, VolumeHome
+from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.v1 import node_storage_pb2 as pb
+from pyswarm.proto.v1 import runtime_pb2
+from pyswarm.worker.agent.node_storage import _remove_volume
+
+PROJECT = """\
+name: shop
+services:
+  db: {image: registry.test/db, volumes: [data:/data, shared:/shared, archive:/archive]}
+  report: {image: registry.test/report, profiles: [tools], volumes: [shared:/shared]}
+volumes:
+  data: {}
+  shared: {}
+  archive: {external: true, name: shop_archive}
+"""
+ALL = {"shop_data", "shop_shared", "shop_archive"}
+
+
+class Shop:
+    """The deployed project. It stands for the runtime of the only node, which has `volumes`."""
+
+    def __init__(self, live: LiveManager) -> None:
+        self.live = live
+        self.volumes = {name: runtime_pb2.Volume(name=name, labels={STACK_LABEL: "shop"}) for name in ALL}
+        self.volumes["shop_archive"].ClearField("labels")
+        access: Any = {"store": live.store, "writer": live.writer, "consensus": live.consensus}
+        self._servicer = StackVolumesServicer(recorder=AsyncMock(), query_node=self._query_node, **access)
+
+    @property
+    def services(self) -> set[str]:
+        return {service.spec.name for service in self.live.snapshot.services()}
+
+    @property
+    def expected_volumes(self) -> set[str]:
+        """Those for whose data a new task would wait."""
+        return {name for home in self.live.snapshot.all(VolumeHome) for name in home.volumes}
+
+    def deploy(self, file: Path, *, project_label: str = "shop") -> None:
+        project = load_project(ProjectOptions(files=(str(file),), profiles=("tools",)))
+        for translated in translate_project(project, DeployedMounts()).stack.services:
+            spec = replace(translated, task_template=replace(translated.task_template, networks=()))
+            service = a_service(spec.name, spec=with_project_label(spec, project_label), version=0)
+            self.live.write(Create(service), Create(a_revision(service, version=0)))
+        self.live.until(lambda: self.expected_volumes == ALL and all(map(self.live.running, self.services)))
+
+    def stub(self, _client: Any) -> Any:
+        def method(name: str) -> AsyncMock:
+            return AsyncMock(
+                side_effect=lambda request, **_: self.live.do(getattr(self._servicer, name)(request, None))
+            )
+
+        return SimpleNamespace(**{name: method(name) for name in ("ListStackVolumes", "RemoveStackVolume")})
+
+    async def _query_node(self, _node_id: str, query: bytes) -> bytes:
+        runtime: Any = self
+        return (await _remove_volume(runtime, pb.NodeStorageQuery.FromString(query))).SerializeToString()
+
+    async def ListVolumes(self, _request: Any) -> runtime_pb2.ListVolumesResponse:
+        return runtime_pb2.ListVolumesResponse(volumes=self.volumes.values())
+
+    async def RemoveVolume(self, request: runtime_pb2.RemoveVolumeRequest) -> None:
+        del self.volumes[request.name]
+
+
+@pytest.fixture
+def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (folder := tmp_path / "shop").mkdir()
+    monkeypatch.chdir(folder)
+    (folder / "compose.yaml").write_text(PROJECT)
+    return folder / "compose.yaml"
+
+
+@pytest.fixture
+def cluster(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
+    with live_manager(pyswarm.paths.manager_socket) as live:
+        live.upgrade()
+        node = a_node("n1")
+        live.add(replace(node, description=replace(node.description, features=TASK_FEATURES)))
+        shop = Shop(live)
+        monkeypatch.setattr(stack_volumes, "_stub", shop.stub)
+        monkeypatch.setattr(stack_volumes, "_POLL_SECONDS", 0.01)
+        monkeypatch.setattr(down, "remove_stack_images", AsyncMock(return_value=[]))
+        yield shop
+
+
+@pytest.fixture
+def shop(cluster: Shop, file: Path) -> Shop:
+    cluster.deploy(file)
+    return cluster
+
+
+def test_data_is_deleted_only_with_the_volumes_flag(pyswarm: Any, shop: Shop) -> None:
+    assert "delete  volume shop_data on n1" in pyswarm.ok("down", "--volumes", "--dry-run")
+    assert (len(shop.services), set(shop.volumes)) == (2, ALL)
+    assert "Data is kept" in pyswarm.ok("down", "--profile", "tools", "--yes")
+    assert (shop.services, set(shop.volumes), shop.expected_volumes) == (set(), ALL, ALL)
+    pyswarm.ok("down", "--volumes")
+    assert set(shop.volumes) == shop.expected_volumes == {"shop_archive"}
+
+
+def test_a_service_of_an_inactive_profile_stays_with_its_volumes(pyswarm: Any, shop: Shop) -> None:
+    pyswarm.ok("down", "--volumes")
+    assert (shop.services, set(shop.volumes)) == ({"shop_report"}, {"shop_shared", "shop_archive"})
+
+
+def test_without_files_and_services_the_node_recognizes_an_external_volume(pyswarm: Any, shop: Shop) -> None:
+    pyswarm.ok("stack", "rm", "shop")
+    assert "Kept volume shop_archive on n1" in pyswarm.ok("down", "--name", "shop", "--volumes")
+    assert set(shop.volumes) == shop.expected_volumes == {"shop_archive"}
+
+
+def test_a_stack_of_the_same_name_from_another_project_is_refused(pyswarm: Any, cluster: Shop, file: Path) -> None:
+    cluster.deploy(file, project_label="other")
+    assert "was not deployed from this project" in pyswarm.fails("down", "--volumes")
+    assert (len(cluster.services), set(cluster.volumes)) == (2, ALL)
+
+
+def test_a_volume_on_other_storage_fails_the_command_but_not_the_other_removals(pyswarm: Any, shop: Shop) -> None:
+    shop.volumes["shop_data"].driver = "sshfs"
+    assert "failed to delete volume shop_data on n1" in pyswarm.fails("down", "--name", "shop", "--volumes")
+    assert set(shop.volumes) == shop.expected_volumes == {"shop_data", "shop_archive"}
+
+
+def test_the_volumes_of_a_node_that_is_down_are_neither_deleted_nor_forgotten(pyswarm: Any, shop: Shop) -> None:
+    pyswarm.ok("down", "--name", "shop")
+    shop.live.node_is("n1", NodeState.DOWN)
+    assert "its node n1 is down" in pyswarm.fails("down", "--volumes")
+    assert set(shop.volumes) == shop.expected_volumes == ALL
