@@ -115,10 +115,16 @@ class Cluster:
             if not host.is_running:
                 self.lab.boot(host.name)
             host.heal()
-        self.until(
-            lambda: {n["Hostname"] for n in self.nodes() if n["Status"] == "Ready"} == set(self.lab.hosts),
-            "every node to be ready",
-        )
+        try:
+            self.until(
+                lambda: {n["Hostname"] for n in self.nodes() if n["Status"] == "Ready"} == set(self.lab.hosts),
+                "every node to be ready",
+            )
+        except TimeoutError as error:
+            for host in self.up():
+                logs = host.run("sh", "-c", f"tail -n 8 {host.state}/var/log/pyswarm/*.log", check=False)
+                error.add_note(logs.stdout)
+            raise
         self.until(lambda: all(self.nodes(on=name) for name in self.managers()), "every manager to answer")
         self.has_recovered = True
 

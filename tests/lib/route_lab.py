@@ -110,7 +110,7 @@ class RouteLab:
         def has_status() -> bool:
             nonlocal outcome
             try:
-                outcome = client.get(url, timeout_seconds=3)
+                outcome = client.get(url, timeout_seconds=5)  # HAProxy retries for 3 s before it sends 503
             except (OSError, http.client.HTTPException) as error:
                 outcome = error
                 return False
