@@ -203,8 +203,13 @@ def deploy(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Deploy
         result = developer.run("up")
         assert result.returncode == 0, result.stderr
         warnings = [line.split(":")[1] for line in result.stderr.splitlines() if "warning" in line.lower()]
-        # The worker of `jobs` has two replicas and a writable file, and listens on no port.
-        assert warnings == [" docker-compose.yml", " service jobs_worker could not be checked"] * (name == "jobs"), result.stderr
+        expected = {
+            # Its worker has two replicas and a writable file, and listens on no port.
+            "jobs": [" docker-compose.yml", " service jobs_worker could not be checked"],
+            # Its `container_name` is outside the developer's scope.
+            "monitoring": [" docker-compose.yaml"],
+        }
+        assert warnings == expected.get(name, []), result.stderr
         assert ("./worker.ini is writable, but stays a private copy" in result.stderr) == (name == "jobs")
         deployment = Deployment(developer)
         deployment.check_version(is_edited=False)
