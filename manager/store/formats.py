@@ -201,6 +201,10 @@ def can_store(snapshot: Snapshot, name: str) -> bool:
     return snapshot.cluster is None or snapshot.cluster.format >= SINCE[name]
 
 
+def has_older_managers(snapshot: Snapshot) -> bool:
+    return snapshot.cluster is not None and snapshot.cluster.format < FORMAT
+
+
 def check_writable(changes: Iterable[Change], snapshot: Snapshot) -> None:
     """Raise NotUpgradedYet when `changes` hold something that not all managers can read."""
     cluster = snapshot.cluster

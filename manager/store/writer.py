@@ -40,11 +40,12 @@ from pyswarm.manager.store.batch import (
 )
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.conflict import Conflict, InvalidChanges
-from pyswarm.manager.store.formats import check_writable
+from pyswarm.manager.store.formats import check_writable, has_older_managers
 from pyswarm.manager.store.group_commit import GroupCommit
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import NotLeader, OutcomeUnknown, PermissionDenied, SwarmError, Unavailable
+from pyswarm.proto.model.fields import with_default_objects
 
 log = get_logger(__name__)
 
@@ -160,7 +161,10 @@ class Writer:
         snapshot = self._store.view
         if not part.changes:
             return snapshot.version
-        check_writable(part.changes, snapshot)
+        if has_older_managers(snapshot):
+            check_writable(part.changes, snapshot)
+            # They stop at the name of a new field, whatever its value.
+            part = encoded(with_default_objects(part.changes))
         audit = self._auditor.describe(snapshot, writes or (part.changes,)) if self._auditor is not None else None
         return await self._write_entry(part, audit, timeout_seconds)
 

@@ -94,6 +94,19 @@ def names_used(value: object, names: frozenset[str]) -> Sequence[str]:
     return ()
 
 
+def with_default_objects(value: Any) -> Any:
+    """Return an equal value in which each field that equals its default is that very object, at any depth.
+
+    msgspec's `omit_defaults` compares by identity, so it encodes another 0.0 or an equal record.
+    """
+    if type(value) is tuple:
+        return tuple(map(with_default_objects, value))
+    if not isinstance(value, Struct):
+        return value
+    values = ((field, getattr(value, field.name)) for field in plain_fields(type(value)))
+    return replace(value, **{f.name: f.default if v == f.default else with_default_objects(v) for f, v in values})
+
+
 @cache
 def name_finder(record: type[Struct], names: frozenset[str]) -> Callable[[Any], Sequence[str]]:
     """Return `names_used` for the records of one class. The scheduler and the store's writer call it for each task."""

@@ -330,6 +330,8 @@ def test_a_route_and_a_cluster_volume_keep_serving_during_the_upgrade(walk: Upgr
             for command_line, on in ((walk.old, _manager(hosts[:step])), (NEW, _manager(hosts[step:]))):
                 assert "is unchanged" in walk.typed(command_line, *deploy, on=on, input=VAULT)
             rows += _append_row(walk, NEW if step % 2 else walk.old, name)
+        if len(old_managers := [host for host in hosts[step:] if host.startswith("m")]) == 1:
+            _check_new_leader_beside(walk, *old_managers)
         assert [each.id for each in cluster.running("vault_keep")] == [task.id]
 
     assert [client.get(ROWS_URL).body for client in clients] == [rows] * len(hosts)
@@ -556,6 +558,20 @@ def _check_operations_name_the_upgrade(walk: UpgradeScenario, left: Sequence[str
 def _all_report_allocatable(walk: UpgradeScenario) -> bool:
     nodes = json.loads(walk.typed(NEW, "node", "inspect", *walk.cluster.lab.hosts))
     return all(node["Description"].get("Allocatable") for node in nodes)
+
+
+def _check_new_leader_beside(walk: UpgradeScenario, old_manager: str) -> None:
+    """The last manager of the release can read what an upgraded leader writes."""
+    cluster, host = walk.cluster, walk.cluster.lab.host(old_manager)
+    while cluster.leader() == old_manager:
+        pid = daemon_pid(host, "pyswarm-manager")
+        host.run("kill", str(pid))
+        cluster.until(lambda pid=pid: daemon_pid(host, "pyswarm-manager") != pid, "the manager to restart")
+        cluster.recover()
+    pid = daemon_pid(host, "pyswarm-manager")
+    walk.use(NEW, cluster.leader())
+    assert "(3 of 3 managers in reach" in walk.typed(NEW, "raft", "status")
+    assert daemon_pid(host, "pyswarm-manager") == pid
 
 
 def _manager(hosts: Sequence[str]) -> str:

@@ -182,3 +182,28 @@ async def test_new_fields_are_written_once_the_last_manager_is_upgraded(
         assert running is not None
         with pytest.raises(ManagerTooOld, match="store format 2, and this one reads 1"):
             await running
+
+
+@pytest.mark.parametrize(
+    ("record", "name"),
+    [
+        (objects.Revision("r", merge_images_since=float("0")), b"merge_images_since"),
+        (objects.Revision("r", task_template=spec.TaskSpec(resources=resources.ResourceRequirements())), b"resources"),
+    ],
+    ids=["a number", "a record further down"],
+)
+async def test_an_older_manager_never_sees_a_field_that_equals_its_default(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, record: objects.Revision, name: bytes
+) -> None:
+    monkeypatch.setattr(raft_lab, "Ledger", Store)
+    async with raft_lab.raft_lab(tmp_path, 1) as lab:
+        leader, store, writer = await Managers(lab).leader()
+        await writer.write([Create(replace(a_cluster(version=0), format=formats.FORMAT - 1))])
+        payloads, propose = [], leader.engine.propose
+        monkeypatch.setattr(
+            leader.engine, "propose", lambda payload, **options: payloads.append(payload) or propose(payload, **options)
+        )
+        await writer.write([Create(record)])
+        await writer.write_batch([Create(replace(record, id="s"))])
+        assert [name in payload for payload in payloads] == [False, False]
+        assert name not in msgspec.msgpack.encode(store.view.revision("r"))  # as in a snapshot
