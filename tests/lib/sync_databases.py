@@ -39,7 +39,11 @@ class SyncDatabases(Databases):
         def runs_there() -> bool:
             return [task.host for task in self.cluster.running("db")] == [host]
 
-        self.cluster.until(runs_there, f"the task to run on {host}", 90)
+        try:
+            self.cluster.until(runs_there, f"the task to run on {host}", 90)
+        except TimeoutError as error:
+            error.add_note(self.cluster.pyswarm("why", "db") + self.cluster.pyswarm("volume", "inspect", *VOLUMES))
+            raise
 
     def check_every_row(self) -> None:
         self.check(self.acknowledged())
