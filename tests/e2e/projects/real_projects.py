@@ -280,7 +280,8 @@ def test_a_shared_data_directory_is_backed_up_restored_and_moved(cluster: Cluste
     deployment.entries.append("Lovely place")  # from the seed
     target = cluster.lab.directory / "backups"
     target.mkdir()
-    cluster.pyswarm("volume", "target", "create", f"--key-file={target}.key", "nas", str(target), timeout_seconds=120)
+    # The first backup of the cluster includes all its images.
+    cluster.pyswarm("volume", "target", "create", f"--key-file={target}.key", "nas", str(target), timeout_seconds=600)
     deployment.store("before-backup")
     cluster.pyswarm("volume", "backup", volume, timeout_seconds=120)
     deployment.store("after-backup")
