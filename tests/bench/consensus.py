@@ -236,7 +236,7 @@ class Bench:
     def snapshot(self) -> None:
         """16 writers while 100,000 objects of 1 KiB are written out."""
         with group(self.directory / "snapshot", machine="store", settings=NO_SNAPSHOTS) as ours:
-            found = consensus_snapshot.cost(ours, self.options.rounds)
+            found = consensus_snapshot.cost(ours, snapshots=self.options.rounds, objects=self.options.entries)
         kept, tick = found["snapshot_rate_kept"], found["snapshot_tick_max_ms"]
         self._print_row("snapshot under load", f"keeps {kept:.0%} of the rate, longest step {tick:.1f} ms")
         self.figures |= found
@@ -266,7 +266,9 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=3.0, help="length of a measurement")
     parser.add_argument("--write-seconds", type=float, default=1.5, help="length of a measurement in the part `writes`")
     parser.add_argument("--kills", type=int, default=20, help="leaders killed")
-    parser.add_argument("--entries", type=int, default=RESTART_ENTRIES, help="writes in the log at a restart")
+    parser.add_argument(
+        "--entries", type=int, default=RESTART_ENTRIES, help="writes at a restart; a snapshot's objects"
+    )
     parser.add_argument("--calm-seconds", type=float, default=30.0, help="length of the run with the processors taken")
     parser.add_argument("--audit-pairs", type=int, default=14, help="turns with and without the audit log")
     everything = [part for part in PARTS if part != "audit"]

@@ -10,15 +10,14 @@ from typing import Any
 
 from consensus_group import Group, Process
 
-OBJECTS = 100_000
-LOAD = {"outstanding": 16, "value_bytes": 1024, "changes": 1, "objects": OBJECTS}
+LOAD = {"outstanding": 16, "value_bytes": 1024, "changes": 1}
 
 
-def cost(group: Group, snapshots: int) -> dict[str, float]:
+def cost(group: Group, *, snapshots: int, objects: int) -> dict[str, float]:
     """Return the share of the write rate that remains, the leader's longest loop stalls and its longest Raft steps."""
     leader = group.leader()
     # The first run creates the objects.
-    _rate(leader)
+    _rate(leader, objects)
     kept: list[float] = []
     calm: list[dict[str, Any]] = []
     busy: list[dict[str, Any]] = []
@@ -28,10 +27,10 @@ def cost(group: Group, snapshots: int) -> dict[str, float]:
         seen = {"snapshot": before}
         while seen["snapshot"] == before:
             leader.ask("stand still")
-            without = _rate(leader)
+            without = _rate(leader, objects)
             calm.append(leader.ask("watch"))
             leader.ask("go on")
-            kept.append(_rate(leader) / without)
+            kept.append(_rate(leader, objects) / without)
             seen = leader.ask("watch")
             busy.append(seen)
     return {
@@ -45,6 +44,6 @@ def cost(group: Group, snapshots: int) -> dict[str, float]:
     }
 
 
-def _rate(leader: Process) -> float:
-    rate: float = leader.ask("load", seconds=1.0, **LOAD)["rate"]
+def _rate(leader: Process, objects: int) -> float:
+    rate: float = leader.ask("load", seconds=1.0, objects=objects, **LOAD)["rate"]
     return rate
