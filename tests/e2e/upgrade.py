@@ -237,7 +237,7 @@ def walk(versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory) 
 
 
 @pytest.mark.parametrize("versions", [FORMAT_1_RELEASE], indirect=True)
-@pytest.mark.parametrize(("order", "has_firewall"), [("m1 m2 m3 w1", False), ("w1 m3 m2 m1", True)])
+@pytest.mark.parametrize(("order", "has_firewall"), [("m2 m3 m1 w1", False), ("w1 m3 m2 m1", True)])
 def test_a_released_cluster_keeps_serving_during_the_upgrade_and_gains_networks(
     walk: UpgradeScenario, order: str, has_firewall: bool
 ) -> None:
@@ -274,7 +274,7 @@ def test_a_released_cluster_keeps_serving_during_the_upgrade_and_gains_networks(
 
 
 @pytest.mark.parametrize("versions", [FORMAT_2_RELEASE], indirect=True)
-@pytest.mark.parametrize("order", ["m1 m2 m3 w1", "w1 m3 m2 m1"])
+@pytest.mark.parametrize("order", ["m2 m3 m1 w1", "w1 m3 m2 m1"])
 def test_a_cluster_with_networks_and_volumes_keeps_serving_during_the_upgrade(
     walk: UpgradeScenario, order: str
 ) -> None:
