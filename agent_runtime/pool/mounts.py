@@ -22,7 +22,7 @@ from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.data_root import has_pool_files
 from pyswarm.common.specs.cluster_volumes import CLUSTER
-from pyswarm.common.stored_paths import path_exists
+from pyswarm.common.stored_paths import list_matching, path_exists
 from pyswarm.common.values.container_name import TASK_LABEL
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.paths import DEVICES_DIRECTORY, POOL_FILE
@@ -58,12 +58,12 @@ class PoolMounts:
         """Delete the pool or devices that a crash has left half created or half erased. Call before the first job."""
         if path_exists(unfinished := self._runtime_directory / f"{POOL_FILE}.new"):
             unfinished.unlink()
-        for mark in list(self._runtime_directory.glob(f"{DEVICES_DIRECTORY}/*/{UNFINISHED_DEVICE}")):
+        for path in list_matching(self._runtime_directory / DEVICES_DIRECTORY, "*"):
             try:
-                if (device := self.pool.devices.get(mark.parent.name)).record is None:
+                if path_exists(path / UNFINISHED_DEVICE) and not (device := self.pool.devices.get(path.name)).record:
                     device.erase()
             except (OSError, SwarmError) as error:
-                log.warning("failed to delete an unfinished device of a volume", path=mark.parent, error=error)
+                log.warning("failed to delete an unfinished device of a volume", path=path, error=error)
 
     def has_pool(self) -> bool:
         return "pool" in vars(self) or bool(self._dedicated_mount) or has_pool_files(self._runtime_directory)
