@@ -118,9 +118,8 @@ def update(
 @click.command(
     cls=Command,
     help=(
-        "Remove the managers' record of a `local` volume, with its backup policy. Its data and its repository "
-        "stay, and "
-        "`volume target restore` can still restore from that."
+        "Remove the managers' record of a `local` volume. That includes its backup policy. Its data and its "
+        "repository stay, and `volume target restore` can still restore from that."
     ),
 )
 @node_option
