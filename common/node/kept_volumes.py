@@ -5,16 +5,33 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from pyswarm.common.atomic_file import Sync, atomic_write
+from pyswarm.proto.errors import FailedPrecondition
 
 
 def read_kept_volumes(file: Path) -> dict[str, str]:
     """Return the services by volume name. A damaged or missing file counts as empty: the managers resend it."""
-    try:
-        stored = json.loads(file.read_text())
-    except (FileNotFoundError, ValueError):
-        return {}
-    return {str(name): str(service) for name, service in stored.items()} if isinstance(stored, dict) else {}
+    return _read(file) or {}
+
+
+def read_kept_volumes_for_pruning(file: Path) -> dict[str, str]:
+    """Like `read_kept_volumes`, but raises FailedPrecondition if the file is damaged."""
+    if (services := _read(file)) is None:
+        raise FailedPrecondition(
+            f"no volume was pruned: {file} is damaged, so it is not known which volumes hold services' data",
+            remedy="Restart pyswarmd while the managers are reachable, or remove volumes by name: `pyswarm volume rm`.",
+        )
+    return services
 
 
 def write_kept_volumes(file: Path, services: Mapping[str, str]) -> None:
     atomic_write(file, json.dumps(dict(services), sort_keys=True), sync=Sync.CONTENT)
+
+
+def _read(file: Path) -> dict[str, str] | None:
+    try:
+        stored = json.loads(file.read_text())
+    except FileNotFoundError:
+        return {}
+    except ValueError:
+        return None
+    return {str(name): str(service) for name, service in stored.items()} if isinstance(stored, dict) else None

@@ -15,7 +15,7 @@ from pyswarm.common.docker_api.prune import (
 )
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.docker_api.volume_json import FILTERS, filter_volumes, volume_json
-from pyswarm.common.node.kept_volumes import read_kept_volumes
+from pyswarm.common.node.kept_volumes import read_kept_volumes_for_pruning
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.engine.http.request import Request
@@ -111,7 +111,7 @@ async def prune(request: Request) -> Response:
         filters = request.filters(*VOLUME_FILTERS)
     else:
         filters = request.filters("label", "label!").with_value("all", "true")
-    service_data = read_kept_volumes(node.paths.kept_volumes_file)
+    service_data = read_kept_volumes_for_pruning(node.paths.kept_volumes_file)
     matching = select_volumes(await _volumes(node), filters, service_data=service_data, now=SYSTEM_CLOCK.now()).removed
     usage = pb.DiskUsage()
     if matching:

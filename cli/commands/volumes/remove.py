@@ -21,7 +21,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.prune import VOLUME_FILTERS, VolumeSelection, prune_event, select_volumes
-from pyswarm.common.node.kept_volumes import read_kept_volumes
+from pyswarm.common.node.kept_volumes import read_kept_volumes_for_pruning
 from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import NotFound, SwarmError
@@ -114,7 +114,7 @@ def _is_run_interactively() -> bool:
 
 def unused_volumes(settings: Settings, filters: Filters) -> list[str]:
     """Return the names of the volumes to prune, and print why other unused volumes are kept."""
-    service_data = read_kept_volumes(settings.paths.kept_volumes_file)
+    service_data = read_kept_volumes_for_pruning(settings.paths.kept_volumes_file)
 
     async def select() -> VolumeSelection:
         async with connect_runtime(settings) as runtime:

@@ -128,6 +128,18 @@ def test_prune_keeps_service_data_and_names_the_service(pyswarm: Any, runtime: F
     assert pyswarm.ok("volume", "rm", "left") == "left\n"
 
 
+@pytest.mark.parametrize("content", [b'{"left": ', b"[]", b"\xff"])
+def test_prune_removes_nothing_while_the_list_of_service_data_is_damaged(
+    pyswarm: Any, runtime: FakeRuntime, content: bytes
+) -> None:
+    file = pyswarm.paths.kept_volumes_file
+    file.parent.mkdir(parents=True)
+    file.write_bytes(content)
+    result = pyswarm.run("volume", "prune", "-a", "-f")
+    assert (result.status, list(runtime.kept)) == (1, ["app_data", "left"])
+    assert f"{file} is damaged" in result.err
+
+
 def test_prune_removes_nothing_if_the_user_declines(pyswarm: Any, runtime: FakeRuntime) -> None:
     result = pyswarm.run("volume", "prune", "-a", input="n\n")
     assert (result.status, list(runtime.kept)) == (130, ["app_data", "left"])
