@@ -187,7 +187,8 @@ async def test_pulls_use_the_managers_login_or_the_nodes_own(
     host.run("sh", "-c", 'setsid docker-registry serve "$0" >/dev/null 2>&1 &', f"{WORK}/registry.yml")
     await eventually(lambda: f":{5001:04X} " in host.run("cat", "/proc/net/tcp").stdout)
     dockerd.docker("login", "-u", "me", "-p", "secret", "127.0.0.1:5001")
-    await subject.run("box", "head -c 100000 /dev/urandom >/layer")
+    # dockerd drops progress messages that are not read at once, which for a small layer may be all of them.
+    await subject.run("box", "head -c 20000000 /dev/urandom >/layer")
     dockerd.docker("commit", "box", private)
     dockerd.docker("push", private)
     dockerd.docker("rmi", private)
@@ -206,7 +207,7 @@ async def test_pulls_use_the_managers_login_or_the_nodes_own(
         await pull("127.0.0.1:5002/private:1")
     *progress, last = await pull(private, "secret")
     assert private in last.image.references
-    assert max(each.image_current_bytes for each in progress) > 100000
+    assert max(each.image_current_bytes for each in progress) > 20_000_000
 
     # A pinned image that is already there needs no login, and no registry.
     pinned = f"{private}@{last.image.digest}"

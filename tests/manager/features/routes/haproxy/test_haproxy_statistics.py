@@ -90,6 +90,7 @@ def test_a_reload_changes_the_generation_and_never_reports_lower_counters(tmp_pa
 @pytest.mark.long
 def test_the_access_log_has_no_credentials_and_clients_cannot_forge_fields(tmp_path: Path):
     forged_host = f'a route="{route_id(SHOP)}" client=x.new.test'
+    lines = []
     with running_proxy(tmp_path, has_access_log=True) as (proxy, output):
         for target, host in (
             (b'/a"\\b?token=hunter2', b"shop.test"),
@@ -99,7 +100,7 @@ def test_the_access_log_has_no_credentials_and_clients_cannot_forge_fields(tmp_p
         ):
             headers = b"Cookie: hunter2\r\nAuthorization: hunter2\r\nConnection: close"
             exchange(proxy, 80, b"GET %b HTTP/1.1\r\nHost: %b\r\n%b\r\n\r\n" % (target, host, headers))
-        lines = [output.readline().decode().rstrip() for _ in range(4)]
+            lines.append(output.readline().decode().rstrip())  # threads may log later requests first
     assert "hunter2" not in "".join(lines)
     served, _, failed, forged = filter(None, map(statistics.parse_log_line, lines))
     assert served[:9] == (
