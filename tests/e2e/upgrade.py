@@ -198,7 +198,7 @@ class UpgradeScenario:
         return {host.name for host in self.cluster.up() if answers(host.address)}
 
     @contextmanager
-    def under_load(self, *, requests_min: int = 20) -> Iterator[None]:
+    def under_load(self, *, requests_min: int = 21) -> Iterator[None]:
         """Every host has a replica, so each must serve every request that comes to it."""
         words = (sys.executable, http_load.__file__, str(demo.PORT), *(host.address for host in self.cluster.up()))
         with subprocess.Popen(self.cluster.lab.switch.command(*words), stdout=subprocess.PIPE, text=True) as load:
