@@ -23,6 +23,10 @@ def read_kept_volumes_for_pruning(file: Path) -> dict[str, str]:
     return services
 
 
+def is_damaged(file: Path) -> bool:
+    return _read(file) is None
+
+
 def write_kept_volumes(file: Path, services: Mapping[str, str]) -> None:
     atomic_write(file, json.dumps(dict(services), sort_keys=True), sync=Sync.CONTENT)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from pyswarm.common.log import get_logger
-from pyswarm.common.node.kept_volumes import read_kept_volumes, write_kept_volumes
+from pyswarm.common.node.kept_volumes import is_damaged, read_kept_volumes, write_kept_volumes
 from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.values.required_volume import RequiredVolume
 
@@ -28,6 +28,7 @@ class KeptVolumes:
             **read_kept_volumes(file),
             **(required.read() if required else {}),
         }
+        self._needs_write = is_damaged(file)
 
     def take(self, volumes: Mapping[str, VolumeProtection]) -> None:
         self._store({**self._volumes, **volumes})
@@ -40,9 +41,9 @@ class KeptVolumes:
         self._store({name: entry for name, entry in self._volumes.items() if name not in removed})
 
     def _store(self, volumes: dict[str, VolumeProtection]) -> None:
-        if volumes == self._volumes:
+        if volumes == self._volumes and not self._needs_write:
             return
-        self._volumes = volumes
+        self._volumes, self._needs_write = volumes, False
         required = {name: entry for name, entry in volumes.items() if isinstance(entry, RequiredVolume)}
         services = {name: entry if isinstance(entry, str) else entry.service for name, entry in volumes.items()}
         try:
@@ -50,5 +51,5 @@ class KeptVolumes:
                 self._required.write(required)
             write_kept_volumes(self._file, services)
         except OSError as error:
-            # The files are written again at the next change, and after a restart of the agent.
+            self._needs_write = True
             log.warning("failed to write the list of volumes that hold service data", file=self._file, reason=error)

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from pyswarm.common.node.kept_volumes import read_kept_volumes
+from pyswarm.common.node.kept_volumes import read_kept_volumes, read_kept_volumes_for_pruning
 from pyswarm.worker.volumes.kept import KeptVolumes
 
 
@@ -22,4 +22,21 @@ def test_a_damaged_file_is_rewritten(tmp_path: Path):
     file.write_text('{"a": ')
     assert read_kept_volumes(file) == {}
     KeptVolumes(file).keep_only({"a": "db"})
+    assert read_kept_volumes(file) == {"a": "db"}
+
+
+def test_a_damaged_file_is_rewritten_also_if_the_managers_send_no_volumes(tmp_path: Path):
+    file = tmp_path / "volumes.json"
+    file.write_text('{"a": ')
+    KeptVolumes(file).keep_only({})
+    assert read_kept_volumes_for_pruning(file) == {}
+
+
+def test_a_failed_write_is_repeated_at_the_next_update(tmp_path: Path):
+    file = tmp_path / "missing" / "volumes.json"
+    kept = KeptVolumes(file)
+    kept.keep_only({"a": "db"})
+    assert not file.exists()
+    file.parent.mkdir()
+    kept.take({})
     assert read_kept_volumes(file) == {"a": "db"}
