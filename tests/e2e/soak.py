@@ -20,8 +20,9 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before gRPC is imported
 
 # isort: split
+from lib.lab_janitor import guarded_folder
 from lib.soak.clock import SteppedClock
-from lib.soak.isolation import guarded_folder, interrupt_once, run_isolated
+from lib.soak.isolation import interrupt_once, run_isolated
 from lib.soak.journal import read_journal
 from lib.soak.profiles import FULL, SHORT
 from lib.soak.removed_fixes import REMOVED_FIXES

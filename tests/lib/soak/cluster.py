@@ -16,12 +16,12 @@ from pathlib import Path
 
 from lib.cluster import Cluster
 from lib.images.debian_image import push_to_lab
+from lib.lab_janitor import LABS
 from lib.lifecycle.removed_fixes import copy_of_sources
 from lib.own_node import busybox_image
 from lib.release import install
 from lib.soak import probe
 from lib.soak.clock import SteppedClock
-from lib.soak.isolation import LABS
 from lib.soak.profiles import Profile
 from lib.soak.removed_fixes import REMOVED_FIXES, edit_sources
 
