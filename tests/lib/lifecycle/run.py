@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import tempfile
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +10,7 @@ from pathlib import Path
 from random import Random
 
 from lib.cluster import Cluster
+from lib.lab_janitor import LABS, guarded_folder
 from lib.lifecycle import actions, image_markers, neighbours, unattended_actions
 from lib.lifecycle.actions import Turn
 from lib.lifecycle.plan import ACTIONS, Plan, Step
@@ -52,14 +52,14 @@ def run_plan(plan: Plan, save: Path, *, without_fix: str = "") -> Report:
 
 @contextmanager
 def _lab(without_fix: str) -> Iterator[Lab]:
-    with tempfile.TemporaryDirectory(prefix="pyswarm-") as directory:
-        sources = copy_of_sources(Path(directory, "sources"), without_fix=without_fix)
-        lab = Lab.create(f"c{os.getpid():x}", managers=1, workers=3, labs=Path(directory, "l"))
+    with guarded_folder() as directory:
+        sources = copy_of_sources(directory / "sources", without_fix=without_fix)
+        lab = Lab.create(f"c{os.getpid():x}", managers=1, workers=3, labs=directory / LABS)
         try:
             for host in lab.hosts.values():
                 install(sources, host)
                 host.can_reboot = True
-                host.extra_environment["TMPDIR"] = directory  # a power cut leaves temporary files
+                host.extra_environment["TMPDIR"] = str(directory)  # a power cut leaves temporary files
             lab.start_network()
             lab.form_cluster()
             yield lab
