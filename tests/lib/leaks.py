@@ -25,6 +25,9 @@ OURS = ("pyswarm", "docker-registry", "lab/init.py")
 _SHARED_CGROUPS = ("pyswarm-lab", "pyswarm-oci")
 """Parents that all runs create their cgroups in."""
 
+_INITIAL_PID_NAMESPACE = "pid:[4026531836]"
+"""The kernel's PROC_PID_INIT_INO."""
+
 Census = dict[str, frozenset[str]]
 T = TypeVar("T")
 
@@ -52,7 +55,9 @@ def leaks(before: Census, after: Census) -> list[str]:
         run = ownership.current_run()
         own, others, in_use = ownership.claims_of(run), ownership.claims_of_others(run), _used_by_others()
         for kind, name in unowned:
-            if not own.cover(name) and (name.split()[0] in in_use or others.cover(name)):
+            # Loop devices have no namespace: a container sees those of its host, but not who uses them.
+            may_be_hosts = kind == "loop device" and os.readlink("/proc/self/ns/pid") != _INITIAL_PID_NAMESPACE
+            if not own.cover(name) and (may_be_hosts or name.split()[0] in in_use or others.cover(name)):
                 new[kind] -= {name}
     return [f"{kind}: {thing}" for kind in new for thing in sorted(new[kind])]
 
