@@ -1,7 +1,7 @@
 """Kill the daemon at each lifecycle step, and the spawner at random: a container is either adopted or gone.
 
-`make kills ROUNDS=n` does many more rounds than CI. With fewer rounds than steps, they are spread over the steps, with
-a different offset each time.
+`make kills` kills the daemon once at each step. With fewer rounds than steps, as in CI, they are spread over the steps,
+with a different offset each time.
 """
 
 import asyncio
@@ -189,11 +189,11 @@ async def killed_at_any_step(
     assert steps > 50, "the hook sees the steps"
     seen = set()
     chance = random.Random(SEED)
-    first = chance.randrange(steps)
-    spread = [(first + (number if steps <= ROUNDS else number * steps // ROUNDS)) % steps for number in range(ROUNDS)]
+    first, rounds = chance.randrange(steps), min(ROUNDS, steps)
+    spread = [(first + number * steps // rounds) % steps for number in range(rounds)]
     print(f"KILL_SEED={SEED}", file=sys.stderr)
     for number, at in enumerate((*spread, *chance.sample(range(steps), steps))):
-        if number >= ROUNDS and outcomes <= seen:
+        if number >= rounds and outcomes <= seen:
             break
         await host.kill_daemon()
         host.environment = {VARIABLE: str(at)}
@@ -208,7 +208,7 @@ async def killed_at_any_step(
         seen.add(await check(host))
         assert await host.clear() == [], f"killed at step {at} of {steps}"
         await assert_no_descriptor_is_left(host, at_rest)
-    print(f"{ROUNDS} kills over {steps} steps: {sorted(seen)}", file=sys.stderr)
+    print(f"{rounds} kills over {steps} steps: {sorted(seen)}", file=sys.stderr)
     assert outcomes <= seen
 
 
