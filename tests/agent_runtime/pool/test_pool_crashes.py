@@ -33,7 +33,13 @@ from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob as Job
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import VolumeDataStub
 from pyswarm.worker.volumes.replication.pipes import SnapshotPipes
 
-pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.thorough, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [
+    pytest.mark.kernel,
+    pytest.mark.long,
+    pytest.mark.thorough,
+    pytest.mark.timeout(600),
+    pytest.mark.asyncio(loop_scope="module"),
+]
 
 Action = Callable[[], Awaitable[object]]
 NEVER = -1
