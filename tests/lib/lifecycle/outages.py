@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from lib.lifecycle import actions
 from lib.lifecycle.actions import Action, Turn
 from lib.lifecycle.site import DATABASE, STACK
-from lib.lifecycle.terminal import MANAGER, Outcome
+from lib.lifecycle.terminal import MANAGER, Outcome, Violation
 
 _PATIENCE_SECONDS = 10.0
 
@@ -120,7 +120,15 @@ def _losing_volume(turn: Turn) -> Iterator[None]:
 def _wait_until_noticed(turn: Turn) -> None:
     """Until the managers know of the loss, they take a restore as the wish to return to an older state."""
     world = turn.world
-    world.cluster.until(lambda: "lost" in world.volume_statuses() or world.site.rows() is not None, "the loss", 90)
+
+    def is_noticed() -> bool:
+        if "lost" in world.volume_statuses() or world.site.rows() is not None:
+            return True
+        if 'relation "orders" does not exist' in world.site.last_failure:
+            raise Violation(f"the database started on an empty volume; the site must have {world.ledger.required_of}")
+        return False
+
+    world.cluster.until(is_noticed, "the loss", 90)
 
 
 def _meanwhile(turn: Turn, choices: Sequence[Action]) -> None:
