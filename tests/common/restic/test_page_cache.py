@@ -19,9 +19,9 @@ def cached_halves(path: Path) -> tuple[bool, bool]:
     return bool(flags.raw[0] & 1), bool(flags.raw[-1] & 1)
 
 
-def test_only_the_read_part_of_files_in_the_directory_is_evicted(tmp_path: Path) -> None:
-    (snapshot := tmp_path / "snapshot").mkdir()
-    paths = (snapshot / "half-read", snapshot / "unread", tmp_path / "outside")
+def test_only_the_read_part_of_files_in_the_directory_is_evicted(disk_path: Path) -> None:
+    (snapshot := disk_path / "snapshot").mkdir()
+    paths = (snapshot / "half-read", snapshot / "unread", disk_path / "outside")
     with paths[0].open("wb") as half_read, paths[1].open("wb") as unread, paths[2].open("wb") as outside:
         for file, offset in ((half_read, HALF_BYTES), (unread, 0), (outside, HALF_BYTES)):
             file.write(bytes(2 * HALF_BYTES))
