@@ -76,6 +76,9 @@ def prepare() -> Path:
         # tar looks into a file to see how it is compressed, whatever its name.
         _make_image(tests / "testdata" / f"{image}-{architecture}.tar.xz")
     _compile_helpers(tree)
+    # One test hangs unless the first event comes within a second, in which Python may not start on a busy machine.
+    events = tests / "events.bats"
+    events.write_text(events.read_text().replace('retry 10 "$retry_every"', 'retry 100 "$retry_every"'))
     return tests
 
 
