@@ -82,6 +82,9 @@ class _StatusPreserving:
 class _EndedCall:
     """Reports an ended call's outcome to late readers. Implements what `grpc.aio._call` needs of an `_AioCall`."""
 
+    _channel = None
+    """When grpcio 1.80 closes a channel, it reads this of every call that still has a task."""
+
     def __init__(self, core: Any) -> None:
         self._status, self._initial_metadata = core._status, core._initial_metadata
         self._is_ok: bool = core.is_ok()
