@@ -25,7 +25,7 @@ _IMPORT_ALL = """
 import importlib, pathlib, pyswarm
 top = pathlib.Path(pyswarm.__path__[0])
 for file in top.rglob("*.py"):
-    if file.stem not in ("__main__", "__init__"):
+    if file.stem not in ("__main__", "__init__") and file.parent != top / "worker/docker/windows":  # needs pywin32
         importlib.import_module(".".join(file.relative_to(top.parent).with_suffix("").parts))
 """
 
