@@ -211,6 +211,8 @@ def _run_command(docker: oci_peers.Docker, command: str, shared: Path, runtime: 
     output = done.stdout.replace(runtime, "RUNTIME")
     if verb == "top":
         output = re.sub(r"\d+", "PID", output)
+    if verb == "diff":  # dockerd lists the changes in the random order of a Go map
+        output = "".join(sorted(output.splitlines(keepends=True)))
     if "--detach" in more or verb == "create" or output.startswith("OCI runtime exec failed"):
         output = ""
     return done.returncode, output, done.stderr
