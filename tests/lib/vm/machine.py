@@ -101,6 +101,8 @@ class Machine:
 
     def show(self, folder: Path) -> None:
         """Have a directory of this machine at the same path there, read-only, from now on and after each boot."""
+        # The agent answers before the boot has emptied /tmp, which would remove a new mount point there.
+        self.shell("until systemctl --quiet is-active systemd-tmpfiles-setup; do sleep 0.5; done")
         self.shell(f"mkdir -p {folder}; echo none {folder} hostfs ro,{folder} 0 0 >> /etc/fstab; mount {folder}")
 
     def reboot(self, *command: str) -> float:
