@@ -32,7 +32,8 @@ from peers.source_package import PEERS, ROOT, source
 PACKAGES = ("bats", "busybox-static", "gawk", "golang-github-opencontainers-runc-dev", "golang-go", "jq")
 _SECONDS = 1200.0
 """For one file, on a very busy machine: the longest takes one minute otherwise."""
-_CGROUPS = "runc-cgroups-integration-test"
+_CGROUPS = ("runc-cgroups-integration-test", "pyswarm-oci/test_busybox")
+"""The parent that some tests choose, and the default cgroup of the container that most of them run."""
 EXPECTED = {
     "it looks for words that are runc's alone": (
         "cgroups: runc run (cgroup v1 + unified resources should fail)", "debug: global --debug",
@@ -132,7 +133,8 @@ def run(file: Path, runtime: Path) -> list[Outcome]:
         finally:
             os.close(master)
             os.close(terminal)
-            remove_cgroups(_CGROUPS)
+            for cgroup in _CGROUPS:
+                remove_cgroups(cgroup)
     return parse(file.stem, output.decode(errors="replace"))
 
 
