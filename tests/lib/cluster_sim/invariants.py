@@ -5,6 +5,8 @@ from collections.abc import Mapping
 from lib.cluster_sim.agent import AgentTask, SimAgent
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
+from pyswarm.common.rules.mount_claims import has_writable_mount
+from pyswarm.manager.core.orchestrator.reconcile import STOP_WAIT_SECONDS
 from pyswarm.manager.core.orchestrator.slots import slot_key, slots_of
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.store.snapshot import Snapshot
@@ -220,6 +222,11 @@ class InvariantChecker:
             and other.assigned.task.id not in self._given_up
         ]
         stored = [t for id in running if (t := snapshot.task(id)) is not None]
+        is_exclusive = task.id in self._in_stable_slots or has_writable_mount(service.spec.task_template)
+        if not is_exclusive and 0 < task.start_after <= now - STOP_WAIT_SECONDS:
+            # As in Swarm, a replacement does not wait for ever. Overloaded managers may not reach a node for that long.
+            overdue = {t.id for t in stored if t.desired_state > TaskState.RUNNING}
+            running = [id for id in running if id not in overdue]
         orders = {service.spec.update_config.order}
         if service.previous_spec is not None:
             orders.add(service.previous_spec.update_config.order)
