@@ -19,8 +19,8 @@ PYTHONS = [
 ]
 """Without conda's: they can build packages, and run no node."""
 _PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-OF_CLOUDS = [needed for extra in ("aws", "azure") for needed in _PROJECT["optional-dependencies"][extra]]
-LOWEST = [needed.replace(">=", "==") for needed in (*_PROJECT["dependencies"], *OF_CLOUDS)]
+OF_EXTRAS = [needed for extra in ("aws", "azure", "dns") for needed in _PROJECT["optional-dependencies"][extra]]
+LOWEST = [needed.replace(">=", "==") for needed in (*_PROJECT["dependencies"], *OF_EXTRAS)]
 _IMPORT_ALL = """
 import importlib, pathlib, pyswarm
 top = pathlib.Path(pyswarm.__path__[0])
@@ -67,5 +67,5 @@ def test_what_pip_installs_runs_a_lab(
         assert shown.count(version) == 2
     finally:
         run(pyswarm, "lab", "down", *name, "--if-exists")
-    run(*install, *OF_CLOUDS)
+    run(*install, *OF_EXTRAS)
     run(tmp_path / "bin/python", "-c", _IMPORT_ALL)
