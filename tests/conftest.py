@@ -89,7 +89,7 @@ _APART = [Path(__file__).parent / name for name in ("vm", "package", "platforms"
 
 _TIMEOUT_SECONDS = {
     "e2e": 240,
-    "vm": 1200,  # system calls are slow under emulation
+    "vm": 3600,  # emulation is slow, and the first test also builds a disk image
     "package": 1800,  # the first test builds the packages and a Debian system
     "platforms": 3600,  # a test may install a system and run `make test` on it
 }
