@@ -49,6 +49,8 @@ class InvariantChecker:
         """Tasks that were created while their service had stable slots."""
         self._state_committed_at: dict[str, float] = {}
         """By node: when its last change of state was committed."""
+        self._recovered_at: dict[str, float] = {}
+        """By task: when it stopped waiting for its node to recover."""
         self.has_slow_commits = False
         """A commit may take longer than `OVERTAKEN_SECONDS`, so a placement is judged by when it was decided."""
         self.placements = 0
@@ -78,6 +80,8 @@ class InvariantChecker:
     def _task_written(self, old: Task | None, new: Task, snapshot: Snapshot, now: float) -> None:
         if old is not None and (new.desired_state < old.desired_state or new.state < old.state):
             raise InvariantBroken(f"task {new.id} went back: {old.state.name} to {new.state.name}, or its desired one")
+        if old is not None and old.status.node_condition and not new.status.node_condition:
+            self._recovered_at[new.id] = now
         if new.state is TaskState.RUNNING and (service := snapshot.service(new.service_id)) is not None:
             self._have_run.add(service.spec.name)
             self._slots_that_ran.add((service.id, new.slot))
@@ -136,7 +140,9 @@ class InvariantChecker:
         fresh = [t for slot in slots.values() for t in slot.tasks if t.spec_version == service.spec_version]
         known = {slot_key(service, t) for t in fresh if _was_watched(t, config.monitor_seconds, now)}
         # A slot that lost its new task with its node, or waits for its node to recover, is none that was taken.
-        taken = {slot_key(service, t) for t in fresh if t.is_live and not t.status.node_condition} | known
+        # The node may recover between the decision and its commit.
+        live = [t for t in fresh if t.is_live and self._recovered_at.get(t.id, 0.0) < now - OVERTAKEN_SECONDS]
+        taken = {slot_key(service, t) for t in live if not t.status.node_condition} | known
         for step in map(int, config.canary):
             if len(taken) > step > len(known):
                 raise InvariantBroken(f"{service.spec.name} goes on to {taken}, and {known} are all that is known well")
