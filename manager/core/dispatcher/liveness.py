@@ -13,7 +13,7 @@ observes of all nodes: how many are silent, and how late the heartbeats of the o
 
 import heapq
 from collections import deque
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from pyswarm.common.heartbeat_timing import (
@@ -152,7 +152,7 @@ class Liveness:
 
     def note_delay(self, node_id: str, seconds: float, *, now: float) -> None:
         """Record how late a live node's heartbeat arrived or was answered."""
-        if seconds > late_seconds(period_seconds(self._configured_period, len(self._nodes))):
+        if seconds > self._late_seconds():
             self._late.append((now, node_id, seconds))
 
     def beat(self, node_id: str, session_id: str, *, now: float) -> bool:
@@ -191,11 +191,15 @@ class Liveness:
             expired_ids.append(node_id)
         return sorted(expired_ids)
 
-    def update_delay(self, *, now: float) -> None:
-        """Determine how late heartbeats have recently been, which also sets the period."""
+    def update_delay(self, *, now: float, unanswered: Iterable[tuple[str, float]] = ()) -> None:
+        """Determine how late heartbeats have recently been, which also sets the period.
+
+        `unanswered`: the nodes that are waiting for a response, and since when. A new leader has little other evidence.
+        """
         while self._late and self._late[0][0] <= now - LATE_WINDOW_SECONDS:
             self._late.popleft()
-        worst: dict[str, float] = {}
+        late_before = now - self._late_seconds()
+        worst = {node_id: now - since for node_id, since in unanswered if since < late_before}
         for _, node_id, seconds in self._late:
             worst[node_id] = max(seconds, worst.get(node_id, 0.0))
         min_nodes = max(LATE_NODES_MIN, round(LATE_SHARE_MIN * len(self._nodes)))
@@ -231,6 +235,9 @@ class Liveness:
             else:
                 return deadline
         return None
+
+    def _late_seconds(self) -> float:
+        return late_seconds(period_seconds(self._configured_period, len(self._nodes)))
 
     def _schedule_check(self, node_id: str) -> None:
         state = self._nodes[node_id]

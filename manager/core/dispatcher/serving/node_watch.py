@@ -101,6 +101,8 @@ class NodeWatch:
         """The timeouts of session registrations that are being written."""
         self.is_closed = False
         self._openings = asyncio.Semaphore(CONCURRENT_OPENS_MAX)
+        self._registrations: dict[str, tuple[str, float]] = {}
+        """The node and the start of each registration that is not stored yet, by session."""
         self._ends: dict[str, SessionEnd] = {}
         self._states = StateWriter(store=store, writer=writer, clock=clock)
         self._evictions = EvictionQueue()
@@ -179,7 +181,7 @@ class NodeWatch:
     def _review(self, now: float) -> None:
         """Evict the timed-out nodes that the policy does not hold."""
         period_before = self.period_seconds
-        self._liveness.update_delay(now=now)
+        self._liveness.update_delay(now=now, unanswered=self._registrations.values())
         if (period := self.period_seconds) > period_before:
             log.warning("heartbeats arrive late; lengthening the heartbeat period", seconds=round(period, 1))
         hold, timed_out_at = Hold(), self._liveness.timed_out_at
@@ -268,11 +270,15 @@ class NodeWatch:
         self._liveness.register(node_id, session_id, now=started_at)
         self._changed.set()
         self.node_writer.opened(node_id, description, conditions)
-        await self._may_open.wait()
-        async with self._openings, self._while_leading():
-            await self._set_state(
-                node_id, NodeState.READY, "", description=description, addr=addr, keeps_problems=keeps_problems
-            )
+        self._registrations[session_id] = node_id, started_at
+        try:
+            await self._may_open.wait()
+            async with self._openings, self._while_leading():
+                await self._set_state(
+                    node_id, NodeState.READY, "", description=description, addr=addr, keeps_problems=keeps_problems
+                )
+        finally:
+            del self._registrations[session_id]
         # The agent's period begins only with the response.
         self._liveness.mark_alive(node_id, now=self._now())
         self._liveness.note_delay(node_id, self._now() - started_at, now=self._now())

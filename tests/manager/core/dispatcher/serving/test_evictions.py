@@ -43,6 +43,15 @@ class Cluster:
                 self.watch.beat(node_id, self._sessions[node_id])
             await time_passes(0.5)
 
+    def delay_commits(self, seconds: float) -> None:
+        propose = self.consensus.propose
+
+        async def slow(payload: bytes, *, timeout_seconds: float = 10.0) -> tuple[int, bytes]:
+            await time_passes(seconds)
+            return await propose(payload, timeout_seconds=timeout_seconds)
+
+        self.consensus.propose = slow  # type: ignore[method-assign]
+
     def in_state(self, state: NodeState) -> list[str]:
         return sorted(node.id for node in self.store.view.nodes() if node.status.state is state)
 
@@ -117,6 +126,19 @@ async def test_a_node_gets_longer_while_others_are_late_and_no_longer_afterwards
 
 
 @on_a_virtual_clock
+async def test_a_node_gets_longer_while_the_sessions_of_others_wait_to_be_stored():
+    async with cluster_of(20) as cluster, asyncio.TaskGroup() as group:
+        straggler, *waiting = silent = cluster.ids[:4]
+        await cluster.run_for(0.5, silent=[straggler])
+        cluster.delay_commits(TIMEOUT - 0.25)
+        for node_id in waiting:
+            group.create_task(cluster.watch.register(node_id, NodeDescription(hostname=node_id), "192.0.2.1"))
+        await cluster.run_for(12, silent=silent)
+        assert cluster.in_state(NodeState.DOWN) == []
+        assert straggler in cluster.in_state(NodeState.UNKNOWN)
+
+
+@on_a_virtual_clock
 async def test_late_heartbeats_lengthen_the_period_of_a_large_cluster_until_they_are_on_time_again():
     async with cluster_of(120) as cluster:
         assert cluster.watch.period_seconds == 0.5
@@ -141,13 +163,7 @@ async def test_evictions_do_not_pile_up_while_nothing_is_committed():
 @on_a_virtual_clock
 async def test_a_node_that_answers_while_it_is_being_marked_unknown_ends_up_ready():
     async with cluster_of(20) as cluster:
-        propose = cluster.consensus.propose
-
-        async def slow(payload: bytes, *, timeout_seconds: float = 10.0) -> tuple[int, bytes]:
-            await time_passes(1.5)
-            return await propose(payload, timeout_seconds=timeout_seconds)
-
-        cluster.consensus.propose = slow  # type: ignore[method-assign]
+        cluster.delay_commits(1.5)
         await cluster.run_for(4, silent=cluster.ids)
         await cluster.open(cluster.ids[:10])
         await cluster.run_for(1.5)
