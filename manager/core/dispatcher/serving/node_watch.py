@@ -97,8 +97,8 @@ class NodeWatch:
         self.identities = IdentityGuard(store=store, node_writer=self.node_writer, clock=clock)
         self.clocks = ClockWatch(store=store, node_writer=self.node_writer, clock=clock)
         self._changed = asyncio.Event()
-        self._writes: set[asyncio.Timeout] = set()
-        """The timeouts of session registrations that are being written."""
+        self._writes: dict[asyncio.Timeout, None] = {}
+        """The timeouts of session registrations that are being written. Ordered, so that simulations repeat."""
         self.is_closed = False
         self._openings = asyncio.Semaphore(CONCURRENT_OPENS_MAX)
         self._registrations: dict[str, tuple[str, float]] = {}
@@ -296,11 +296,11 @@ class NodeWatch:
             raise Unavailable("leadership was lost")
         try:
             async with asyncio.timeout(None) as limit:
-                self._writes.add(limit)
+                self._writes[limit] = None
                 try:
                     yield
                 finally:
-                    self._writes.discard(limit)
+                    self._writes.pop(limit, None)
         except TimeoutError as error:
             raise Unavailable("leadership was lost") from error
 
@@ -382,7 +382,7 @@ class NodeWatch:
         """End all sessions, because this manager is no longer the leader."""
         self.is_closed = True
         while self._writes:
-            self._writes.pop().reschedule(0.0)
+            self._writes.popitem()[0].reschedule(0.0)
         for node_id in list(self._ends):
             self.end(node_id)
 
