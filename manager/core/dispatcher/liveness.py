@@ -213,9 +213,7 @@ class Liveness:
     def health(self, *, now: float) -> HeartbeatHealth:
         """Count the silent nodes. Takes time in proportion to the cluster."""
         silent = sum(
-            node_id in self._timed_out_at
-            or (now >= state.away_until and self._overdue_seconds(state, now) > OVERDUE_SECONDS)
-            for node_id, state in self._nodes.items()
+            node_id in self._timed_out_at or self._is_silent(state, now) for node_id, state in self._nodes.items()
         )
         stalled = sum(seconds for at, seconds in self._stalls if at > now - LATE_WINDOW_SECONDS)
         return HeartbeatHealth(
@@ -235,6 +233,11 @@ class Liveness:
             else:
                 return deadline
         return None
+
+    def _is_silent(self, state: _HeartbeatState, now: float) -> bool:
+        # The first node to reach a new leader can time out before those that have not reached it are overdue.
+        is_expected = state.reconnect_seconds > 0
+        return now >= state.away_until and (is_expected or self._overdue_seconds(state, now) > OVERDUE_SECONDS)
 
     def _late_seconds(self) -> float:
         return late_seconds(period_seconds(self._configured_period, len(self._nodes)))

@@ -210,6 +210,15 @@ def test_nodes_count_as_silent_before_they_time_out_unless_they_announced_a_rest
     assert (table.expired(now=3.0), table.health(now=3.0).silent) == ([], 2)
 
 
+def test_nodes_that_have_not_reached_a_new_leader_are_silent_when_the_first_that_did_times_out():
+    table = Liveness(0.5)
+    table.expect([f"n{number}" for number in range(20)], now=0.0)
+    table.register("n0", "s", now=0.0)
+    table.register("n1", "s", now=3.0)
+    now = grace_seconds(0.5)
+    assert (table.expired(now=now), table.health(now=now).silent) == (["n0"], 19)
+
+
 def test_the_delay_is_what_three_nodes_were_late_by_within_the_window():
     table = table_of(5)
     for now in (10.0, 15.0, 20.0):
