@@ -150,6 +150,20 @@ def parse(name: str, tap: str) -> list[Outcome]:
     return outcomes
 
 
+def _kernel_ignores_soft_limits() -> bool:
+    """Recent kernels accept the soft memory limit of cgroup v1, but do not store it."""
+    hierarchy, limit = Path("/sys/fs/cgroup/memory"), 1 << 24
+    if not (hierarchy / "memory.soft_limit_in_bytes").exists():
+        return False
+    file = hierarchy / f"pyswarm-runc-{os.getpid()}/memory.soft_limit_in_bytes"
+    file.parent.mkdir()
+    try:
+        file.write_text(str(limit))
+        return int(file.read_text()) != limit
+    finally:
+        file.parent.rmdir()
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("files", nargs="*", help="names of bats files, without .bats; all when none is given")
@@ -158,6 +172,8 @@ def main() -> None:
     expected = {test: reason for reason, tests in EXPECTED.items() for test in tests}
     if arguments.runtime != PROGRAM:
         expected = {}
+    if _kernel_ignores_soft_limits():
+        expected["update: update cgroup v1/v2 common limits"] = "this kernel ignores the soft memory limit"
     tests = prepare()
     outcomes = []
     for name in arguments.files or sorted(path.stem for path in tests.glob("*.bats")):
