@@ -1,6 +1,8 @@
 """Compare the outcomes of another project's test suite with the expected failures."""
 
+import os
 from collections.abc import Collection, Sequence
+from pathlib import Path
 
 
 def summarize(outcomes: Sequence[tuple[str, str]], expected: Collection[str]) -> int:
@@ -14,3 +16,17 @@ def summarize(outcomes: Sequence[tuple[str, str]], expected: Collection[str]) ->
         print(f"passed, although it cannot: {test}")
     print(f"{len(passed)} passed, {len(failed)} failed, {len(outcomes) - len(passed) - len(failed)} skipped")
     return int(bool(unexpected) or any(test not in expected for test in failed))
+
+
+def kernel_ignores_soft_limits() -> bool:
+    """Recent kernels accept the soft memory limit of cgroup v1, but do not store it."""
+    hierarchy, limit = Path("/sys/fs/cgroup/memory"), 1 << 24
+    if not (hierarchy / "memory.soft_limit_in_bytes").exists():
+        return False
+    file = hierarchy / f"pyswarm-probe-{os.getpid()}/memory.soft_limit_in_bytes"
+    file.parent.mkdir()
+    try:
+        file.write_text(str(limit))
+        return int(file.read_text()) != limit
+    finally:
+        file.parent.rmdir()

@@ -29,7 +29,7 @@ from lib.images.busybox import GROUP, PASSWD, make_rootfs
 from lib.runtime.oci_command import PROGRAM
 from lib.runtime.oci_peers import remove_cgroups
 from lib.timeouts import TIMEOUT_SECONDS
-from peers.outcomes import summarize
+from peers.outcomes import kernel_ignores_soft_limits, summarize
 from peers.source_package import PEERS, ROOT, source
 
 PACKAGES = ("bats", "buildah", "catatonit", "conmon", "jq", "podman", "socat")
@@ -52,7 +52,6 @@ EXPECTED = {
     "the image's C library has other words for a port in use": ("podman pod create - hashtag AllTheOptions",),
 }  # fmt: skip
 """Tests that cannot pass, by reason."""
-_EXPECTED = frozenset(name for names in EXPECTED.values() for name in names)
 
 TAG = "20220615"
 IMAGE = f"quay.io/libpod/testimage:{TAG}"
@@ -133,14 +132,18 @@ def main() -> int:
         file = next(tests.glob(f"[0-9]*-{name}.bats"))
         _extend_timeouts(file)
         chosen.append(str(file))
+    expected = {name for names in EXPECTED.values() for name in names}
+    if kernel_ignores_soft_limits():
+        expected.add("podman update - test all options")
+    runtime = shutil.which(arguments.runtime) or arguments.runtime
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))  # clean up then, too
     with tempfile.TemporaryDirectory(prefix="podman-", dir=PEERS) as folder:
         _make_image(Path(folder))
         try:
-            outcomes = _run(Path(folder), chosen, runtime=shutil.which(arguments.runtime) or arguments.runtime)
+            outcomes = _run(Path(folder), chosen, runtime=runtime, expected=expected)
         finally:
             remove_cgroups(_OWN_CGROUP)
-    return summarize(outcomes, _EXPECTED)
+    return summarize(outcomes, expected)
 
 
 def _extend_timeouts(file: Path) -> None:
@@ -163,7 +166,7 @@ def _make_image(folder: Path) -> None:
     subprocess.run(["tar", "-C", rootfs, "-cf", folder / "image.tar", "."], check=True)
 
 
-def _run(folder: Path, chosen: Sequence[str], *, runtime: str) -> list[tuple[str, str]]:
+def _run(folder: Path, chosen: Sequence[str], *, runtime: str, expected: set[str]) -> list[tuple[str, str]]:
     """Run bats with the arguments that choose tests; return each test's name and outcome.
 
     Prints the output of unexpected failures, as bats does.
@@ -188,7 +191,7 @@ def _run(folder: Path, chosen: Sequence[str], *, runtime: str) -> list[tuple[str
                     planned = int(plan[1])
                 elif result := re.match(r"(not )?ok \d+ (.*?)( # skip.*)?$", line):
                     outcomes.append((result[2], "skipped" if result[3] else "failed" if result[1] else "passed"))
-                    is_reported = outcomes[-1][1] == "failed" and result[2] not in _EXPECTED
+                    is_reported = outcomes[-1][1] == "failed" and result[2] not in expected
                 if is_reported:
                     print(line, end="", flush=True)
         finally:

@@ -26,7 +26,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.images.busybox import make_rootfs
 from lib.runtime.oci_command import PROGRAM
 from lib.runtime.oci_peers import remove_cgroups
-from peers.outcomes import summarize
+from peers.outcomes import kernel_ignores_soft_limits, summarize
 from peers.source_package import PEERS, ROOT, source
 
 PACKAGES = ("bats", "busybox-static", "gawk", "golang-github-opencontainers-runc-dev", "golang-go", "jq")
@@ -150,20 +150,6 @@ def parse(name: str, tap: str) -> list[Outcome]:
     return outcomes
 
 
-def _kernel_ignores_soft_limits() -> bool:
-    """Recent kernels accept the soft memory limit of cgroup v1, but do not store it."""
-    hierarchy, limit = Path("/sys/fs/cgroup/memory"), 1 << 24
-    if not (hierarchy / "memory.soft_limit_in_bytes").exists():
-        return False
-    file = hierarchy / f"pyswarm-runc-{os.getpid()}/memory.soft_limit_in_bytes"
-    file.parent.mkdir()
-    try:
-        file.write_text(str(limit))
-        return int(file.read_text()) != limit
-    finally:
-        file.parent.rmdir()
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("files", nargs="*", help="names of bats files, without .bats; all when none is given")
@@ -172,7 +158,7 @@ def main() -> None:
     expected = {test: reason for reason, tests in EXPECTED.items() for test in tests}
     if arguments.runtime != PROGRAM:
         expected = {}
-    if _kernel_ignores_soft_limits():
+    if kernel_ignores_soft_limits():
         expected["update: update cgroup v1/v2 common limits"] = "this kernel ignores the soft memory limit"
     tests = prepare()
     outcomes = []
