@@ -76,6 +76,8 @@ def _faketime_environment(host: LabHost) -> dict[str, str]:
         "LD_PRELOAD": f"{sleep} {FAKETIME_LIBRARY}",
         # A jump of the wall clock leaves the monotonic clock alone, on a real machine too.
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        # That workaround for glibc ends timed waits on the monotonic clock at once, so threads would spin for the GIL.
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
         "FAKETIME_DONT_RESET": "1",
     }
 

@@ -28,7 +28,7 @@ def run_gray_nemesis(*, seed: int, rounds: int, kinds: Sequence[str], save: Path
     random.shuffle(faults)
     observations: list[Observation] = []
     plan = list(islice(cycle(faults), rounds))
-    # libfaketime multiplies the daemons' CPU time, so only the clock faults run in a lab that has it.
+    # libfaketime slows the daemons down, so only the clock faults run in a lab that has it.
     for has_clock_offsets in (False, True):
         group = [fault for fault in plan if (fault.condition == CLOCK_SKEW) == has_clock_offsets]
         observations += _run_rounds(group, random, has_clock_offsets=has_clock_offsets, save=save) if group else []
