@@ -12,9 +12,9 @@ from pyswarm.deploy.lab.lab import running_lab
 pytestmark = pytest.mark.thorough
 
 
-def test_recovers_from_expired_certificates_even_with_one_manager_left(tmp_path: Path):
+def test_recovers_from_expired_certificates_even_with_one_manager_left(disk_path: Path):
     """All are away for 120 days; after 240 more only the first manager and the worker come back."""
-    with running_lab(f"late{os.getpid():x}", managers=2, workers=1, labs=tmp_path) as lab:
+    with running_lab(f"late{os.getpid():x}", managers=2, workers=1, labs=disk_path) as lab:
         cluster = Cluster(lab)
         for days, back in ((120, ("m1", "m2", "w1")), (360, ("m1", "w1"))):
             for name in lab.hosts:
