@@ -19,8 +19,6 @@ from lib.vm_node import until
 
 from pyswarm.deploy.lab.images import write_layout
 
-pytestmark = pytest.mark.timeout(3600)
-
 IMAGE = "registry.test/awkward:1"
 
 

@@ -4,7 +4,6 @@ import re
 import shlex
 from pathlib import Path
 
-import pytest
 from lib.migration import plan_commands
 from lib.migration_lab import RUNS_ON_PYSWARM, docker_archive, serving
 from lib.own_node import busybox_image
@@ -22,7 +21,6 @@ _CLIENT = """
 """A namespace whose packets arrive as another machine's do."""
 
 
-@pytest.mark.timeout(2400)
 def test_an_ingress_port_follows_its_service_to_pyswarm_and_back(lone_machine: CabledMachine, given: Path) -> None:
     machine = lone_machine
 
