@@ -49,16 +49,17 @@ def _forward(number: int, child: int) -> None:
         os.kill(child, number)
 
 
-def kill_orphans() -> set[str]:
-    """Kill all orphans, and return the cgroups that they were in. Their children become ours in turn."""
-    cgroups = set()
+def kill_orphans() -> tuple[set[str], set[int]]:
+    """Kill all orphans, and return the cgroups and the runs that they were in. Their children become ours in turn."""
+    cgroups, runs = set(), set()
     while orphans := Path(f"/proc/self/task/{os.getpid()}/children").read_text().split():
         for pid in orphans:
             cgroups |= leaks.cgroups_of(Path("/proc", pid))
+            runs.add(ownership.current_run(int(pid)))
             os.kill(int(pid), signal.SIGKILL)
             _thaw(pid)
         os.wait()
-    return cgroups
+    return cgroups, runs
 
 
 def _thaw(pid: str) -> None:
@@ -88,8 +89,10 @@ def main() -> int:
     ownership.isolate_mounts()
     cgroups_before = leaks.cgroups()
     status, run_id = run(sys.argv[1:])
-    cgroups = kill_orphans() - cgroups_before
-    remove(ownership.claims_of(run_id), cgroups)
+    cgroups, runs = kill_orphans()
+    # The wrapper of a nested run was killed with it. The run around this one continues.
+    for ended in {run_id, *runs} - {ownership.current_run()}:
+        remove(ownership.claims_of(ended), cgroups - cgroups_before)
     return status
 
 

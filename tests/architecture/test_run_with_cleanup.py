@@ -48,6 +48,22 @@ def test_removes_its_own_mounts_cgroups_and_loop_devices_and_no_others(tmp_path:
     assert [each for each in leaks.mounts() | leaks.loop_devices() if str(tmp_path) in each] == []
 
 
+def test_removes_what_a_nested_run_has_claimed_when_it_kills_that_run() -> None:
+    """`make test-all` wraps a suite, which wraps its pytest."""
+    nested = (
+        "import os, time; from lib import ownership; ownership.start_run(); ownership.claim_this_process();"
+        f"os.mkdir(f'{_hierarchy()}/pyswarm-cleanup-{{os.getpid()}}'); print(os.getpid(), flush=True); time.sleep(600)"
+    )
+    wrapper = [sys.executable, run_with_cleanup.__file__]
+    command = [*wrapper, "sh", "-c", '"$@" & read end', "sh", *wrapper, sys.executable, "-c", nested]
+    tests = Path(run_with_cleanup.__file__).parent
+    with subprocess.Popen(command, cwd=tests, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as run:
+        assert run.stdout is not None
+        pid = int(run.stdout.readline())
+        run.communicate(b"\n", TIMEOUT_SECONDS)
+    assert cgroup_paths(f"pyswarm-cleanup-{pid}") == []
+
+
 def test_keeps_a_cgroup_that_has_a_process() -> None:
     name = f"pyswarm-cleanup-{os.getpid()}"
     top, nothing = _hierarchy() / name, ownership.Claims(frozenset(), frozenset())
