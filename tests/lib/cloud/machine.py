@@ -12,6 +12,7 @@ from lib import vm_image
 from lib.cloud import cloud_network
 from lib.vm.guest_agent import CommandResult
 from lib.vm.machine import COMMAND_SECONDS, Machine
+from lib.vm.qemu import EMULATION_ARGUMENTS
 
 _LEFT_OFF = (
     *("serial-getty@ttyS0.service", "getty.target", "timers.target", "ldconfig.service", "e2scrub_reap.service"),
@@ -19,8 +20,8 @@ _LEFT_OFF = (
     *("systemd-pstore.service", "modprobe@drm.service", "modprobe@efi_pstore.service"),
 )
 _KERNEL_WORDS = (
-    "root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 mitigations=off init_on_alloc=0 fsck.mode=skip norandmaps "
-    "tsc=reliable no_timer_check nowatchdog audit=0 cryptomgr.notests systemd.default_timeout_start_sec=900 "
+    f"root=/dev/vda rw console=ttyS0 quiet net.ifnames=0 {EMULATION_ARGUMENTS} fsck.mode=skip "
+    "tsc=reliable no_timer_check audit=0 systemd.default_timeout_start_sec=900 "
     "systemd.default_device_timeout_sec=900 " + " ".join(f"systemd.mask={unit}" for unit in _LEFT_OFF)
 )
 """Disables what is slow on an emulated processor, and raises timeouts."""

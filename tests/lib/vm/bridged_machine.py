@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from lib import vm_image
-from lib.vm.qemu import SHARE_OPTIONS, start_qemu
+from lib.vm.qemu import EMULATION_ARGUMENTS, SHARE_OPTIONS, start_qemu
 from lib.vm.storage_machine import VolatileMachine
 from lib.vm_node import TREE
 
@@ -31,7 +31,7 @@ _MOUNT_ROOT = (
 )
 """Replaces the initrd's scripts, which start udev."""
 _KERNEL_ARGUMENTS = (
-    "loglevel=3 net.ifnames=0 mitigations=off cryptomgr.notests init_on_alloc=0 preempt=none audit=0 nowatchdog "
+    f"loglevel=3 net.ifnames=0 {EMULATION_ARGUMENTS} preempt=none audit=0 "
     "rcutree.jiffies_till_first_fqs=10 rcutree.jiffies_till_next_fqs=10 "
     f'rdinit=/bin/sh -- -c "{_MOUNT_ROOT}"'
 )

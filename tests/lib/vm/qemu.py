@@ -11,8 +11,10 @@ SHARE_OPTIONS = "ro,trans=virtio,version=9p2000.L,cache=loose,msize=512000"
 """Mount options for the directories in `shown`, whose 9p tags are shown0, shown1 and so on."""
 
 MEMORY = "1536M"
+EMULATION_ARGUMENTS = "mitigations=off init_on_alloc=0 cryptomgr.notests nowatchdog norandmaps"
+"""Disables what is slow on an emulated processor. With random addresses, QEMU translates each process's code again."""
 KERNEL_ARGUMENTS = (
-    "root=/dev/vda rw fstab=no quiet net.ifnames=0 mitigations=off "
+    f"root=/dev/vda rw fstab=no quiet net.ifnames=0 {EMULATION_ARGUMENTS} "
     "systemd.mask=systemd-networkd-wait-online.service"  # the card gets its address after the boot
 )
 
