@@ -15,7 +15,8 @@ MANAGER = "m1"
 MARKER = "marker-of-another-stack"
 """Is in the secrets, configs, variables, volumes and logs that the operator must not read."""
 
-_TIMEOUT_SECONDS = 150.0
+_TIMEOUT_SECONDS = 300.0
+"""A project's first `up` builds, distributes and backs up its images: over two minutes on half a core."""
 
 
 class Violation(AssertionError):
