@@ -45,7 +45,7 @@ def test_damaged_bytes_raise_only_invalid_argument(start: int, length: int, repl
 @pytest.mark.parametrize(
     "content",
     [
-        {"files": {}, "unknown": Raw(b"\x91" * 100_000 + b"\x90")},
+        {"files": {}, "unknown": Raw(b"\x91" * 1_000_000 + b"\x90")},  # Python 3.14 fits 100,000 levels in its stack
         Manifest({b"": DIRECTORY, b"a": FileVersion(stat.S_IFLNK, digest=b"a\0")}),
         Manifest({b"": DIRECTORY, b"a": FileVersion(stat.S_IFLNK)}),
         Manifest({b"": LINK}),
