@@ -2,8 +2,10 @@
 # Install the Debian packages that a node needs, and do nothing if all are installed.
 #
 #     deploy/install-prerequisites.sh
-#     deploy/install-prerequisites.sh [--node] [--lab] [--tests] [--projects] [PACKAGE...]     install these groups and packages instead
-#     deploy/install-prerequisites.sh --list ...                                               print their names without installing
+#     deploy/install-prerequisites.sh [GROUP...] [PACKAGE...]     install these groups and packages instead
+#     deploy/install-prerequisites.sh --list ...                  print their names without installing
+#
+# The groups are --node, --lab, --tutorial, --tests, --long-tests and --projects. No group includes another.
 #
 # The packages' own services are not started, neither now nor after a boot. Every name must exist in Debian 12, 13 and
 # testing, so none has a version. With PREREQUISITES=installed nothing is checked or installed. With
@@ -27,38 +29,47 @@ lab=(
   docker-registry     # the hosts' shared registry, started by the lab
   haproxy             # the proxy for routes, copied into an image
   iproute2            # network namespaces of the hosts
-  redis-server        # the tutorial's database, copied into an image
+  slirp4netns         # the hosts' uplink
   util-linux          # nsenter, unshare
 )
-# Every external program that `make test` and `make test-long` use. tests/lib/declared_programs.py hides all others.
+tutorial=(
+  redis-server        # the tutorial's database, copied into an image
+)
+# What `make test` uses besides `node` and `lab`: small tools only. tests/lib/declared_programs.py hides all other programs.
 tests=(
+  curl                # a client of Docker's API
+  git                 # builds from repositories; released versions
+  make                # tests of the Makefile
+  openssl             # an independent TLS client
+  xz-utils            # compressed archives
+  zstd                # unpacks lab state saved by earlier releases
+)
+# What `make test-long` and the other suites use besides.
+long_tests=(
   apt                 # tests of this script and of the Debian package
   bind9               # name servers for ACME's DNS challenge, in namespaces only
   btrfs-progs         # cluster volumes
   chromium            # browser tests of the dashboard
   crun                # a reference OCI runtime to compare with
-  curl                # a client of Docker's API
   dbus-daemon         # for firewalld
   docker.io           # Docker's client and daemon, for compatibility tests
   etcd-client         # a clustered database, copied into an image
   etcd-server
   firewalld           # another firewall beside the node's rules, in namespaces only
-  git                 # builds from repositories; released versions
   golang-cfssl        # an external certificate authority
   golang-github-containers-common # a distribution's seccomp profile
   iptables            # other firewalls beside the node's rules
   jq                  # scenarios for Docker's clients
   libfaketime         # simulated clock jumps
-  make                # tests of the Makefile
   nftables            # to list and break a node's rules
   nginx               # a backend that speaks HTTPS; copied into images too
   openssh-client      # ssh agents for builds
   openssh-server      # machines for `pyswarm deploy up ssh`, in namespaces; git over ssh for builds
-  openssl             # an independent TLS client
   pebble              # an ACME server and its DNS server
   podman              # image compatibility tests; runs containers with `pyswarm-oci`
   postgresql          # a real database, copied into an image
   prometheus          # scrapes the metrics; promtool checks them and the alert rules
+  redis-server        # the tutorial's database, copied into an image
   restic              # backups of volumes
   runc                # a reference OCI runtime to compare with
   skopeo              # image compatibility tests
@@ -68,8 +79,6 @@ tests=(
   systemd             # systemctl, for tests of units
   ufw                 # another firewall beside the node's rules, in namespaces only
   user-mode-linux     # a kernel with cgroup v2
-  xz-utils            # compressed archives
-  zstd                # unpacks lab state saved by earlier releases
 )
 # Only `make test-projects` needs these. It copies them into the images of its example projects.
 projects=(
@@ -78,7 +87,7 @@ projects=(
 )
 # In Debian 12, Docker's client and its builder are part of docker.io, and these packages do not exist.
 split_from_docker=(docker-buildx docker-cli)
-dpkg-query --listfiles docker.io 2>/dev/null | grep -x /usr/bin/docker >/dev/null || tests+=("${split_from_docker[@]}")
+dpkg-query --listfiles docker.io 2>/dev/null | grep -x /usr/bin/docker >/dev/null || long_tests+=("${split_from_docker[@]}")
 
 if [ $# -eq 0 ]; then packages=("${node[@]}"); else packages=(); fi
 only_list=false
@@ -87,7 +96,9 @@ for word in "$@"; do
     --list) only_list=true ;;
     --node) packages+=("${node[@]}") ;;
     --lab) packages+=("${lab[@]}") ;;
+    --tutorial) packages+=("${tutorial[@]}") ;;
     --tests) packages+=("${tests[@]}") ;;
+    --long-tests) packages+=("${long_tests[@]}") ;;
     --projects) packages+=("${projects[@]}") ;;
     *) packages+=("$word") ;;
   esac

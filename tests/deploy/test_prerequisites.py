@@ -6,7 +6,6 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from lib.declared_programs import declared_packages
 from lib.installation.machine_copy import on_copy
 
 pytestmark = pytest.mark.kernel
@@ -100,7 +99,8 @@ def test_an_unsupported_system_gets_the_cause_and_what_to_install(system: str, c
 
 
 def test_no_package_is_named_by_the_version_of_one_release():
-    names = declared_packages()
+    groups = ["--node", "--lab", "--tutorial", "--tests", "--long-tests", "--projects"]
+    names = subprocess.check_output([INSTALL, "--list", *groups], text=True).split()
     assert "postgresql" in names
     assert [name for name in names if re.search(r"-\d+$|\d\.\d", name)] == []
 

@@ -31,7 +31,10 @@ _groups = {"--node", "--lab", "--tests"}
 
 class UndeclaredProgram(AssertionError):
     def __init__(self, path: str) -> None:
-        super().__init__(f"{path} is not declared: add its package to `tests` in deploy/{INSTALL_SCRIPT.name}")
+        super().__init__(
+            f"{path} is not declared: add its package to `long_tests` in deploy/{INSTALL_SCRIPT.name} "
+            "and mark the test `long`"
+        )
 
 
 def declared_packages() -> list[str]:
