@@ -27,7 +27,7 @@ FEATURES: dict[str, tuple[Level, str]] = {
 """The severity and the consequence of each missing feature."""
 
 _PACKAGES = {"libnftables.so.1": "libnftables1", "libseccomp.so.2": "libseccomp2"}
-_UNSUPPORTED_FILE_SYSTEMS = ("overlay", "nfs", "nfs4", "cifs", "smb3", "vfat", "9p")
+UNSUPPORTED_FILE_SYSTEMS = ("overlay", "nfs", "nfs4", "cifs", "smb3", "vfat", "9p")
 """Overlayfs cannot use these file systems for a container's writable layer."""
 _TIME_DAEMONS = frozenset({"chronyd", "systemd-timesyn", "ntpd", "ntpd-rs", "ntp-daemon", "openntpd", "phc2sys"})
 """Process names as the kernel reports them: at most 15 characters."""
@@ -41,8 +41,8 @@ def machine_findings(facts: Facts) -> Iterator[Finding]:
         yield Finding("root", "warning", "not running as root: the node and firewalls were not checked", "Use sudo.")
     free_space = "; ".join(f"{disk.free_bytes / 1024**3:.1f} GiB free at {disk.path}" for disk in machine.disks)
     checks: Iterable[tuple[Finding, Iterable[Finding]]] = (
-        (Finding("kernel", "ok", f"Linux {machine.kernel}"), _kernel(machine)),
-        (Finding("cgroups", "ok", "memory, cpu and pids can be limited"), _cgroups(machine)),
+        (Finding("kernel", "ok", f"Linux {machine.kernel}"), kernel_findings(machine)),
+        (Finding("cgroups", "ok", "memory, cpu and pids can be limited"), cgroup_findings(machine)),
         (Finding("disk", "ok", free_space), (finding for disk in machine.disks for finding in _disk(disk, facts))),
         (
             Finding("names", "ok", f"{machine.hostname} uses the name servers {', '.join(machine.dns_servers)}"),
@@ -60,11 +60,13 @@ def machine_findings(facts: Facts) -> Iterator[Finding]:
     if machine.programs.isdisjoint(_TIME_DAEMONS):
         remedy = "Install chrony or systemd-timesyncd, unless this machine shares its host's clock."
         yield Finding("clock", "note", "no time synchronization daemon is running", remedy)
+    if machine.offline_reason:
+        yield Finding("internet", "note", "no outside image or package can be fetched", machine.offline_reason)
     if machine.settings_error is not None:
         yield Finding("settings", "error", *machine.settings_error)
 
 
-def _kernel(machine: Machine) -> Iterator[Finding]:
+def kernel_findings(machine: Machine) -> Iterator[Finding]:
     for name, (level, consequence) in FEATURES.items():
         if machine.features.get(name) is False:
             remedy = "Install the modules of the running kernel, or boot the distribution's own kernel."
@@ -83,7 +85,7 @@ def _kernel(machine: Machine) -> Iterator[Finding]:
             yield Finding("libraries", "error", f"{library} is not installed", f"`apt-get install {package}`")
 
 
-def _cgroups(machine: Machine) -> Iterator[Finding]:
+def cgroup_findings(machine: Machine) -> Iterator[Finding]:
     if missing := [name for name in ("memory", "cpu", "pids") if name not in machine.controllers]:
         yield Finding(
             "cgroups",
@@ -109,7 +111,7 @@ def _disk(disk: Disk, facts: Facts) -> Iterator[Finding]:
     elif holds_images and disk.free_inodes is not None and disk.free_inodes < LOW_INODES:
         yield Finding("disk", "warning", f"{disk.free_inodes} inodes are left at {disk.path}", DISK_FULL_REMEDY)
     remedy = f"Mount a local disk with ext4, xfs or btrfs at {disk.path}."
-    if holds_images and disk.kind in _UNSUPPORTED_FILE_SYSTEMS:
+    if holds_images and disk.kind in UNSUPPORTED_FILE_SYSTEMS:
         yield Finding("disk", "error", f"{disk.path} is on {disk.kind}, where containers cannot write", remedy)
     if holds_images and disk.kind == "tmpfs":
         yield Finding("disk", "warning", f"{disk.path} is on tmpfs: keys and volumes are lost on reboot", remedy)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from pyswarm.cli.doctor.facts import Chain, Disk, Machine, Problem
 from pyswarm.common.node.addresses import candidates_of, machine_addresses
+from pyswarm.common.node.offline import offline_reason
 from pyswarm.common.node.settings_file import check_settings, peek_startup_settings
 from pyswarm.common.procfs import MountInfo, read_mountinfo
 from pyswarm.common.values.resolv_conf import parse_nameservers
@@ -53,6 +54,7 @@ def probe_machine(paths: NodePaths) -> Machine:
         default_drop_chains=_default_drop_chains(kernel),
         settings_error=_settings_error(paths),
         starts_at_boot=_starts_at_boot(paths),
+        offline_reason=offline_reason(os.environ),
     )
 
 

@@ -359,16 +359,18 @@ class Registry:
             reason, code = error.os_error.strerror or reason, Reason.HOST_NOT_FOUND
         elif isinstance(error, aiohttp.ClientConnectorError) and error.errno == errno.ECONNREFUSED:
             reason, code = f"connect to {error.host}:{error.port}: connection refused", Reason.CONNECTION_REFUSED
+        remedy = "Check the address; a registry without TLS must be listed under insecure-registries in config.toml."
         if isinstance(error, ResponseTimeout):
-            return Unavailable(
-                f"cannot reach registry {self._name}: {reason}",
-                remedy="It accepts connections: check the registry itself, and any proxy in front of it.",
-            )
-        return Unavailable(
-            f"cannot reach registry {self._name}: {reason}",
-            remedy="Check the address; a registry without TLS must be listed under insecure-registries in config.toml.",
-            reason=code,
-        )
+            remedy = "It accepts connections: check the registry itself, and any proxy in front of it."
+        elif _has_reached_nobody(error):
+            remedy = self._web.offline_reason or "Check the address, and the node's network, DNS and proxy settings."
+        return Unavailable(f"cannot reach registry {self._name}: {reason}", remedy=remedy, reason=code)
+
+
+def _has_reached_nobody(error: BaseException) -> bool:
+    if isinstance(error, aiohttp.ClientConnectorDNSError | aiohttp.ConnectionTimeoutError):
+        return True
+    return isinstance(error, aiohttp.ClientConnectorError) and error.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH)
 
 
 def _normalized(url: str) -> str:

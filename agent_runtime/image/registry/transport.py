@@ -21,6 +21,7 @@ from pyswarm.agent_runtime.image.registry.proxies import proxy_for
 from pyswarm.agent_runtime.image.registry.resolver import ThreadPerNameResolver
 from pyswarm.agent_runtime.image.registry.retries import RateLimits
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
+from pyswarm.common.node.offline import offline_reason
 from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
@@ -57,6 +58,7 @@ class HttpTransport:
         self._settings = settings
         self._resolver = ThreadPerNameResolver()
         self.rate_limits = RateLimits()
+        self.offline_reason = offline_reason(settings.environment)
 
     def uses_plain_http(self, host: str) -> bool:
         return uses_plain_http(host, self._settings.insecure)
