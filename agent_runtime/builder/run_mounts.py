@@ -20,10 +20,13 @@ from pyswarm.agent_runtime.kernel.submounts import submount
 from pyswarm.agent_runtime.kernel.user_namespace import UserNamespace
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.dockerfile.flags import RunMount
-from pyswarm.proto.errors import InvalidArgument, NotFound
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import types_pb2 as types
 
 _NOSUID_NODEV = n.MOUNT_ATTR_NOSUID | n.MOUNT_ATTR_NODEV
+_CA_BUNDLE = "/dev/ca-bundle.pem"
+"""Not over the image's own bundle, which a step that installs ca-certificates must be able to replace."""
+_CA_VARIABLES = ("SSL_CERT_FILE", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS", "GIT_SSL_CAINFO")
 
 
 class RunMounts:
@@ -53,6 +56,19 @@ class RunMounts:
             )
         if self._build.request.shm_bytes and all(item.target != "/dev/shm" for item in self.mounts):
             self._add_detached("/dev/shm", partial(_tmpfs, self._build.request.shm_bytes), is_writable=True)
+        if ca_bundle := self._build.parts.config.builds_ca_bundle:
+            await self._trust(Path(ca_bundle))
+
+    async def _trust(self, ca_bundle: Path) -> None:
+        try:
+            certificates = await run_to_completion(ca_bundle.read_bytes)
+        except OSError as error:
+            raise FailedPrecondition(
+                f"cannot read the node's CA bundle {ca_bundle}: {error.strerror}",
+                remedy="Correct `ca-bundle` under [builds] in the node's config.toml, and restart pyswarm there.",
+            ) from error
+        self._add_detached(_CA_BUNDLE, partial(self._memory_file, certificates, RunMount("", "", mode=0o444)))
+        self.env += [f"{name}={_CA_BUNDLE}" for name in _CA_VARIABLES]
 
     async def _add(self, resolved: ResolvedMount, tree: Tree | None) -> None:
         mount = resolved.mount

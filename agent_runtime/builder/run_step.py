@@ -12,11 +12,13 @@ from pyswarm.agent_runtime.builder.files.selection import digest_of, select_moun
 from pyswarm.agent_runtime.builder.files.trees import Tree, opened
 from pyswarm.agent_runtime.builder.markers import BUILD_LABEL
 from pyswarm.agent_runtime.builder.mount_points import mount_points
+from pyswarm.agent_runtime.builder.plan.arguments import proxies
 from pyswarm.agent_runtime.builder.plan.steps import Run
 from pyswarm.agent_runtime.builder.run_mounts import RunMounts
 from pyswarm.agent_runtime.builder.session import StepFailed, StepProgress
 from pyswarm.agent_runtime.container.prepare import BuildStepExtras
 from pyswarm.agent_runtime.image.layer_holds import Stack
+from pyswarm.common.node.offline import offline_reason
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.spec import HOST_GATEWAY
@@ -101,7 +103,9 @@ class Runner:
         request = self._build.request
         if oom_killed and request.is_relayed:
             return relayed.out_of_memory_remedy(request.limits.memory_bytes, self._build.relayed_memory_bytes)
-        return "It was killed by the OOM killer." if oom_killed else "See its output above."
+        if oom_killed:
+            return "It was killed by the OOM killer."
+        return f"See its output above. {offline_reason(os.environ)}".rstrip()
 
     async def _remove(self, name: str) -> None:
         with suppress(NotFound):  # it could not be created
@@ -119,11 +123,12 @@ class Runner:
         self, name: str, step: Run, run_mounts: RunMounts, network: pb.BuildNetwork
     ) -> runtime_pb2.ContainerConfig:
         request = self._build.request
+        node_proxies = proxies(os.environ) if self._build.parts.config.builds_use_proxy else ()
         return runtime_pb2.ContainerConfig(
             image=name,
             entrypoint=step.words,
             # A name without a value unsets the variable: BuildKit does not set HOSTNAME.
-            env=("HOSTNAME", *self._build.plan.proxies, *run_mounts.env, *step.env),
+            env=("HOSTNAME", *node_proxies, *self._build.plan.proxies, *run_mounts.env, *step.env),
             dir=step.directory,
             user=step.user,
             hostname=step.hostname,

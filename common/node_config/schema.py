@@ -301,6 +301,20 @@ class NodeSettings:
             section="builds",
         ),
     ]
+    builds_use_proxy: Annotated[
+        bool,
+        _boolean(False, "whether RUN steps get the daemon's proxy variables, with any password in them", "builds"),
+    ]
+    builds_ca_bundle: Annotated[
+        str,
+        SettingInfo(
+            docker_checks.data_root,
+            "",
+            'an absolute path without commas, colons or backslashes, such as "/etc/ssl/certs/ca-certificates.crt"',
+            "the CAs that RUN steps trust in place of their image's, through SSL_CERT_FILE and similar variables",
+            section="builds",
+        ),
+    ]
     volumes_pool: Annotated[
         str,
         SettingInfo(

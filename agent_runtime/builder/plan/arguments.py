@@ -60,9 +60,9 @@ def declare(
     return f"ARG {' '.join(history)}"
 
 
-def proxies(options: Options) -> tuple[str, ...]:
+def proxies(values: Mapping[str, str]) -> tuple[str, ...]:
     """Return the proxy variables that every RUN gets without an ARG, in both lower and upper case."""
-    provided = {name: value for name, value in options.arguments.items() if name.lower() in _PROXIES}
+    provided = {name: value for name, value in values.items() if name.lower() in _PROXIES}
     variables = {
         variant: value for name, value in provided.items() for variant in (name.lower(), name.upper())
     } | provided

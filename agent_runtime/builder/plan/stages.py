@@ -68,7 +68,8 @@ def plan(dockerfile: Dockerfile, options: Options, bases: BaseConfigs) -> Plan |
         stages[target] = replace(stages[target], document={**document, "config": config})
     epoch = arguments.epoch(planner.global_args | dict(options.arguments))
     unused = arguments.unused(dockerfile, options, planner.argument_names())
-    return Plan(stages, _needed_patterns(stages), arguments.proxies(options), epoch, dockerfile.warnings, unused)
+    proxies = arguments.proxies(options.arguments)
+    return Plan(stages, _needed_patterns(stages), proxies, epoch, dockerfile.warnings, unused)
 
 
 def _target(dockerfile: Dockerfile, options: Options) -> int:

@@ -56,6 +56,8 @@ remove-above-percent = 0
 [builds]
 memory = "2g"
 timeout-seconds = 600
+use-proxy = true
+ca-bundle = "/etc/ssl/company.pem"
 [volumes]
 pool = "/mnt/pool"
 [reboot]
