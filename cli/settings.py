@@ -25,13 +25,16 @@ class SelectedContext:
         self.name = name
         self.credentials = credentials
         self._printed: set[str] = set()
+        self._is_announced = False
 
     def __str__(self) -> str:
         return f"context {self.name}" if self.credentials is None else f"the cluster in {self.name}"
 
-    def announce(self) -> None:
-        """Tell the user which cluster the command is about to change."""
-        self.notify(f"Using {self}")
+    def announce(self, detail: str = "") -> None:
+        """Tell the user, once, which cluster the command is about to change."""
+        if not self._is_announced:
+            self._is_announced = True
+            self.notify(f"Using {self}{detail}")
 
     def notify(self, message: str) -> None:
         """Print a message on standard error, only once even if the command connects several times."""

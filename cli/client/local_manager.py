@@ -3,6 +3,7 @@
 from msgspec import json
 
 from pyswarm.cli.client.local_socket import is_served
+from pyswarm.cli.labs import lab_advice
 from pyswarm.cli.settings import Settings
 from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.platforms import IS_LINUX, system_name
@@ -31,7 +32,8 @@ async def check_local_manager(settings: Settings) -> None:
         )
     raise NotAManager(
         "This node is not a swarm manager.",
-        remedy='Use "pyswarm init" or "pyswarm join" to connect this node to a cluster and try again.\n'
+        remedy=lab_advice(settings.paths)
+        or 'Use "pyswarm init" or "pyswarm join" to connect this node to a cluster and try again.\n'
         "To reach an existing cluster from this machine instead, select it with `pyswarm context use NAME`, "
         "or see `pyswarm context create --help`.",
     )

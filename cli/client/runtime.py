@@ -13,6 +13,7 @@ from msgspec.structs import asdict
 from pyswarm.cli.client.local_only import require_local_node, require_own_runtime
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.worker import have_served
+from pyswarm.cli.labs import lab_advice
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
@@ -175,7 +176,8 @@ async def runtime_channel(settings: Settings, *, starts: bool = False) -> AsyncI
         require_own_runtime(settings)
         raise Unavailable(
             "this node's runtime is not running",
-            remedy="Check the daemons with `pyswarm info`. `systemctl start pyswarmd` starts it.",
+            remedy=lab_advice(settings.paths)
+            or "Check the daemons with `pyswarm info`. `systemctl start pyswarmd` starts it.",
         )
     async with open_local_channel(socket) as channel:
         try:

@@ -6,6 +6,7 @@ from typing import Any
 
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.local_socket import for_root_only
+from pyswarm.cli.labs import lab_advice
 from pyswarm.cli.settings import Settings
 from pyswarm.common.daemon.supervisor_client import REPLY_BYTES_MAX as REPLY_BYTES_MAX
 from pyswarm.common.daemon.supervisor_client import call_supervisor, supervisor_not_running
@@ -41,6 +42,9 @@ async def ask(
         return await call_supervisor(settings.paths, request, timeout_seconds=timeout_seconds, on_progress=say)
     except asyncio.CancelledError:
         say("Operation continuing in background.\nUse `pyswarm info` to check progress.")
+        raise
+    except Unavailable as error:
+        error.remedy = lab_advice(settings.paths) or error.remedy
         raise
     except PermissionError as error:
         raise for_root_only(settings.paths.supervisor_socket) from error

@@ -13,6 +13,7 @@ from pyswarm.cli.contexts.certificates import Renewal, renewal_need, validity_of
 from pyswarm.cli.contexts.dialer import Connection, Dialer, NoManagerAnswered, TimedOut
 from pyswarm.cli.contexts.ssh import LOGIN_SECONDS, SshLoginFailed
 from pyswarm.cli.contexts.store import Context
+from pyswarm.cli.labs import lab_command
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.contexts import format_date
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -187,6 +188,9 @@ def explain_failure(context: Context, failure: NoManagerAnswered, *, can_update:
     if not untrusted:
         update = f"If the address or port has changed, run `pyswarm context update{name} --address HOST:PORT`."
         remedy = f"{failure.remedy} {update}".lstrip() if can_update else failure.remedy
+        if context.lab_directory is not None:
+            start = lab_command("up", context.lab_directory.name)
+            remedy = f"It is a lab on this machine, which stops when the machine does. `{start}` starts it again."
         error = Unreachable(f"no manager of {context.selected} answers: {failure.message}", remedy=remedy)
         error.was_sent = False
         return error

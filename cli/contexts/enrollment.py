@@ -101,7 +101,7 @@ async def updated_config(
             roots_pem = await download_roots(dialer, addresses or context.addresses, root_digest, remedy=remedy)
     old = context.config.credentials
     credentials = replace(old, roots_pem=roots_pem, addresses=tuple(map(str, addresses)) or old.addresses)
-    return ContextConfig(credentials=credentials, via=str(via or ""))
+    return replace(context.config, credentials=credentials, via=str(via or ""))
 
 
 async def docker_files(context: Context) -> dict[str, str]:

@@ -38,11 +38,15 @@ _CONFIG_FILE: Final = "context.json"
 
 
 class ContextConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """`via` is an ssh destination, or "" for direct connections."""
+    """`via` is an ssh destination, or "" for direct connections.
+
+    `lab_directory` marks the context of a lab on this machine. Other contexts omit it, which keeps their DIGEST.
+    """
 
     version: Literal[1] = 1
     credentials: Credentials
     via: str = ""
+    lab_directory: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class ContextCache(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,6 +68,7 @@ class Context:
         self.selected = selected
         self.config = config
         self.via: SshDestination | None = parse_ssh_destination(config.via) if config.via else None
+        self.lab_directory = Path(config.lab_directory) if isinstance(config.lab_directory, str) else None
         self._configured = [parse_address(address) for address in config.credentials.addresses]
         self.is_stored = selected.credentials is None
         directory = directory_of(selected.name) if self.is_stored else config_directory() / "learned"
@@ -82,7 +87,8 @@ class Context:
     def addresses(self) -> list[Address]:
         """The managers in the order to try. Configured addresses are kept, as the advertised ones may be private."""
         addresses = list(self._configured)
-        for text in self.learned.managers:
+        # A lab's own addresses mean something else on this machine's networks.
+        for text in () if self.lab_directory else self.learned.managers:
             with suppress(InvalidArgument):
                 addresses.append(parse_address(text))
         return sorted(dict.fromkeys(addresses), key=lambda address: str(address) != self.learned.preferred)

@@ -18,6 +18,7 @@ from pyswarm.cli.commands.following import run_and_follow
 from pyswarm.cli.commands.kept_warnings import kept_warnings, warn_after_failure
 from pyswarm.cli.commands.projects.conflicts import Conflict, ask_about, record_choices
 from pyswarm.cli.commands.projects.conversion import convert, plan_conversions
+from pyswarm.cli.commands.projects.lab_target import announce_lab, wait_for_lab_ports
 from pyswarm.cli.commands.projects.options import (
     confirm,
     discard_writes_option,
@@ -40,6 +41,7 @@ from pyswarm.cli.commands.projects.written_files import (
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.contexts.addresses import parse_address
+from pyswarm.cli.labs import lab_of
 from pyswarm.cli.progress.convergence import FAILING_STATES, failing_warning
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import Upload
@@ -190,6 +192,7 @@ def ask_and_run(settings: Settings, project: Project, options: UpOptions) -> _Re
 
 async def _up(settings: Settings, project: Project, options: UpOptions, shown: Summary | None) -> _Result | _Questions:
     async with connect(settings) as client:
+        await announce_lab(settings)
         plan = await plan_project(settings, client, project, options)
         summary, deployed = plan.summary, plan.deployed
         echo_warnings(warning for warning in summary.warnings if shown is None or warning not in shown.warnings)
@@ -268,7 +271,8 @@ async def _finish(
     names = plan.selected
     services = [row.service for row in deployed.rows if row.spec.name in names]
     has_ports = any(service.ports for service in services)
-    endpoints = list(endpoints_of(services, deployed.tasks, await _cluster_host(settings, client) if has_ports else ""))
+    host, lab = await _cluster_host(settings, client) if has_ports else "", lab_of(settings)
+    endpoints = list(endpoints_of(services, deployed.tasks, host, is_lab=lab is not None))
     routes = [
         Endpoint(service.spec.name, route_url(route), route.target_port)
         for service in services
@@ -292,6 +296,8 @@ async def _finish(
         click.echo(escape_line(str(endpoint)))
     if overview is not None:
         echo_overview(overview, quiet=False)
+    if lab is not None:
+        await wait_for_lab_ports(lab, services, overview.routes if overview else ())
     return _Result(plan.summary, status, [*endpoints, *routes])
 
 

@@ -33,22 +33,26 @@ class Endpoint(Struct, frozen=True):
         return f"{line}, on the nodes' loopback; from elsewhere: `{self.command}`" if self.command else line
 
 
-def endpoints_of(services: Sequence[Service], tasks: TaskList, cluster_host: str) -> Iterator[Endpoint]:
-    """`cluster_host` is the address at which the user reaches the cluster."""
+def endpoints_of(
+    services: Sequence[Service], tasks: TaskList, cluster_host: str, *, is_lab: bool = False
+) -> Iterator[Endpoint]:
+    """`cluster_host` is the address at which the user reaches the cluster. A lab forwards every port from there."""
     for service in sorted(services, key=lambda service: service.spec.name):
         name = service.spec.name
         for index, port in enumerate(service.ports):
-            if port.host_ip:
+            if port.host_ip and not is_lab:
                 number = port.published_port or port.target_port
                 command = f"pyswarm service port-forward {name} {number}:{port.target_port}"
                 yield Endpoint(name, _url(port.host_ip, number, port), port.target_port, command)
             elif port.publish_mode is PublishMode.HOST:
-                yield from (Endpoint(name, url, port.target_port) for url in _host_mode_urls(service, index, tasks))
+                addresses = _host_mode_addresses(service, index, tasks)
+                urls = dict.fromkeys(_url(cluster_host if is_lab else host, number, port) for host, number in addresses)
+                yield from (Endpoint(name, url, port.target_port) for url in urls)
             else:
                 yield Endpoint(name, _url(cluster_host, port.published_port, port), port.target_port)
 
 
-def _host_mode_urls(service: Service, index: int, tasks: TaskList) -> Iterator[str]:
+def _host_mode_addresses(service: Service, index: int, tasks: TaskList) -> Iterator[tuple[str, int]]:
     for task in tasks.tasks:
         if task.service_id != service.id or task.state is not TaskState.RUNNING or not task.is_wanted:
             continue
@@ -56,7 +60,7 @@ def _host_mode_urls(service: Service, index: int, tasks: TaskList) -> Iterator[s
         host = (node.status.addr if node is not None else "") or tasks.hostname(task.node_id)
         port = with_host_ports(service.ports, task.status.host_ports)[index]
         if port.published_port:
-            yield _url(host, port.published_port, port)
+            yield host, port.published_port
 
 
 def _url(host: str, number: int, port: PortConfig) -> str:

@@ -1,0 +1,86 @@
+"""What commands tell the user about a lab on this machine. deploy/lab runs the labs."""
+
+import glob
+import os
+import socket
+import sys
+from collections.abc import Collection, Iterator
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from pyswarm.cli.settings import Settings
+from pyswarm.common.sudo import sudo_command
+from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.paths import NodePaths
+
+LABS: Final = Path("/var/lib/pyswarm-lab")
+DEFAULT_LAB: Final = "lab"
+STATUS_SOCKET: Final = "uplink.sock"
+"""In a lab's folder. For each connection, the uplink brings its ports up to date and sends an `UplinkStatus`."""
+_STATUS_SECONDS: Final = 30.0
+
+
+class UplinkStatus(msgspec.Struct, frozen=True):
+    """`closed_ports` says why a published port, such as "80/tcp", is not on 127.0.0.1.
+
+    `outage` says why the lab's hosts cannot reach the internet, or is "".
+    """
+
+    closed_ports: dict[str, str] = {}
+    outage: str = ""
+
+    def port_warnings(self, ports: Collection[str], *, remedy: str = "publish another port") -> Iterator[str]:
+        for port, reason in self.closed_ports.items():
+            if port in ports:
+                yield (
+                    f"port {port} of 127.0.0.1 does not lead to the lab: {reason}\n"
+                    f"Stop that program and run this command again, or {remedy}."
+                )
+
+
+def lab_of(settings: Settings) -> Path | None:
+    """Return the folder of the lab that the selected context leads to. A context that cannot be read leads to none."""
+    if settings.context is None:
+        return None
+    from pyswarm.cli.contexts.store import load_context
+
+    try:
+        return load_context(settings.context).lab_directory
+    except (SwarmError, OSError):
+        return None
+
+
+def uplink_status(lab_directory: Path) -> UplinkStatus:
+    """Blocking. Raises Unavailable."""
+    assert sys.platform != "win32", "only Linux runs labs"
+    try:
+        with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as reply:
+            connection.settimeout(_STATUS_SECONDS)
+            connection.connect(str(lab_directory / STATUS_SOCKET))
+            return msgspec.json.decode(reply.read(), type=UplinkStatus)
+    except (OSError, msgspec.DecodeError) as error:
+        restart = lab_command("up", lab_directory.name, "--uplink")
+        raise Unavailable(f"the lab's uplink does not answer: {error}", remedy=f"`{restart}` restarts it.") from error
+
+
+def lab_command(verb: str, lab: str, *arguments: str) -> str:
+    """Return a `pyswarm lab` command as the user must type it."""
+    return sudo_command("lab", verb, *(() if lab == DEFAULT_LAB else ("--name", lab)), *arguments)
+
+
+def lab_advice(paths: NodePaths) -> str:
+    """For a command that has found no node: say how to use this machine's lab. Return "" if there is none."""
+    labs = sorted(glob.glob(f"{LABS}/*/lab.json"))
+    if not labs or paths.root != Path("/") or os.path.exists(paths.runtime):
+        return ""
+    directory = Path(labs[0]).parent
+    shell = f"`{lab_command('exec', directory.name, 'm1', 'bash')}` opens a shell on one of its hosts."
+    if (directory / STATUS_SOCKET).exists():
+        return (
+            "This machine has a lab. The user who started it has its context, which works without sudo: "
+            f"see `pyswarm context ls` and `pyswarm context use NAME`.\n{shell}"
+        )
+    connect = lab_command("up", directory.name, "--uplink")
+    return f"This machine has a sealed lab. `{connect}` gives you a context for it.\n{shell}"
