@@ -11,6 +11,17 @@ export PATH := $(abspath $(VENV))/bin:$(PATH)
 # Tests and labs start thousands of processes, and each would compile all it imports.
 unexport PYTHONDONTWRITEBYTECODE
 
+ifdef SUDO_UID
+# sudo removes the proxy variables that apt and pip need, but its own process still has them.
+SUDO_ENVIRON := /proc/$(shell sed -n 's/^PPid:\s*//p' /proc/$$PPID/status)/environ
+from_sudo = $(shell sed -zn 's/^$(1)=//p' $(SUDO_ENVIRON) 2>/dev/null | tr -d '\0')
+$(foreach name,http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY,\
+  $(if $(value $(name)),,$(if $(call from_sudo,$(name)),$(eval export $(name) := $$(call from_sudo,$(name))))))
+# What root has built belongs to the clone's owner, who can then run make without sudo.
+RETURN_FILES = [ -O . ] || [ $$(id -u) != 0 ] || chown -hR --from=0 --reference=. $$(ls -d .venv build *.egg-info \
+  .hypothesis .pytest_cache 2>/dev/null) proto common cli engine manager worker agent_runtime deploy tests
+endif
+
 # An ordinary user can run these: deploy/install-prerequisites.sh then names missing packages and continues.
 dev docs-site test-quick: export PREREQUISITES ?= optional
 
@@ -96,12 +107,18 @@ $(VENV)/.ready-for-packages: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.rea
 
 MANAGERS ?= 3
 WORKERS ?= 2
+# With UPLINK=no the lab is sealed: docs/guides/lab.md.
+UPLINK ?= yes
+UPLINK_FLAG_yes = --uplink
+UPLINK_FLAG_no = --no-uplink
 
 .PHONY: lab lab-down
 lab: build  ## Start a cluster of five hosts on this machine
-	@deploy/install-prerequisites.sh --node --lab
+	@deploy/install-prerequisites.sh --node --lab --tutorial
 	@$(XTERM) --optional
-	@pyswarm lab up --managers $(MANAGERS) --workers $(WORKERS)
+	@$(RETURN_FILES)
+	@pyswarm lab up --managers $(MANAGERS) --workers $(WORKERS) \
+	  $(or $(UPLINK_FLAG_$(UPLINK)),$(error UPLINK must be yes or no, not "$(UPLINK)"))
 
 lab-down: build  ## Stop that cluster and delete its data
 	@pyswarm lab down --if-exists

@@ -7,7 +7,7 @@ services:
   web:
     image: ${REGISTRY:-registry:5000}/web:1
     ports:
-      - "8080:80"
+      - "${WEB_PORT:-8080}:80"
     stop_grace_period: 5s
     deploy:
       replicas: 6

@@ -4,7 +4,6 @@ import json
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from functools import wraps
 from typing import Any
@@ -13,13 +12,14 @@ import click
 
 from pyswarm.cli.command_classes import without_separator
 from pyswarm.cli.commands.dashboard import dashboard_options
+from pyswarm.cli.labs import DEFAULT_LAB
 from pyswarm.cli.lazy_group import Heading, ListedGroup
 from pyswarm.common.platforms import require_linux
-from pyswarm.deploy.lab import demo
+from pyswarm.common.sudo import sudo_command
 from pyswarm.deploy.lab.lab import Lab, LabNotFound
 from pyswarm.deploy.lab.machine import CommandFailed
 
-_name = click.option("--name", default="lab", show_default=True, help="Name of the lab.")
+_name = click.option("--name", default=DEFAULT_LAB, show_default=True, help="Name of the lab.")
 
 
 def _example(arguments: str) -> str:
@@ -33,7 +33,7 @@ def _translate_errors(command: Callable[..., Any]) -> Callable[..., Any]:
     def run(*args: Any, **kwargs: Any) -> Any:
         require_linux()
         if os.geteuid() != 0:
-            raise click.ClickException("a lab needs root to create namespaces\nRun the command again with sudo.")
+            raise click.ClickException(f"a lab needs root to create namespaces\nRun `{sudo_command(*sys.argv[1:])}`.")
         try:
             return command(*args, **kwargs)
         except (LabNotFound, CommandFailed, RuntimeError, ValueError, TimeoutError) as error:
@@ -59,27 +59,17 @@ lab = ListedGroup(
 @click.option("--managers", type=int, help="Number of managers (3).")
 @click.option("--workers", type=int, help="Number of workers (2).")
 @click.option("--bare", is_flag=True, help="Form the cluster, but deploy nothing.")
+@click.option(
+    "--uplink/--no-uplink",
+    default=None,
+    help="Let the lab reach what this machine reaches, forward its ports from 127.0.0.1, and create a context. "
+    "By default a new lab is sealed, and an existing one stays as it is.",
+)
 @_translate_errors
-def up(name: str, managers: int | None, workers: int | None, bare: bool) -> None:
-    started = time.monotonic()
-    if managers is None and workers is None and name in Lab.names():
-        cluster = Lab.load(name)
-    else:
-        cluster = Lab.create(
-            name, managers=3 if managers is None else managers, workers=2 if workers is None else workers
-        )
-    for host in cluster.hosts.values():
-        host.can_reboot = True
-    cluster.start_network()
-    cluster.form_cluster(click.echo)
-    demo.prepare_routes(cluster, click.echo)
-    if not bare:
-        demo.show(cluster, click.echo)
-    # A package runs this program from its libexec directory, through a launcher on the PATH.
-    command = "pyswarm lab" if "/libexec/" in sys.argv[0] else f"{os.path.relpath(sys.argv[0])} lab"
-    click.echo(f"\nlab {name} is up ({time.monotonic() - started:.0f} s). Next steps:")
-    click.echo(demo.next_steps(cluster, command, has_example=not bare))
-    click.echo(f"\nOpen the dashboard:\n  {command} dashboard{demo.name_option(cluster)}")
+def up(name: str, managers: int | None, workers: int | None, bare: bool, uplink: bool | None) -> None:
+    from pyswarm.deploy.lab.lifecycle import bring_up  # it cannot be imported on Windows
+
+    bring_up(name, managers=managers, workers=workers, bare=bare, uplink=uplink)
 
 
 @lab.command(help="Stop a lab and delete its data.", epilog=_example("down"))
@@ -87,9 +77,11 @@ def up(name: str, managers: int | None, workers: int | None, bare: bool) -> None
 @click.option("--if-exists", is_flag=True, help="Succeed when there is no such lab.")
 @_translate_errors
 def down(name: str, if_exists: bool) -> None:
+    from pyswarm.deploy.lab.lifecycle import take_down
+
     if if_exists and name not in Lab.names():
         return
-    Lab.load(name).down()
+    take_down(Lab.load(name))
     click.echo(f"lab {name} is gone")
 
 

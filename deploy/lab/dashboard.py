@@ -12,6 +12,7 @@ from typing import Final
 from pyswarm.cli.client.run import run
 from pyswarm.cli.dashboard.backend import Options
 from pyswarm.cli.dashboard.launch import run_dashboard
+from pyswarm.cli.labs import lab_command
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import accepts_connections
 from pyswarm.deploy.lab.demo import name_option
@@ -29,7 +30,7 @@ def serve_dashboard(lab: Lab, *, port: int, is_read_only: bool, opens_browser: b
         paths = NodePaths(Path(root))
         paths.manager_socket.parent.mkdir(parents=True)
         if not _link_to_manager(lab, paths.manager_socket):
-            raise RuntimeError(f"no manager of lab {name} is running; `pyswarm lab up --name {name}` starts them")
+            raise RuntimeError(f"no manager of lab {name} is running; `{lab_command('up', name)}` starts them")
         run(_serve(lab, paths, options))
 
 

@@ -1,6 +1,7 @@
 """The demo that `pyswarm lab up` runs on a new cluster: an image, a stack, its page, routes and next commands."""
 
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +13,8 @@ from pyswarm.deploy.lab.topology import ACME_DIRECTORY, REGISTRY, REGISTRY_PORT
 
 STACK = "web"
 PORT = 8080
+PORT_WITH_UPLINK = 8077
+"""Leaves 8080 to the user's own projects and programs."""
 PROXY_TAG = "haproxy:lab"
 EXAMPLE = Path(__file__).resolve().parent.parent / "examples" / "web.yaml"
 _FETCH = """\
@@ -38,47 +41,51 @@ def push_redis_image(lab: Lab) -> str:
 
 def _push_image(lab: Lab, reference: str, *build: str) -> str:
     command = images.command(*build, "--tag", reference, "--push", f"http://127.0.0.1:{REGISTRY_PORT}")
-    result = subprocess.run(lab.switch.command(*command), capture_output=True, text=True, check=False)
+    result = _run_on_switch(lab, *command)
     if result.returncode != 0:
         raise RuntimeError(f"the image {reference} could not be built and pushed:\n{result.stderr.strip()}")
     return f"{REGISTRY}/{reference}"
 
 
-def deploy_web(lab: Lab) -> None:
+def _run_on_switch(lab: Lab, *command: str) -> subprocess.CompletedProcess[str]:
+    environment = {**os.environ, "no_proxy": "*"}  # the machine's proxy cannot reach into the lab
+    return subprocess.run(lab.switch.command(*command), env=environment, capture_output=True, text=True, check=False)
+
+
+def deploy_web(lab: Lab, port: int) -> None:
     """Deploy the example stack from the first manager; its progress goes to the terminal."""
     host = lab.host("m1")
     command = host.command(["pyswarm", "stack", "deploy", "-c", str(EXAMPLE), STACK])
-    environment = {**host.environment(), "REGISTRY": REGISTRY}
+    environment = {**host.environment(), "REGISTRY": REGISTRY, "WEB_PORT": str(port)}
     status = subprocess.run(command, env=environment, check=False).returncode
     if status != 0:
         raise RuntimeError(f"`pyswarm stack deploy` exited with {status}")
 
 
-def fetch(lab: Lab, address: str, *, path: str = "/", timeout_seconds: float = 5.0) -> str:
+def fetch(lab: Lab, address: str, *, port: int = PORT, path: str = "/", timeout_seconds: float = 5.0) -> str:
     """Fetch a page through a published port from outside every host and container. Raises RuntimeError."""
-    url = f"http://{address}:{PORT}{path}"
-    command = lab.switch.command(sys.executable, "-c", _FETCH, url, str(timeout_seconds))
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    url = f"http://{address}:{port}{path}"
+    result = _run_on_switch(lab, sys.executable, "-c", _FETCH, url, str(timeout_seconds))
     if result.returncode != 0:
         raise RuntimeError(f"{url} did not answer: {result.stderr.strip().splitlines()[-1]}")
     return result.stdout
 
 
-def show(lab: Lab, report: Report) -> None:
+def show(lab: Lab, report: Report, *, port: int) -> None:
     """Deploy the example and print its page and status."""
     report(f"registry: pushing {REGISTRY}/web:1")
     push_web_image(lab, "1")
     if images.REDIS.exists():
         report(f"registry: pushed {push_redis_image(lab)}")
     report(f"m1: pyswarm stack deploy -c {EXAMPLE.relative_to(EXAMPLE.parents[2])} {STACK}")
-    deploy_web(lab)
+    deploy_web(lab, port)
     running = [
         host.address
         for host in lab.hosts.values()
         if any(task["Node"] == host.name and task["CurrentState"].startswith("Running") for task in _tasks(lab))
     ]
-    report(f"\nhttp://{running[0]}:{PORT}/ fetched from outside the cluster:")
-    report(fetch(lab, running[0]).rstrip())
+    report(f"\nThe page at port {port} of {running[0]}, fetched on the lab's network:")
+    report(fetch(lab, running[0], port=port).rstrip())
     for arguments in (["node", "ls"], ["service", "ls"], ["service", "ps", f"{STACK}_web"]):
         report(f"\n$ pyswarm {' '.join(arguments)}")
         report(lab.manager_command(*arguments).rstrip())

@@ -1,8 +1,8 @@
 """The init process of a lab host: a minimal stand-in for systemd.
 
-Run as `python init.py NAME ROOT HOSTS_FILE` inside fresh pid, mount, network, uts and ipc namespaces. It sets the
-hostname, mounts a private /etc/hosts and a volatile /run/pyswarm, keeps `pyswarmd` running and reaps orphans. It
-imports only the standard library, so that it does not depend on the rest of pyswarm.
+Run as `python init.py NAME ROOT HOSTS_FILE [ETC]` inside fresh pid, mount, network, uts and ipc namespaces. It sets the
+hostname, mounts the files in ETC over /etc, a private /etc/hosts and a volatile /run/pyswarm, keeps `pyswarmd` running
+and reaps orphans. It imports only the standard library, so that it does not depend on the rest of pyswarm.
 """
 
 import os
@@ -58,6 +58,9 @@ def main(arguments: list[str]) -> None:
     """Run until killed. SIGTERM powers the host off: all of its processes die with this one. SIGUSR1 reboots it."""
     name, root, hosts_file = arguments[0], Path(arguments[1]), Path(arguments[2])
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    if len(arguments) > 3:
+        # Not a bind mount for each file: the kernel removes that when the machine replaces the file, as DHCP does.
+        subprocess.run(["mount", "-t", "overlay", "-o", f"ro,lowerdir={arguments[3]}:/etc", "etc", "/etc"], check=True)
     _prepare(name, root, hosts_file)
     supervisor = _spawn_supervisor(root)
     print("ready", flush=True)

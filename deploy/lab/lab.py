@@ -19,6 +19,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from pyswarm.cli.labs import LABS as LABS
+from pyswarm.cli.labs import lab_command
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.node.interpreter import check_interpreter
 from pyswarm.deploy.lab.fork_server import ForkServer
@@ -26,9 +28,9 @@ from pyswarm.deploy.lab.machine import CommandFailed, LabHost
 from pyswarm.deploy.lab.process import ProcessHandle
 from pyswarm.deploy.lab.registry import start_registry
 from pyswarm.deploy.lab.switch import Switch
-from pyswarm.deploy.lab.topology import HostPlan, LabPlan
+from pyswarm.deploy.lab.topology import ADDRESS_POOL, HostPlan, LabPlan
+from pyswarm.deploy.lab.uplink.record import UplinkFiles
 
-LABS = Path("/var/lib/pyswarm-lab")
 API_PORT = 2377
 
 Report = Callable[[str], None]
@@ -44,11 +46,13 @@ class Lab:
         self.directory = directory
         self.switch = Switch()
         self.registry: ProcessHandle | None = None
+        self.uplink_files = UplinkFiles(directory)
         self._fork_server = ForkServer()
         self.hosts: dict[str, LabHost] = {host.name: self._new_host(host) for host in plan.hosts}
 
     def _new_host(self, host: HostPlan) -> LabHost:
-        return LabHost(self.plan, host, self.directory / "hosts" / host.name, self.switch, self._fork_server)
+        state = self.directory / "hosts" / host.name
+        return LabHost(self.plan, host, state, self.switch, self._fork_server, self.uplink_files)
 
     # -- loading and saving
 
@@ -67,7 +71,7 @@ class Lab:
             existing_managers = sum(h.is_manager for h in lab.plan.hosts)
             raise ValueError(
                 f"lab {name} exists with {existing_managers} managers and {len(lab.plan.hosts) - existing_managers} "
-                f"workers; take it down first: pyswarm lab down --name {name}"
+                f"workers\nRepeat those numbers to keep it, or delete it with its data: `{lab_command('down', name)}`."
             )
         return lab
 
@@ -76,7 +80,7 @@ class Lab:
         try:
             stored = json.loads((labs / name / "lab.json").read_text())
         except FileNotFoundError:
-            raise LabNotFound(f"no such lab: {name}; create it with `pyswarm lab up --name {name}`") from None
+            raise LabNotFound(f"no such lab: {name}; create it with `{lab_command('up', name)}`") from None
         plan = LabPlan.of_hosts(name, stored["hosts"])
         lab = cls(plan, labs / name)
         lab.switch.process = _handle_from_json(stored["switch"])
@@ -120,7 +124,7 @@ class Lab:
         for host in self.hosts.values():
             host.lab = self.plan
             if host.is_running:
-                (host.state / "etc/hosts").write_text(self.plan.hosts_file())
+                host.write_hosts_file()
 
     # -- up
 
@@ -176,8 +180,10 @@ class Lab:
         first, *others = self.hosts.values()
         self.wait_for_supervisors()
         if self._cluster_id(first) is None:
-            report(f"{first.name}: pyswarm init --advertise-addr {first.address}")
-            first.run("pyswarm", "init", "--advertise-addr", first.address)
+            init = ["pyswarm", "init", "--advertise-addr", first.address]
+            init += ["--default-addr-pool", ADDRESS_POOL] if self.uplink_files.load() else []
+            report(f"{first.name}: {' '.join(init)}")
+            first.run(*init)
         # After a power cut, the manager is ready some seconds later than pyswarmd.
         self._wait_for_manager()
         joining = [host for host in others if self._cluster_id(host) is None]

@@ -9,12 +9,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
+from pyswarm.cli.labs import lab_command
+from pyswarm.common.node.offline import OFFLINE_VARIABLE
 from pyswarm.deploy.lab import init
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree
 from pyswarm.deploy.lab.fork_server import ForkServer
 from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, only_child
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH, REBOOT_CONFIG, HostPlan, LabPlan, cgroup_parent, config_toml
+from pyswarm.deploy.lab.uplink import machine_settings
+from pyswarm.deploy.lab.uplink.record import UplinkFiles, machines_file
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _THAW_AFTER_SECONDS = 1.0
@@ -30,6 +34,7 @@ class LabHost:
     state: Path
     switch: Switch
     commands: ForkServer
+    uplink_files: UplinkFiles
     init: ProcessHandle | None = None
     extra_environment: dict[str, str] = field(default_factory=dict)
     """Extra variables for every process of the host from its next boot on, for tests. Loader variables such as
@@ -75,6 +80,7 @@ class LabHost:
                 "unshare", "--fork", "--pid", "--mount", "--net", "--uts", "--ipc", "--mount-proc",
                 "--propagation", "private", "--kill-child",
                 sys.executable, init.__file__, self.name, str(self.state), str(self.state / "etc/hosts"),
+                *([str(self.uplink_files.etc)] if self.uplink_files.load() else []),
             ],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -114,9 +120,23 @@ class LabHost:
     def _write_disk(self) -> None:
         for directory in ("etc/pyswarm", "var/lib/pyswarm", "var/log/pyswarm", "run/pyswarm"):
             (self.state / directory).mkdir(parents=True, exist_ok=True)
-        (self.state / "etc/hosts").write_text(self.lab.hosts_file())
-        config = config_toml(self.lab, self.plan) + (REBOOT_CONFIG if self.can_reboot else "") + self.extra_config
-        (self.state / "etc/pyswarm/config.toml").write_text(config)
+        self.write_hosts_file()
+        config = config_toml(self.lab, self.plan) + (REBOOT_CONFIG if self.can_reboot else "")
+        if uplink := self.uplink_files.load():
+            config += uplink.config
+            self._link_registry_certificates()
+        (self.state / "etc/pyswarm/config.toml").write_text(config + self.extra_config)
+
+    def write_hosts_file(self) -> None:
+        machines_entries = machines_file("hosts") if self.uplink_files.load() else ""
+        (self.state / "etc/hosts").write_text(machine_settings.hosts_file(self.lab.hosts_file(), machines_entries))
+
+    def _link_registry_certificates(self) -> None:
+        """Trust the registries that the machine's Docker trusts."""
+        link = self.state / "etc/docker/certs.d"
+        if not os.path.lexists(link):
+            link.parent.mkdir(exist_ok=True)
+            link.symlink_to("/etc/docker/certs.d")
 
     def kill(self) -> None:
         """Simulate a power cut: SIGKILL every process of the host at once. Its disk stays."""
@@ -145,8 +165,15 @@ class LabHost:
             # Hosts share this machine's home directory, but must not use the contexts stored there.
             "PYSWARM_CONFIG": str(self.state / "contexts"),
             "PS1": f"root@{self.name}:\\w# ",
+            **self._network_environment(),
             **self.extra_environment,
         }
+
+    def _network_environment(self) -> dict[str, str]:
+        if uplink := self.uplink_files.load():
+            return uplink.environment
+        connect = lab_command("up", self.lab.name, "--uplink")
+        return {OFFLINE_VARIABLE: f"This lab is sealed, and reaches nothing outside. `{connect}` connects it."}
 
     def command(self, arguments: Sequence[str]) -> list[str]:
         """Return the command line that runs `arguments` on this host."""
@@ -156,7 +183,7 @@ class LabHost:
     def require_running(self) -> ProcessHandle:
         """Return the host's first process. Raises RuntimeError if the host is down."""
         if self.init is None or not self.init.is_running:
-            raise RuntimeError(f"host {self.name} is down; `pyswarm lab up` starts it again")
+            raise RuntimeError(f"host {self.name} is down; `{lab_command('up', self.lab.name)}` starts it again")
         return self.init
 
     def run(

@@ -31,6 +31,10 @@ class ProcessHandle:
     def is_running(self) -> bool:
         return live_start_ticks(self.pid) == self.start_ticks
 
+    @property
+    def network_namespace(self) -> Path:
+        return Path(f"/proc/{self.pid}/ns/net")
+
     def send(self, number: signal.Signals) -> bool:
         """Send a signal, and return whether the process still existed."""
         with suppress(ProcessLookupError), self._pidfd() as descriptor:

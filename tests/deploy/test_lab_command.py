@@ -8,6 +8,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from pyswarm.common.sudo import sudo_command
 from pyswarm.deploy.lab.cli import execute, lab
 from pyswarm.deploy.lab.demo import next_steps
 from pyswarm.deploy.lab.lab import Lab
@@ -52,7 +53,8 @@ def test_a_host_that_is_off_is_named_as_the_cause(
     monkeypatch.setattr(Lab, "load", lambda _name: stopped)
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     result = CliRunner().invoke(lab, [command, "m1"])
-    assert (result.exit_code, result.output) == (1, "Error: host m1 is down; `pyswarm lab up` starts it again\n")
+    start = sudo_command("lab", "up", "--name", "trial")
+    assert (result.exit_code, result.output) == (1, f"Error: host m1 is down; `{start}` starts it again\n")
 
 
 def test_the_next_steps_name_only_hosts_and_services_that_the_lab_has(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-# The lab has no access to public registries. This image of its own has BusyBox.
+# This image has BusyBox. It is in the lab's own registry, so the example needs no internet.
 FROM registry:5000/web:1
 COPY serve.sh /
 ENTRYPOINT ["/bin/sh", "/serve.sh"]
