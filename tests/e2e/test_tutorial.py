@@ -13,7 +13,7 @@ TUTORIAL = ROOT / "docs/tutorial.md"
 
 
 def commands_by_step() -> dict[int, list[str]]:
-    """Return the commands that the reader types on m1, by the number of their section."""
+    """Return the commands that the reader types, by the number of their section."""
     sections = re.findall(r"^## (\d+)\. (.*?)(?=^## )", TUTORIAL.read_text(), re.MULTILINE | re.DOTALL)
     steps = {int(number): re.findall(r"^\$ (.*)", text, re.MULTILINE) for number, text in sections}
     return {number: commands for number, commands in steps.items() if commands}
