@@ -7,11 +7,15 @@
 #
 # The groups are --node, --lab, --tutorial, --tests, --long-tests and --projects. No group includes another.
 #
+# No installed package is removed. One that does the same job is used instead, or ours is unpacked beside it; any other
+# conflict is refused before anything is installed. The tutorial's packages are optional.
+#
 # The packages' own services are not started, neither now nor after a boot. Every name must exist in Debian 12, 13 and
 # testing, so none has a version. With PREREQUISITES=installed nothing is checked or installed. With
 # PREREQUISITES=optional a user other than root needs only Python and its venv module.
 set -euo pipefail
 cd "$(dirname "$0")"
+arguments=("$@")
 
 node=(
   e2fsprogs           # limits on containers' writable layers
@@ -89,20 +93,55 @@ projects=(
 split_from_docker=(docker-buildx docker-cli)
 dpkg-query --listfiles docker.io 2>/dev/null | grep -x /usr/bin/docker >/dev/null || long_tests+=("${split_from_docker[@]}")
 
+# Regular expressions for packages that do the same job as one of ours. If one is installed, it is used instead.
+declare -A equivalents=(
+  [docker.io]='docker-ce|moby-engine'
+  [docker-cli]='docker-ce-cli|moby-cli'
+  [docker-buildx]='docker-buildx-plugin|docker-ce-cli|moby-buildx|moby-cli' # Debian's does not suit their clients
+  [postgresql]='postgresql-[0-9]+' # the user's service would start a second version too
+  [redis-server]='valkey-redis-compat'
+  [runc]='containerd\.io|moby-runc'
+)
+unpacked=/var/cache/pyswarm-unpacked # deploy/lab/images.py has this path too
+
+installed=
+if command -v dpkg-query >/dev/null; then
+  installed=$(dpkg-query --show --showformat='${db:Status-Status} ${Package}\n' | sed -nE 's/^(installed|triggers-\S+) //p')
+fi
+is_installed() { [[ $'\n'$installed$'\n' == *$'\n'"$1"$'\n'* ]]; }
+
+# ufw conflicts with iptables-persistent, and an installed one has the user's rules. busybox-static conflicts with busybox.
+is_only_unpacked() { [ "$1" = ufw ] || { [ "$1" = busybox-static ] && is_installed busybox; }; }
+is_present() { if is_only_unpacked "$1"; then [ -d "$unpacked/$1" ]; else is_installed "$1"; fi; }
+
+# Print the packages that serve as these on this machine.
+resolve() {
+  local package
+  for package in "$@"; do
+    if [ "$package" = busybox-static ] && is_installed busybox; then echo busybox; fi
+    if [ -z "${equivalents[$package]:-}" ] || is_installed "$package" || ! grep -xE "${equivalents[$package]}" <<< "$installed"; then
+      echo "$package"
+    fi
+  done | awk '!listed[$0]++'
+}
+
 if [ $# -eq 0 ]; then packages=("${node[@]}"); else packages=(); fi
+optional=()
 only_list=false
 for word in "$@"; do
   case "$word" in
     --list) only_list=true ;;
     --node) packages+=("${node[@]}") ;;
     --lab) packages+=("${lab[@]}") ;;
-    --tutorial) packages+=("${tutorial[@]}") ;;
+    --tutorial) optional+=("${tutorial[@]}") ;;
     --tests) packages+=("${tests[@]}") ;;
     --long-tests) packages+=("${long_tests[@]}") ;;
     --projects) packages+=("${projects[@]}") ;;
     *) packages+=("$word") ;;
   esac
 done
+required=" ${packages[*]} "
+mapfile -t packages < <(resolve "${packages[@]}" "${optional[@]}")
 if $only_list; then
   printf '%s\n' "${packages[@]}"
   exit 0
@@ -121,11 +160,10 @@ unsupported() {
 }
 
 is_new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' &>/dev/null; }
-is_installed() { [[ $(dpkg-query --show --showformat='${Status}' "$1" 2>/dev/null) == *"ok installed"* ]]; }
 is_available() { [[ $(LC_ALL=C apt-cache policy "$1") =~ Candidate:\ [0-9] ]]; }
 
 missing=()
-for package in "${packages[@]}"; do is_installed "$package" || missing+=("$package"); done
+for package in "${packages[@]}"; do is_present "$package" || missing+=("$package"); done
 
 if [ "${PREREQUISITES:-}" = optional ] && [ "$(id -u)" -ne 0 ]; then
   for python in "${PYTHON:-/usr/bin/python3}" python3; do
@@ -151,16 +189,33 @@ if [ ${#missing[@]} -eq 0 ]; then exit 0; fi
 
 if [ "$(id -u)" -ne 0 ]; then
   echo "These packages are missing: ${missing[*]}" >&2
-  echo "Run as root. Installing them with apt-get also works, but starts their services." >&2
+  echo "Install them, with their services turned off, and then try again:" >&2
+  echo "  sudo $(printf '%q ' "$PWD/${0##*/}" "${arguments[@]}")" >&2
   exit 1
 fi
 
-apt-get update -qq
+# Wait for dpkg's lock: a new machine is often still running its automatic updates.
+apt_install() {
+  apt-get install -y -qq --no-install-recommends -o APT::Get::AutomaticRemove=false -o DPkg::Lock::Timeout=300 "$@"
+}
+simulate() { LC_ALL=C apt_install --simulate "$@"; }
+removals() { awk '$1 == "Remv" || $1 == "Purg" { print $2 }' | xargs; }
+
+refuse() {
+  printf '%s\n' "Nothing was installed, because of conflicts with this machine's packages:" "$1" >&2
+  echo "Use another machine, such as a virtual one, or remove those packages yourself." >&2
+  exit 1
+}
+
+apt-get update -qq || echo "Some of apt's sources failed. Continuing with the package lists that it has." >&2
 available=()
 unavailable=()
+to_unpack=()
 for package in "${missing[@]}"; do
-  if is_available "$package"; then
-    available+=("$package")
+  if [[ $required != *" $package "* ]] && ! simulate --no-remove "$package" &>/dev/null; then
+    echo "Continuing without $package, which only the tutorial needs: apt cannot add it to this machine's packages." >&2
+  elif is_available "$package"; then
+    if is_only_unpacked "$package"; then to_unpack+=("$package"); else available+=("$package"); fi
   elif [[ " ${split_from_docker[*]} " != *" $package "* ]]; then
     unavailable+=("$package")
   fi
@@ -169,29 +224,80 @@ if [ ${#unavailable[@]} -gt 0 ]; then
   unsupported "Nothing was installed: apt's sources lack ${unavailable[*]}." "${missing[@]}"
 fi
 
-# List the units that start at boot, which are linked from a target. systemd's own units are left out,
+if [ $((${#available[@]} + ${#to_unpack[@]})) -eq 0 ]; then exit 0; fi
+
+plan=$(simulate "${available[@]}") || {
+  echo "Nothing was installed. For apt's reasons, run: apt-get install --simulate ${available[*]}" >&2
+  exit 1
+}
+if [ -n "$(removals <<< "$plan")" ]; then
+  conflicts=$(for package in "${available[@]}"; do simulate "$package" | removals | sed -n "s/^./  $package would remove &/p"; done)
+  refuse "${conflicts:-  ${available[*]} would remove $(removals <<< "$plan")}"
+fi
+mapfile -t additions < <(awk '$1 == "Inst" && $3 !~ /^\[/ { print $2 }' <<< "$plan" | sort -u)
+mapfile -t upgrades < <(awk '$1 == "Inst" && $3 ~ /^\[/ { print $2 }' <<< "$plan" | sort -u)
+announce() { [ $# -eq 1 ] || echo "$@" | fold -s -w 120; }
+announce "To install, with their services turned off (${#additions[@]}):" "${additions[@]}"
+announce "To upgrade, because those need it:" "${upgrades[@]}"
+announce "To unpack in $unpacked, without installing:" "${to_unpack[@]}"
+
+# List the links by which targets start units at boot. systemd's own units are left out,
 # because a machine that is later booted with it needs its console and its mounts.
 wanted_at_boot() {
   find /etc/systemd/system -path '*.wants/*' -type l ! -name 'getty@*' ! -name remote-fs.target ! -name 'systemd-*' \
-    -printf '%f\n' 2>/dev/null | sort -u
+    2>/dev/null | sort
+}
+
+# List the units that the new packages have enabled. A unit file in /etc is the user's, whatever its name.
+new_units() {
+  local files link
+  files=$(dpkg-query --listfiles "${additions[@]}" 2>/dev/null | sed -n 's,.*/systemd/system/,,p')
+  for link in $(comm -13 <(echo "$before") <(wanted_at_boot)); do
+    if [[ $(realpath -m "$link") != /etc/* ]] && grep -qxF "$(basename "$(readlink "$link")")" <<< "$files"; then
+      echo "${link##*/}"
+    fi
+  done | sort -u
 }
 
 policy=/usr/sbin/policy-rc.d
+saved_policy=$policy.before-pyswarm
 own_policy='exit 101 # pyswarm installs packages'
 before=$(wanted_at_boot)
+archives=$(mktemp -d /var/tmp/pyswarm-archives-XXXXXX)
 finish() {
   local new
-  mapfile -t new < <(comm -13 <(echo "$before") <(wanted_at_boot))
-  [ ${#new[@]} -eq 0 ] || ./turn-off-services.sh "${new[@]}"
+  rm -rf "$archives"
   # Also remove our policy if an interrupted run left it behind: it would keep every service from starting.
   if grep -qsF "$own_policy" "$policy"; then rm -f "$policy"; fi
+  if [ -e "$saved_policy" ]; then mv "$saved_policy" "$policy"; fi
+  mapfile -t new < <(set +e; new_units)
+  [ ${#new[@]} -eq 0 ] || ./turn-off-services.sh "${new[@]}"
 }
 trap finish EXIT
-if [ ! -e "$policy" ]; then
-  printf '#!/bin/sh\n%s\n' "$own_policy" > "$policy"
-  chmod 755 "$policy"
+
+# apt downloads as the user _apt.
+download() { (install -d -o _apt "$1" && cd "$1" && apt-get download -qq "${@:2}"); }
+
+umask 022
+chmod 755 "$archives"
+if [ ${#additions[@]} -gt 0 ]; then
+  download "$archives/install" "${additions[@]}" "${upgrades[@]}"
+  conflicts=$(./file-conflicts.sh "$archives"/install/*.deb)
+  [ -z "$conflicts" ] || refuse "$conflicts"
 fi
-echo "Installing ${available[*]}"
-export DEBIAN_FRONTEND=noninteractive
-# Wait for dpkg's lock: a new machine is often still running its automatic updates.
-apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=300 "${available[@]}" >/dev/null
+for package in "${to_unpack[@]}"; do
+  download "$archives/unpack" "$package"
+  mkdir -p "$unpacked"
+  dpkg-deb --extract "$archives/unpack/$package"_*.deb "$unpacked/$package.new"
+  mv "$unpacked/$package.new" "$unpacked/$package"
+done
+if [ ${#available[@]} -eq 0 ]; then exit 0; fi
+
+# Neither the packages' scripts nor needrestart may start or restart a service.
+if [ -e "$policy" ] && ! grep -qF "$own_policy" "$policy"; then mv "$policy" "$saved_policy"; fi
+printf '#!/bin/sh\n%s\n' "$own_policy" > "$policy"
+chmod 755 "$policy"
+export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
+mkdir -p "$archives/install"
+apt_install --no-remove -o Dir::Cache::archives="$archives/install" -o Dpkg::Options::=--force-confold "${available[@]}" \
+  > "$archives/log" || { tail -n 30 "$archives/log" >&2; exit 1; }

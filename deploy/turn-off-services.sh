@@ -9,16 +9,18 @@
 # the registry. A registry that has data, or settings made by its administrator, is left alone.
 set -euo pipefail
 
+sudo=
+if [ -n "${SUDO_USER:-}" ] || [ "$(id -u)" -ne 0 ]; then sudo="sudo "; fi # for the commands that it advises
 turned_off=/var/lib/pyswarm/services-turned-off # one per line; a service that is re-enabled later is left alone
 
 turn_off() {
-  local enable_again="systemctl enable --now $*"
+  local enable_again="${sudo}systemctl enable --now $*"
   if command -v systemctl >/dev/null; then
     systemctl --quiet disable "$@"
     if [ -d /run/systemd/system ]; then systemctl --quiet stop "$@"; fi
   else
     for unit in "$@"; do turn_off_without_systemd "$unit"; done
-    enable_again="update-rc.d NAME enable && service NAME start"
+    enable_again="${sudo}update-rc.d NAME enable && ${sudo}service NAME start"
   fi
   mkdir -p "$(dirname "$turned_off")"
   printf '%s\n' "$@" >> "$turned_off"
@@ -49,7 +51,7 @@ shopt -s nullglob
 histories=(/var/log/apt/history.log*)
 if [ ${#histories[@]} -eq 0 ] || ! zgrep -q "$by_release" "${histories[@]}"; then exit 0; fi
 
-advice="If you do not need it: systemctl disable --now $unit"
+advice="If you do not need it: ${sudo}systemctl disable --now $unit"
 if [ -n "$(ls -A /var/lib/docker-registry 2>/dev/null)" ] || compgen -G "/etc/systemd/system/$unit*" >/dev/null ||
   [[ $(dpkg --verify docker-registry) == *" c /"* ]]; then
   echo "A registry that came with pyswarm is open to the whole network on port 5000. It is in use, so it stays on." >&2
@@ -58,5 +60,5 @@ elif [ "$(id -u)" -ne 0 ]; then
   echo "A registry that came with pyswarm is open to the whole network on port 5000. $advice" >&2
 else
   turn_off "$unit"
-  echo "It offered a registry to the whole network on port 5000. To remove its package: apt-get purge docker-registry" >&2
+  echo "It offered a registry to the whole network on port 5000. To remove its package: ${sudo}apt-get purge docker-registry" >&2
 fi

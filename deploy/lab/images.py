@@ -2,8 +2,8 @@
 
    python -m pyswarm.deploy.lab.images build-web --version 1 --out web.tar --tag web:1 --push http://127.0.0.1:5000
 
-Each image is one layer: Debian's statically linked busybox with its applet links, and a small site, or Debian's HAProxy
-or Redis. The same input gives the same bytes, hence the same digests.
+Each image is one layer: Debian's busybox with its applet links, and a small site, or Debian's HAProxy or Redis.
+The same input gives the same bytes, hence the same digests.
 """
 
 import argparse
@@ -23,7 +23,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-BUSYBOX = Path("/bin/busybox")
+UNPACKED = Path("/var/cache/pyswarm-unpacked")
+"""Where deploy/install-prerequisites.sh unpacks a package whose installation could remove another."""
+BUSYBOX = next(UNPACKED.glob("busybox-static/**/bin/busybox"), Path("/bin/busybox"))
 HAPROXY = Path("/usr/sbin/haproxy")
 REDIS = Path("/usr/bin/redis-server")
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -63,11 +65,12 @@ class Image:
 
 
 def busybox_files() -> dict[str, bytes | str]:
-    """Return busybox and a link to it for each of its applets. Raises RuntimeError naming the package."""
+    """Return busybox, its libraries if any, and a link for each applet. Raises RuntimeError naming the package."""
     if not BUSYBOX.exists():
-        raise RuntimeError("busybox is not installed; run `apt-get install busybox-static`")
+        raise RuntimeError("busybox is not installed; run `sudo apt-get install busybox-static`")
     applets = subprocess.run([str(BUSYBOX), "--list"], capture_output=True, text=True, check=True).stdout.split()
     files: dict[str, bytes | str] = {"bin/busybox": BUSYBOX.read_bytes()}
+    files |= {path.lstrip("/"): Path(path).read_bytes() for path in shared_libraries([str(BUSYBOX)])}
     return files | {f"bin/{name}": "/bin/busybox" for name in applets if name != "busybox"}
 
 
@@ -92,7 +95,7 @@ def proxy_image(sources: Mapping[str, str] | None = None) -> Image:
     """
     if sources is None:
         if not HAPROXY.exists():
-            raise RuntimeError("haproxy is not installed; run `apt-get install haproxy`")
+            raise RuntimeError("haproxy is not installed; run `sudo apt-get install haproxy`")
         sources = {"bin/haproxy": str(HAPROXY)} | {path.lstrip("/"): path for path in shared_libraries([str(HAPROXY)])}
     files = busybox_files() | {
         "etc/passwd": b"root:x:0:0:root:/root:/bin/sh\nhaproxy:x:99:99::/:/bin/false\n",

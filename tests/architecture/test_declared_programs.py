@@ -10,6 +10,8 @@ import pytest
 from lib.declared_programs import LINKS_VARIABLE, declared_packages, installed_with, link_programs
 from lib.prerequisites_plugin import ARE_PROGRAMS_OPTIONAL, NOT_INSTALLED
 
+from pyswarm.deploy.lab.images import UNPACKED
+
 TESTS = Path(__file__).parents[1]
 
 CONFTEST = """
@@ -102,7 +104,7 @@ def test_this_run_is_restricted() -> None:
 
 @all_installed
 def test_every_declared_package_is_installed() -> None:
-    packages = set(declared_packages())
+    packages = {package for package in declared_packages() if not (UNPACKED / package).exists()}
     assert packages - installed_with(packages) == set(), "run `make test-prerequisites`"
 
 

@@ -23,6 +23,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.images.oci_images import entry, folder, layer_tar, make_image, oci_layout
 
+from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import REGISTRY
@@ -57,7 +58,7 @@ def measure(megabytes: int) -> dict[str, float]:
 def _add_images(lab: Lab, origin: str, megabytes: int) -> tuple[list[str], int, int]:
     """Return the images' names, and the size of their distinct layers: compressed, and as archives."""
     chance, manager = random.Random(origin), lab.host("m1")
-    program = entry("bin/sleep", Path("/bin/busybox").read_bytes(), mode=0o755)
+    program = entry("bin/sleep", BUSYBOX.read_bytes(), mode=0o755)
     base = layer_tar(folder("bin"), program, *(entry(f"base-{n}", chance.randbytes(10**6)) for n in range(megabytes)))
     tops = [layer_tar(entry("top", chance.randbytes(int(TOP_SHARE * megabytes * 1e6)))) for _ in range(IMAGES)]
     names, blob_sizes, archive = [], set[tuple[int, int]](), lab.directory / "image.tar"

@@ -1,12 +1,16 @@
-"""Packages installed for pyswarm start no services, now or after a boot, and those of earlier releases are disabled."""
+"""Installing packages for pyswarm removes none of the user's, and starts no services, now or after a boot."""
 
-import hashlib
 import re
 import subprocess
+import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 from lib.installation.machine_copy import on_copy
+from lib.installation.stand_ins import DOCKER_CE, StandIn, build_script
+
+from pyswarm.deploy.lab.images import UNPACKED
 
 pytestmark = pytest.mark.kernel
 
@@ -105,40 +109,120 @@ def test_no_package_is_named_by_the_version_of_one_release():
     assert [name for name in names if re.search(r"-\d+$|\d\.\d", name)] == []
 
 
+def with_packages(
+    script: str, at: Path, *, installed: Sequence[StandIn], offered: Sequence[StandIn]
+) -> subprocess.CompletedProcess[str]:
+    """Run a script on a copy of this machine whose dpkg and apt know only these packages. None may get lost."""
+    whole = f"""
+        rm -rf /etc/apt/sources.list* /etc/apt/apt.conf.d/* /var/lib/apt/lists/* /var/lib/dpkg/triggers/* {UNPACKED}
+        rm -rf {POLICY} /run/systemd /run/dbus
+        : > /var/lib/dpkg/status
+        {build_script("/srv/installed", *installed)}
+        {build_script("/srv/offered", *offered)}
+        echo 'deb [trusted=yes] file:/srv/offered ./' > /etc/apt/sources.list
+        dpkg --install /srv/installed/*.deb > /dev/null
+        {script}
+        dpkg-query --show --showformat='${{Package}} ${{db:Status-Status}},'
+        """
+    done = on_copy(whole, at=at, shown=TREE)
+    assert done.returncode == 0, done.stdout + done.stderr
+    done.stdout, _, listing = done.stdout.rpartition("\n")
+    states = dict(entry.split() for entry in listing.split(",")[:-1])
+    assert set(states.values()) == {"installed"}, states
+    assert states.keys() >= {package.name for package in installed}
+    return done
+
+
+POLICY = "/usr/sbin/policy-rc.d"
+TOOL = StandIn("pyswarm-tool", programs=("/opt/tool",))
+
+
 @pytest.mark.long
-def test_the_service_of_a_package_that_is_installed_does_not_start_at_the_next_boot(tmp_path: Path):
-    repository, copy = tmp_path / "packages", tmp_path / "copy"
-    copy.mkdir()
-    make_package(repository, "pyswarm-listener")
-    done = on_copy(
-        f"""
-        rm -rf /etc/apt/sources.list* /var/lib/apt/lists/* /usr/sbin/policy-rc.d
-        echo 'deb [trusted=yes] file:{repository} ./' > /etc/apt/sources.list
-        echo 'APT::Sandbox::User "root";' > /etc/apt/apt.conf.d/99-test
-        {INSTALL} pyswarm-listener
-        systemctl is-enabled pyswarm-listener || true
-        test ! -e /usr/sbin/policy-rc.d
-        """,
-        at=copy,
-        shown=TREE,
+def test_docker_ce_a_saved_firewall_and_busybox_stay_and_serve_the_tests(tmp_path: Path):
+    users = (*DOCKER_CE, *map(StandIn, ("iptables", "iptables-persistent", "busybox", "postgresql-15")))
+    debians = (
+        *map(StandIn, ("docker.io", "runc", "postgresql")),
+        StandIn("docker-cli", programs=("/usr/bin/docker",)),
+        StandIn("docker-buildx", programs=("/usr/libexec/docker/cli-plugins/docker-buildx",)),
+        StandIn("ufw", ("Breaks: iptables-persistent",), ("/usr/sbin/ufw",)),
+        StandIn("busybox-static", ("Conflicts: busybox", "Replaces: busybox"), ("/usr/bin/busybox",)),
+        StandIn("podman", (f"Depends: runc, {TOOL.name}",)),
     )
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.split()[-1] == "disabled"
-    assert "systemctl enable --now pyswarm-listener" in done.stderr
+    install = f"{INSTALL} {' '.join(package.name for package in debians)}"
+    script = f"""
+        {install}
+        rm -r /srv/offered
+        {install}
+        {UNPACKED}/ufw/usr/sbin/ufw
+        $({sys.executable} -c 'from pyswarm.deploy.lab.images import BUSYBOX; print(BUSYBOX)')
+        {INSTALL} --list docker.io runc busybox-static | xargs
+        """
+    done = with_packages(script, tmp_path, installed=users, offered=(*debians, TOOL))
+    assert done.stdout.splitlines() == [
+        "To install, with their services turned off (2): podman pyswarm-tool",
+        f"To unpack in {UNPACKED}, without installing: ufw busybox-static",
+        "ufw",
+        "busybox-static",
+        "docker-ce containerd.io busybox busybox-static",
+    ]
 
 
-def make_package(folder: Path, name: str) -> None:
-    """Make a repository with one package, whose service is to start at each boot, as Debian's packages have it."""
-    tree = folder / name
-    unit, control = tree / f"lib/systemd/system/{name}.service", tree / "DEBIAN"
-    unit.parent.mkdir(parents=True)
-    control.mkdir()
-    unit.write_text("[Service]\nExecStart=/bin/true\n[Install]\nWantedBy=multi-user.target\n")
-    about = f"Package: {name}\nVersion: 1\nArchitecture: all\nMaintainer: tests <tests@localhost>\nDescription: x\n"
-    (control / "control").write_text(about)
-    (control / "postinst").write_text(f"#!/bin/sh\ndeb-systemd-helper enable {name}.service >/dev/null\n")
-    (control / "postinst").chmod(0o755)
-    file = folder / f"{name}.deb"
-    subprocess.run(["dpkg-deb", "--build", "--root-owner-group", tree, file], check=True, capture_output=True)
-    digest = hashlib.sha256(file.read_bytes()).hexdigest()
-    (folder / "Packages").write_text(f"{about}Filename: ./{file.name}\nSize: {file.stat().st_size}\nSHA256: {digest}\n")
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("rival", "message"),
+    [
+        pytest.param(StandIn("rival", ("Conflicts: mine",)), "rival would remove mine", id="declared"),
+        pytest.param(
+            StandIn("rival", programs=("/usr/bin/mine",)), "rival would overwrite bin/mine of mine", id="same file"
+        ),
+    ],
+)
+def test_a_conflict_is_refused_by_name_before_anything_is_installed(rival: StandIn, message: str, tmp_path: Path):
+    script = f"{INSTALL} {TOOL.name} rival || echo status $?; test ! -e /opt/tool"
+    mine = StandIn("mine", programs=("/usr/bin/mine",))
+    done = with_packages(script, tmp_path, installed=[mine], offered=[TOOL, rival])
+    assert done.stdout.endswith("status 1")
+    assert message in done.stderr
+    assert TOOL.name not in done.stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("name", "is_used"), [("valkey-redis-compat", True), ("another-redis", False)])
+def test_the_tutorials_redis_does_not_replace_the_users(name: str, is_used: bool, tmp_path: Path):
+    users = StandIn(name, ("Conflicts: redis-server",))
+    script = f"{INSTALL} --tutorial {TOOL.name}; /opt/tool"
+    done = with_packages(script, tmp_path, installed=[users], offered=[TOOL, StandIn("redis-server")])
+    assert ("Continuing without redis-server" in done.stderr) != is_used
+
+
+@pytest.mark.long
+def test_only_the_services_of_new_packages_are_turned_off_and_none_may_restart(tmp_path: Path):
+    offered = (
+        StandIn("listener", ("Depends: mine (>= 2)",), service="pyswarm-listener"),
+        StandIn("mine", service="pyswarm-mine", version="2"),
+    )
+    script = f"""
+        printf '#!/bin/sh\\necho restored' > {POLICY}; chmod +x {POLICY}
+        echo 'DPkg::Post-Invoke {{"{POLICY}; echo $? $NEEDRESTART_SUSPEND > /srv/policy";}};' > /etc/apt/apt.conf
+        SUDO_USER=ann {INSTALL} listener
+        systemctl is-enabled pyswarm-listener pyswarm-mine
+        cat /srv/policy; {POLICY}
+        """
+    done = with_packages(script, tmp_path, installed=[StandIn("mine")], offered=offered)
+    upgrades, *states = done.stdout.splitlines()[1:]
+    assert upgrades == "To upgrade, because those need it: mine"
+    assert states == ["disabled", "enabled", "101 1", "restored"]
+    assert "sudo systemctl enable --now pyswarm-listener" in done.stderr
+
+
+@pytest.mark.long
+def test_the_command_that_an_ordinary_user_is_advised_works_from_any_folder(tmp_path: Path):
+    script = f"""
+        install -D -t '/srv/a clone' {INSTALL.parent}/*.sh; cd '/srv/a clone'
+        advice=$(setpriv --reuid=nobody ./{INSTALL.name} {TOOL.name} 2>&1 | sed -n 's/^  sudo //p')
+        cd /; eval "$advice"
+        test ! -e {POLICY}
+        /opt/tool
+        """
+    done = with_packages(script, tmp_path, installed=[StandIn("mine")], offered=[TOOL])
+    assert done.stdout.splitlines()[-1] == TOOL.name

@@ -7,13 +7,14 @@ from pathlib import Path
 from lib.cluster import Cluster, by_host
 from lib.images.oci_images import entry, folder, layer_tar, make_image, oci_layout
 
+from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.deploy.lab.topology import REGISTRY
 
 NAME = f"{REGISTRY}/nowhere:1"
 
 
 def test_an_image_of_one_node_runs_on_all_and_survives_its_loss(cluster: Cluster, tmp_path: Path):
-    base = layer_tar(folder("bin"), entry("bin/sleep", Path("/bin/busybox").read_bytes(), mode=0o755))
+    base = layer_tar(folder("bin"), entry("bin/sleep", BUSYBOX.read_bytes(), mode=0o755))
     image = make_image(
         base, layer_tar(entry("made", str(time.time()).encode())), config={"Cmd": ["/bin/sleep", "9999"]}
     )

@@ -13,6 +13,7 @@ from lib.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, boot_dockerd, boot_o
 from lib.network.firewall_probes import answers_ping, is_closed, is_open, open_protocols, run_in
 from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.deploy.lab.images import UNPACKED
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.switch import BRIDGE as SWITCH_BRIDGE
@@ -24,6 +25,18 @@ pytestmark = pytest.mark.kernel
 
 NODE6, NEIGHBOUR6 = "fd77::2", "fd77::1"
 OVERLAY_SUBNET, OVERLAY_GATEWAY = "10.5.0.0/24", "10.5.0.1"
+
+SET_UP_UFW = f"""
+cp -a {UNPACKED}/ufw /run/ufw
+cd /run/ufw
+[ -e lib ] || ln -s usr/lib lib
+cp usr/share/ufw/ufw.conf usr/share/ufw/iptables/*.rules etc/ufw
+"""
+"""ufw is unpacked but not installed. This does in a copy what its installation would."""
+UFW = (
+    *("env", "PYTHONPATH=/run/ufw/usr/lib/python3/dist-packages"),
+    *("/run/ufw/usr/sbin/ufw", "--rootdir=/run/ufw", "--datadir=/run/ufw"),
+)
 
 
 class Site:
@@ -110,12 +123,13 @@ def lab() -> Iterator[Lab]:
 
 def test_beside_ufw(lab: Lab):
     site = Site(lab, boot_ours(lab, "m1", with_tls=False))
-    site.use_private_copies("/etc/ufw", "/etc/default")
+    site.host.run("sh", "-ec", SET_UP_UFW)
     site.deploy()
-    site.assert_unaffected_by("ufw", "--force", "enable")
-    site.assert_unaffected_by("ufw", "route", "allow", "in", "on", "eth0")
-    site.assert_unaffected_by("ufw", "reload")
-    site.assert_unaffected_by("ufw", "disable")
+    site.assert_unaffected_by(*UFW, "--force", "enable")
+    assert "-P FORWARD DROP" in site.host.run("iptables", "-S", "FORWARD").stdout
+    site.assert_unaffected_by(*UFW, "route", "allow", "in", "on", "eth0")
+    site.assert_unaffected_by(*UFW, "reload")
+    site.assert_unaffected_by(*UFW, "disable")
     site.assert_unaffected_by("nft", "flush", "ruleset")
 
 

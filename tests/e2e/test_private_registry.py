@@ -11,6 +11,7 @@ from lib.images.registry import docker_registry
 from lib.images.token_registry import HOST, TokenRegistry, token_registry
 
 from pyswarm.common.values.logins import password_login
+from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.proto.paths import NodePaths
 
 SERVICES = ("ours", "theirs", "shared")
@@ -19,7 +20,7 @@ FLAGS = ("-d", "--stop-grace-period", "0s", "--restart-delay", "1s", "--constrai
 
 @pytest.fixture
 def registry(cluster: Cluster, tmp_path: Path) -> Iterator[TokenRegistry]:
-    base = layer_tar(folder("bin"), entry("bin/sleep", Path("/bin/busybox").read_bytes(), mode=0o755))
+    base = layer_tar(folder("bin"), entry("bin/sleep", BUSYBOX.read_bytes(), mode=0o755))
     with docker_registry() as filled:
         for name in SERVICES:
             for tag in "12":

@@ -17,6 +17,8 @@ from lib.vm.pair import CabledMachine, one_machine, two_machines
 from lib.vm.storage_machine import StorageMachine
 from lib.vm_node import ARCHIVE, ROOTFS, TOOL, TREE
 
+from pyswarm.deploy.lab.images import BUSYBOX
+
 _COMMANDS = ("sh", "sleep", "cat", "echo", "id", "true", "mkdir", "chmod", "yes", "head", "httpd")
 _MODULES = ("overlay", "bridge", "veth", "vxlan", "nft_chain_nat", "nft_masq", "nft_ct", "nft_compat")
 _OF_THIS_MACHINE = sorted({TREE, Path(sys.base_prefix).resolve()} - {Path("/usr")})
@@ -27,7 +29,7 @@ _OF_THIS_MACHINE = sorted({TREE, Path(sys.base_prefix).resolve()} - {Path("/usr"
 def given() -> Iterator[Path]:
     """A folder with the image `TOOL`, and its files."""
     with tempfile.TemporaryDirectory(prefix="pyswarm-vm-") as folder:
-        busybox = entry("bin/busybox", Path("/bin/busybox").read_bytes(), mode=0o755)
+        busybox = entry("bin/busybox", BUSYBOX.read_bytes(), mode=0o755)
         files = layer_tar(busybox, *(symlink(f"bin/{name}", "busybox") for name in _COMMANDS))
         Path(folder, "tool.tar").write_bytes(oci_layout((TOOL, make_image(files, config={"Env": ["PATH=/bin"]}))))
         Path(folder, "files.tar").write_bytes(files)

@@ -12,6 +12,7 @@ from lib.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.agent_runtime.kernel.mounts import mount, unmount
 from pyswarm.agent_runtime.kernel.numbers import MS_SHARED
+from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
@@ -166,7 +167,7 @@ async def test_an_image_cannot_put_proc_behind_a_link(tmp_path: Path) -> None:
     (tmp_path / "layer/bin").mkdir(parents=True)
     (tmp_path / "layer/elsewhere").mkdir()
     (tmp_path / "layer/proc").symlink_to("/elsewhere")
-    shutil.copy("/bin/busybox", tmp_path / "layer/bin/true")
+    shutil.copy(BUSYBOX, tmp_path / "layer/bin/true")
     async with runtime_host(tmp_path / "layer") as other:
         with pytest.raises(FailedPrecondition, match="/proc"):
             await other.start("link", "/bin/true")

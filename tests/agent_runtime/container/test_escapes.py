@@ -18,6 +18,7 @@ from lib.leaks import mount_table
 from lib.runtime_host import RuntimeHost, runtime_host
 from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
@@ -267,7 +268,7 @@ async def test_device_nodes_in_a_volume_cannot_be_opened(host: RuntimeHost, disk
 
 async def test_a_set_user_id_program_of_a_volume_gives_no_rights(host: RuntimeHost, tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
-    shutil.copy("/bin/busybox", tmp_path / "busybox")
+    shutil.copy(BUSYBOX, tmp_path / "busybox")
     (tmp_path / "busybox").chmod(0o4755)
     # The machine's pytest directories are closed to others; inside, only the mount counts.
     for applet in ("id -u", "cat /proc/self/status"):

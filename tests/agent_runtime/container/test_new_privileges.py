@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from lib.runtime_host import RuntimeHost
 
+from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.proto.v1 import types_pb2 as types
 
 pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
@@ -17,7 +18,7 @@ _NO_PASSWORD = "root::0:0:root:/root:/bin/sh\nweb:x:1000:1000:web:/home/web:/bin
 def mounts(tmp_path: Path) -> list[types.Mount]:
     """Busybox as a set-user-id program, whose `su` is sudo's relative, and a root without a password."""
     tmp_path.chmod(0o755)
-    shutil.copy("/bin/busybox", tmp_path / "busybox")
+    shutil.copy(BUSYBOX, tmp_path / "busybox")
     (tmp_path / "busybox").chmod(0o4755)
     (tmp_path / "passwd").write_text(_NO_PASSWORD)
     binds = ((tmp_path, "/v"), (tmp_path / "passwd", "/etc/passwd"))

@@ -13,6 +13,7 @@ from lib.images.oci_images import entry, folder, layer_tar, make_image, oci_layo
 from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import KeyPair, make_ca
 
+from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.topology import GATEWAY, REGISTRY
 from pyswarm.proto.paths import NodePaths
@@ -62,7 +63,7 @@ def docker(lab: Lab, *arguments: str, check: bool = True) -> str:
 
 def run_an_image_that_only_m1_has(machines: Cluster, name: str, directory: Path) -> None:
     """m2 can get it only from m1, with a ticket."""
-    layer = layer_tar(folder("bin"), entry("bin/sleep", Path("/bin/busybox").read_bytes(), mode=0o755))
+    layer = layer_tar(folder("bin"), entry("bin/sleep", BUSYBOX.read_bytes(), mode=0o755))
     image = make_image(layer, layer_tar(entry("name", name.encode())), config={"Cmd": ["/bin/sleep", "9999"]})
     reference, archive = f"{REGISTRY}/{name}:1", directory / "image.tar"
     archive.write_bytes(oci_layout((reference, image)))

@@ -4,6 +4,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
+from pyswarm.deploy.lab.images import BUSYBOX
+
 PASSWD = "root:x:0:0:root:/root:/bin/sh\nweb:x:1000:1000:web:/home/web:/bin/sh\n"
 GROUP = "root:x:0:\nweb:x:1000:\nlogs:x:2000:web\n"
 
@@ -12,8 +14,8 @@ def make_rootfs(folder: Path) -> Path:
     """Fill `folder` with busybox and its commands, a user `web` and a few directories; return it."""
     for name in ("bin", "etc", "tmp", "root", "proc", "sys", "dev", "home/web"):
         (folder / name).mkdir(parents=True, exist_ok=True)
-    shutil.copy2("/bin/busybox", folder / "bin/busybox")
-    names = subprocess.run(["/bin/busybox", "--list"], capture_output=True, text=True, check=True).stdout.split()
+    shutil.copy2(BUSYBOX, folder / "bin/busybox")
+    names = subprocess.run([BUSYBOX, "--list"], capture_output=True, text=True, check=True).stdout.split()
     for name in names:
         target = folder / "bin" / name
         if not target.exists():

@@ -53,7 +53,7 @@ USER_ID = 999
 def debian_image(recipe: ImageRecipe) -> Image:
     """Return the image; each recipe is built once in a process. Raises LookupError for an undeclared package."""
     if missing := set(recipe.packages) - installed_with(declared_packages()):
-        raise LookupError(f"add {', '.join(sorted(missing))} to `tests` in deploy/install-prerequisites.sh, and run it")
+        raise LookupError(f"{', '.join(sorted(missing))}: not installed, or not in deploy/install-prerequisites.sh")
     listed = _output("dpkg-query", "--listfiles", *recipe.packages).splitlines() if recipe.packages else []
     excluded = (*_DOCUMENTATION, *recipe.exclude)
     paths = {path for path in listed if os.path.isfile(path) and not any(fnmatch(path, each) for each in excluded)}
