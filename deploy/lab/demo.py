@@ -71,6 +71,15 @@ def fetch(lab: Lab, address: str, *, port: int = PORT, path: str = "/", timeout_
     return result.stdout
 
 
+def is_replaced(lab: Lab) -> bool:
+    """Whether the user has deployed something else under the example's name, which `show` would overwrite."""
+    services = records(lab.manager_command("service", "ls", "--format", "json"))
+    return any(
+        service["Name"].startswith(f"{STACK}_") and not service["Image"].startswith(f"{REGISTRY}/web:")
+        for service in services
+    )
+
+
 def show(lab: Lab, report: Report, *, port: int) -> None:
     """Deploy the example and print its page and status."""
     report(f"registry: pushing {REGISTRY}/web:1")

@@ -28,7 +28,7 @@ from pyswarm.deploy.lab.machine import CommandFailed, LabHost
 from pyswarm.deploy.lab.process import ProcessHandle
 from pyswarm.deploy.lab.registry import start_registry
 from pyswarm.deploy.lab.switch import Switch
-from pyswarm.deploy.lab.topology import ADDRESS_POOL, HostPlan, LabPlan
+from pyswarm.deploy.lab.topology import HostPlan, LabPlan
 from pyswarm.deploy.lab.uplink.record import UplinkFiles
 
 API_PORT = 2377
@@ -172,7 +172,7 @@ class Lab:
                 for host in stopped:
                     host.init = _handle_from_json(stored.get(host.name))
 
-    def form_cluster(self, report: Report = lambda _: None) -> None:
+    def form_cluster(self, report: Report = lambda _: None, *, address_pool: str = "") -> None:
         """Boot every host; initialise the cluster on the first and join the others. Safe to repeat."""
         for host in self.hosts.values():
             if not host.is_running:
@@ -181,7 +181,7 @@ class Lab:
         self.wait_for_supervisors()
         if self._cluster_id(first) is None:
             init = ["pyswarm", "init", "--advertise-addr", first.address]
-            init += ["--default-addr-pool", ADDRESS_POOL] if self.uplink_files.load() else []
+            init += ["--default-addr-pool", address_pool] if address_pool else []
             report(f"{first.name}: {' '.join(init)}")
             first.run(*init)
         # After a power cut, the manager is ready some seconds later than pyswarmd.

@@ -16,6 +16,7 @@ from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.preflight import check_machine
+from pyswarm.deploy.lab.topology import ADDRESS_POOL
 from pyswarm.deploy.lab.uplink import control
 from pyswarm.deploy.lab.uplink.owner import callers_environment
 from pyswarm.deploy.lab.uplink.record import UplinkRecord
@@ -38,21 +39,22 @@ def bring_up(name: str, *, managers: int | None, workers: int | None, bare: bool
         control.seal(lab, _warn)
     lab.start_network()
     control.start(lab)
-    lab.form_cluster(click.echo)
+    lab.form_cluster(click.echo, address_pool=ADDRESS_POOL)
     demo.prepare_routes(lab, click.echo)
     record = lab.uplink_files.load()
-    if not bare:
+    has_example = not (bare or demo.is_replaced(lab))
+    if has_example:
         demo.show(lab, click.echo, port=demo.PORT if record is None else demo.PORT_WITH_UPLINK)
     command = sudo_command("lab").removeprefix("" if "SUDO_UID" in os.environ else "sudo ")
     click.echo(f"\nlab {name} is up ({time.monotonic() - started:.0f} s). Next steps:")
-    click.echo(demo.next_steps(lab, command, has_example=not bare))
+    click.echo(demo.next_steps(lab, command, has_example=has_example))
     if record is None:
         click.echo(f"\nOpen the dashboard:\n  {command} dashboard{demo.name_option(lab)}")
         click.echo("\nThe lab is sealed: it reaches no outside registry, and this machine reaches none of its ports.")
         click.echo(f"To connect it:\n  {command} up{demo.name_option(lab)} --uplink")
     else:
         _offer_context(lab, record)
-        _report_uplink(lab, has_example=not bare)
+        _report_uplink(lab, has_example=has_example)
 
 
 def take_down(lab: Lab) -> None:

@@ -120,6 +120,7 @@ class LabHost:
     def _write_disk(self) -> None:
         for directory in ("etc/pyswarm", "var/lib/pyswarm", "var/log/pyswarm", "run/pyswarm"):
             (self.state / directory).mkdir(parents=True, exist_ok=True)
+        (self.state / "var/lib/pyswarm").chmod(0o700)  # as on a real node
         self.write_hosts_file()
         config = config_toml(self.lab, self.plan) + (REBOOT_CONFIG if self.can_reboot else "")
         if uplink := self.uplink_files.load():

@@ -8,7 +8,7 @@ GATEWAY = "10.77.0.1"
 LAB_RANGE = "10.72.0.0/13"
 """Holds the addresses of the hosts, of the uplink and of `ADDRESS_POOL`. No packet for it leaves the lab."""
 ADDRESS_POOL = "10.72.0.0/14"
-"""For the networks of a lab with an uplink. The default pool would hide the LANs and VPCs that begin with 10.0."""
+"""For the cluster's networks. Behind an uplink, the default pool would hide the LANs and VPCs that begin with 10.0."""
 REGISTRY_PORT = 5000
 REGISTRY = f"registry:{REGISTRY_PORT}"
 """The registry's address as every host of a lab uses it; each host's /etc/hosts resolves the name."""
