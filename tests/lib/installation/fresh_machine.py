@@ -77,6 +77,8 @@ class FreshMachine(BareMachine):
         super().__init__(init, cgroup)
         self.root = root
         """Its disk, as this machine sees it."""
+        self.outbound_network = ExitStack()
+        """Closing it removes the machine's only link."""
 
     def run(self, *command: str, seconds: float = 300.0) -> CommandResult:
         done = subprocess.run(
@@ -146,10 +148,10 @@ def booted(system: System, root: Path) -> Iterator[FreshMachine]:
         stack.callback(thaw_cgroup_tree, cgroup)
         stack.callback(os.kill, init, signal.SIGKILL)
         _delegate_controllers(cgroup, outer.pid, init)
-        stack.enter_context(_outbound_network(init))
+        machine = FreshMachine(init, cgroup, root)
+        stack.enter_context(machine.outbound_network).enter_context(_outbound_network(init))
         outer.stdin.write(b"\n")
         outer.stdin.flush()
-        machine = FreshMachine(init, cgroup, root)
         if system.has_systemd:
             _wait_for_systemd(machine)
         yield machine
