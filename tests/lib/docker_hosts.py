@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
+from lib.docker_programs import DOCKERD
 from lib.own_node import busybox_image
 
 from pyswarm.deploy.lab import images
@@ -93,7 +94,7 @@ def start_dockerd(lab: Lab, host: LabHost, *, live_restore: bool = False) -> Non
     file = inside(host, WORK / "daemon.json")
     file.write_text(json.dumps(json.loads(file.read_text()) | {"live-restore": live_restore}))
     log = host.state / "var/log/dockerd.log"
-    host.run("sh", "-c", 'setsid /usr/sbin/dockerd --config-file "$0" >>"$1" 2>&1 &', f"{WORK}/daemon.json", str(log))
+    host.run("sh", "-c", f'setsid {DOCKERD} --config-file "$0" >>"$1" 2>&1 &', f"{WORK}/daemon.json", str(log))
     try:
         _until_it_answers(lab, host)
     except TimeoutError as error:

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from lib.docker_programs import ISOLATED_DOCKERD
 from lib.runtime import oci_peers
 
 from pyswarm.deploy.lab.process import only_child
@@ -50,7 +51,7 @@ class DockerSwarm:
             "unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--net", "--uts",
             "--mount", "--propagation", "private",
             "sh", "-c", _SETUP, "sh",
-            "/usr/sbin/dockerd", "--host", address, "--data-root", str(folder / "data"),
+            *ISOLATED_DOCKERD, "--host", address, "--data-root", str(folder / "data"),
             "--exec-root", str(folder / "exec"), "--pidfile", str(folder / "dockerd.pid"),
             f"--iptables={str(has_rules).lower()}", "--ip6tables=false", "--cgroup-parent", f"/{cgroup_parent}",
         ]  # fmt: skip

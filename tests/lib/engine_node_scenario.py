@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from lib.cluster import Cluster, Replica, daemon_pid
 from lib.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, WORK, boot_dockerd, lab_with_image
+from lib.docker_programs import DOCKERD
 from lib.images.debian_image import debian_image, push_to_lab
 from lib.postgres import DATA, PORT, POSTGRES, RowWriter
 
@@ -278,7 +279,7 @@ class Scenario:
 
     def start_dockerd(self) -> None:
         log = self.host.state / "var/log/dockerd.log"
-        self.host.run("sh", "-c", f'setsid /usr/sbin/dockerd --config-file {WORK}/daemon.json >>"{log}" 2>&1 &')
+        self.host.run("sh", "-c", f'setsid {DOCKERD} --config-file {WORK}/daemon.json >>"{log}" 2>&1 &')
         self.until(lambda: "running" in self._started_at("foreign"), "dockerd to respond")
         self.until(lambda: bool(self.fetch(self.host, 90)), "dockerd to restart the foreign container")
         self._foreign_started_at = self._started_at("foreign")

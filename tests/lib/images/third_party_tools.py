@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from lib.docker_programs import ISOLATED_DOCKERD
 from lib.own_node import StandaloneNode, own_node
 from lib.runtime import oci_peers
 
@@ -110,7 +111,7 @@ def _dockerd(node: StandaloneNode, folder: Path) -> Iterator[Tool]:
     folder.mkdir()
     address, parent = f"unix://{folder}/docker.sock", f"pyswarm-test-images-{os.getpid()}"
     command = _apart(
-        node, "/usr/sbin/dockerd", "--host", address, "--data-root", f"{folder}/data", "--iptables=false",
+        node, *ISOLATED_DOCKERD, "--host", address, "--data-root", f"{folder}/data", "--iptables=false",
         "--ip6tables=false", "--ip-forward=false", "--bridge=none", "--cgroup-parent", f"/{parent}",
     )  # fmt: skip
     with (folder / "log").open("wb") as log:

@@ -18,6 +18,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
+from lib.docker_programs import ISOLATED_DOCKERD
 from lib.private_mounts import private_mounts
 from lib.runtime.oci_bundle import CPUS, MEMORY_BYTES, PIDS, oci_config
 from lib.timeouts import TIMEOUT_SECONDS
@@ -26,6 +27,7 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import syscalls
 from pyswarm.agent_runtime.kernel.cgroups import layout as cgroup_layout
 from pyswarm.common.procfs import read_mountinfo
+from pyswarm.deploy.lab.cgroups import cgroup_paths, hierarchies
 
 TRUE = ("/bin/true",)
 SLEEP = ("/bin/sleep", "3600")
@@ -152,8 +154,8 @@ class Podman:
 
     def close(self) -> None:
         # Each container's monitor ends some time after the command that removed the container.
-        for processes in Path("/sys/fs/cgroup").glob(f"*/{self._parent}/conmon/cgroup.procs"):
-            _await_ends_of_members(processes)
+        for cgroup in cgroup_paths(f"{self._parent}/conmon"):
+            _await_ends_of_members(cgroup / "cgroup.procs")
         _unmount_below(self._folder)
         shutil.rmtree(self._folder)
 
@@ -170,7 +172,8 @@ class Docker:
         address = f"unix://{self._folder}/docker.sock"
         self._command = ["/usr/bin/docker", "--host", address]
         command = [
-            "/usr/sbin/dockerd", "--host", address, "--data-root", str(self._folder / "data"),
+            "unshare", "--net", "--mount", "--propagation=slave",
+            *ISOLATED_DOCKERD, "--host", address, "--data-root", str(self._folder / "data"),
             "--exec-root", str(self._folder / "exec"), "--pidfile", str(self._folder / "dockerd.pid"),
             "--iptables=false", "--ip6tables=false", "--bridge=none", "--cgroup-parent", f"/{cgroup_parent}",
             *([f"--add-runtime=ours={runtime}", "--default-runtime=ours"] if runtime else []),
@@ -242,7 +245,7 @@ def _await_ends_of_members(processes: Path) -> None:
 
 def remove_cgroups(cgroup_parent: str) -> None:
     """Remove the parent and what the peers made below it, in every hierarchy."""
-    for top in Path("/sys/fs/cgroup").iterdir():
+    for top in hierarchies():
         folders = [path for path in (top / cgroup_parent).rglob("*") if path.is_dir()]
         for folder in [*sorted(folders, reverse=True), top / cgroup_parent]:
             if folder.exists():
