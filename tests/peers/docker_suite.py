@@ -4,7 +4,7 @@
     python tests/peers/docker_suite.py memory    # only the single-command containers that contain this word
 
 Compares standard output and the exit code; error messages are specific to each runtime. Exits with 1 when anything
-differs. Needs root and cgroup v1, and installs Debian's docker.io.
+differs. Needs root and Docker.
 """
 
 import argparse
@@ -27,7 +27,24 @@ from lib.runtime.oci_command import PROGRAM
 from lib.timeouts import TIMEOUT_SECONDS
 from peers.source_package import PEERS
 
+from pyswarm.agent_runtime.kernel.cgroups import layout
+
 _CGROUP_PARENT = f"pyswarm-docker-{os.getpid()}"
+
+CGROUP_READERS = {
+    "memory": (
+        "cd memory; cat memory.limit_in_bytes memory.memsw.limit_in_bytes memory.soft_limit_in_bytes",
+        "cat memory.max memory.swap.max memory.low",
+    ),
+    "oom": ("cd memory; cat memory.swappiness; head -n 1 memory.oom_control", "cat memory.oom.group"),
+    # Not cpu.weight: we convert shares by a newer formula than Debian's runc.
+    "cpu": ("cd cpu; cat cpu.cfs_quota_us cpu.cfs_period_us cpu.shares", "cat cpu.max"),
+    "cpuset": ("nproc; cat cpuset/cpuset.cpus", "nproc; cat cpuset.cpus"),
+    "pids": ("cat pids/pids.max", "cat pids.max"),
+    "io": ("cd blkio; cat blkio.throttle.read_bps_device blkio.throttle.write_iops_device", "cat io.max"),
+    "devices": ("grep -v 10:200 devices/devices.list | sort", "mknod /dev/x c 7 99; head -c 0 /dev/x 2>&1"),
+}
+"""What `{memory}` and the like stand for below: a script to run in /sys/fs/cgroup, for cgroup v1 and for v2."""
 
 ONE_SHOT = r"""
 echo hello
@@ -63,19 +80,16 @@ sh -c 'ls -l /dev /dev/ | tr -s " " | cut -d" " -f1-5,9-'
 sh -c 'ls -l /proc/self/fd | wc -l; umask; ulimit -a'
 sh -c 'cat /proc/self/cgroup | wc -l; cat /proc/self/oom_score_adj /proc/self/coredump_filter'
 --ulimit nofile=100:200 --ulimit core=0 {image} sh -c 'ulimit -n; ulimit -Hn; ulimit -c'
---memory 32m --memory-swap 64m --memory-reservation 16m {image} \
-  sh -c 'cd /sys/fs/cgroup/memory; cat memory.limit_in_bytes memory.memsw.limit_in_bytes memory.soft_limit_in_bytes'
+--memory 32m --memory-swap 64m --memory-reservation 16m {image} {memory}
 --memory 16m --memory-swap 16m {image} sh -c 'x=$(yes | head -c 50000000); echo survived'
---memory 16m --memory-swappiness 0 --oom-kill-disable {image} \
-  sh -c 'cd /sys/fs/cgroup/memory; cat memory.swappiness; head -n 1 memory.oom_control'
---cpus 0.5 --cpu-shares 512 {image} sh -c 'cd /sys/fs/cgroup/cpu; cat cpu.cfs_quota_us cpu.cfs_period_us cpu.shares'
---cpuset-cpus 0 --cpuset-mems 0 {image} sh -c 'nproc; cat /sys/fs/cgroup/cpuset/cpuset.cpus'
+--memory 16m --memory-swappiness 0 --oom-kill-disable {image} {oom}
+--cpus 0.5 --cpu-shares 512 {image} {cpu}
+--cpuset-cpus 0 --cpuset-mems 0 {image} {cpuset}
 --cpuset-cpus 99 {image} nproc
---pids-limit 50 {image} cat /sys/fs/cgroup/pids/pids.max
---device-read-bps /dev/zero:1mb --device-write-iops /dev/zero:10 {image} \
-  sh -c 'cd /sys/fs/cgroup/blkio; cat blkio.throttle.read_bps_device blkio.throttle.write_iops_device'
+--pids-limit 50 {image} {pids}
+--device-read-bps /dev/zero:1mb --device-write-iops /dev/zero:10 {image} {io}
 --device /dev/null:/dev/other:r {image} sh -c 'ls -l /dev/other | cut -c1; cat /dev/other; echo x > /dev/other'
---device-cgroup-rule 'c 7:* rwm' {image} sh -c 'grep -v 10:200 /sys/fs/cgroup/devices/devices.list | sort'
+--device-cgroup-rule 'c 7:* rwm' {image} {devices}
 --oom-score-adj 500 {image} cat /proc/self/oom_score_adj
 --sysctl net.ipv4.ip_forward=1 --sysctl kernel.shmmax=1000000 {image} \
   cat /proc/sys/net/ipv4/ip_forward /proc/sys/kernel/shmmax
@@ -86,8 +100,8 @@ sh -c 'cat /proc/self/cgroup | wc -l; cat /proc/self/oom_score_adj /proc/self/co
 --ipc none {image} sh -c 'grep -c /dev/shm /proc/mounts'
 --uts host {image} hostname
 --network host {image} sh -c 'ls /sys/class/net'
---cgroupns host {image} sh -c 'grep pids /proc/self/cgroup | grep -c docker'
---cgroupns private {image} sh -c 'grep pids /proc/self/cgroup'
+--cgroupns host {image} sh -c 'grep -m 1 -E ":pids:|^0::" /proc/self/cgroup | grep -c docker'
+--cgroupns private {image} sh -c 'grep -m 1 -E ":pids:|^0::" /proc/self/cgroup'
 --volume {shared}:/v {image} sh -c 'cat /v/word; ls -ld /v/word | cut -c1-10; echo more > /v/more; rm /v/more'
 --volume {shared}:/v:ro {image} sh -c 'cat /v/word; touch /v/x'
 --volume {shared}/word:/etc/passwd:ro {image} cat /etc/passwd
@@ -122,12 +136,14 @@ exec --interactive {name} cat
 exec --detach {name} touch /tmp/done
 exec {name} sh -c 'ls -l /proc/self/fd | wc -l; ulimit -n; cat /proc/self/cgroup | wc -l; cat /proc/self/oom_score_adj'
 update --memory 48m --memory-swap 96m {name}
-exec {name} sh -c 'cd /sys/fs/cgroup/memory; cat memory.limit_in_bytes memory.memsw.limit_in_bytes'
+exec {name} {memory}
 update --memory 1g --memory-swap -1 {name}
-exec {name} sh -c 'cd /sys/fs/cgroup/memory; cat memory.limit_in_bytes memory.memsw.limit_in_bytes'
+exec {name} {memory}
 update --cpus 0.25 {name}
 update --cpu-shares 100 --cpuset-cpus 0 --pids-limit 20 {name}
-exec {name} sh -c 'cd /sys/fs/cgroup; cat cpu/cpu.cfs_quota_us cpu/cpu.shares cpuset/cpuset.cpus pids/pids.max'
+exec {name} {cpu}
+exec {name} {cpuset}
+exec {name} {pids}
 update --cpuset-cpus 99 {name}
 update --memory 1k {name}
 pause {name}
@@ -193,6 +209,9 @@ def main() -> int:
 
 
 def _lines(text: str) -> list[str]:
+    has_v1 = bool(layout.detect().v1)
+    for name, (v1, v2) in CGROUP_READERS.items():
+        text = text.replace(f"{{{name}}}", f"sh -c 'cd /sys/fs/cgroup; {v1 if has_v1 else v2}'")
     return text.replace("\\\n ", "").strip().splitlines()
 
 

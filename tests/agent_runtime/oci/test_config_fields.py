@@ -17,6 +17,8 @@ import pytest
 from lib.runtime.oci_command import Config, OciCommand
 from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.agent_runtime.kernel.cgroups import layout
+
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
@@ -315,13 +317,16 @@ def test_resources_are_written_to_the_cgroup(oci: OciCommand) -> None:
             "cpu": {"shares": 512, "quota": 50_000, "period": 100_000, "cpus": "0"}, "pids": {"limit": 33},
         }  # fmt: skip
 
-    script = (
-        "cd /sys/fs/cgroup; cat memory/memory.limit_in_bytes cpu/cpu.shares cpu/cpu.cfs_quota_us cpuset/cpuset.cpus"
-        " pids/pids.max; touch pids/x 2>/dev/null || echo read-only; cat memory/memory.soft_limit_in_bytes"
-    )
+    if layout.detect().v1:
+        files = "memory/memory.limit_in_bytes cpu/cpu.shares cpu/cpu.cfs_quota_us cpuset/cpuset.cpus"
+        cpu, pids, soft_limit = ["512", "50000"], "pids/pids.max", "memory/memory.soft_limit_in_bytes"
+    else:
+        files = "memory.max cpu.weight cpu.max cpuset.cpus"
+        cpu, pids, soft_limit = ["59", "50000", "100000"], "pids.max", "memory.low"
+    script = f"cd /sys/fs/cgroup; cat {files} {pids}; (echo 34 > {pids}) || echo read-only; cat {soft_limit}"
     done = oci.run("a", "/bin/sh", "-ec", script, edit=edit)
     *found, reservation = done.stdout.split()
-    assert found == [str(64 << 20), "512", "50000", "0", "33", "read-only"]
+    assert found == [str(64 << 20), *cpu, "0", "33", "read-only"]
     # Linux 7.3 accepts a reservation for cgroup v1 and ignores it; the runtime then prints a warning.
     is_ignored = "linux.resources.memory.reservation has no effect" in done.stderr
     assert reservation == (_NO_LIMIT if is_ignored else str(32 << 20))

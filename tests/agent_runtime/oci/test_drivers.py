@@ -9,6 +9,8 @@ import pytest
 from lib.runtime import oci_peers
 from lib.runtime.oci_command import PROGRAM
 
+from pyswarm.deploy.lab.cgroups import cgroup_paths
+
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(300), pytest.mark.long]
 Driver = oci_peers.Docker | oci_peers.Podman
 _PARENT = f"pyswarm-drivers-{os.getpid()}"
@@ -26,7 +28,7 @@ def driver(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
             running.close()
             oci_peers.remove_cgroups(_PARENT)
     # podman names its cgroups by relative paths.
-    assert list(Path("/sys/fs/cgroup").glob(f"*/pyswarm-oci/{_PARENT}")) == []
+    assert cgroup_paths(f"pyswarm-oci/{_PARENT}") == []
 
 
 def run(driver: Driver, *words: str) -> "subprocess.CompletedProcess[str]":

@@ -15,6 +15,8 @@ import pytest
 from lib.runtime.oci_command import PROGRAM, Config, OciCommand
 from lib.timeouts import TIMEOUT_SECONDS
 
+from pyswarm.deploy.lab.cgroups import cgroup_paths
+
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
@@ -187,7 +189,7 @@ def hanging_creator(oci: OciCommand, tmp_path: Path) -> Iterator["subprocess.Pop
 
 
 def _is_left(oci: OciCommand) -> bool:
-    cgroups = list(Path("/sys/fs/cgroup").glob(f"*/pyswarm-oci-test-{os.getpid()}/a"))
+    cgroups = cgroup_paths(f"pyswarm-oci-test-{os.getpid()}/a")
     assert bool(cgroups) == (oci.root / "a").exists()
     return bool(cgroups)
 

@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from pyswarm.deploy.lab.cgroups import cgroup_paths
+
 PROGRAM = Path(sys.executable).with_name("pyswarm-oci")
 _SECONDS = 60.0
 Config = dict[str, Any]
@@ -105,6 +107,5 @@ def oci_command(folder: Path, layer: Path, *, prefix: Sequence[str] = ()) -> Ite
 
 def remove_cgroups(parent: str) -> None:
     """Remove an empty parent in every hierarchy; raises OSError when a container has left something."""
-    for top in Path("/sys/fs/cgroup").iterdir():
-        if (top / parent).is_dir():
-            (top / parent).rmdir()
+    for cgroup in cgroup_paths(parent):
+        cgroup.rmdir()

@@ -88,7 +88,7 @@ def freeze(request: pytest.FixtureRequest) -> Iterator[Callable[[int], None]]:
     root = Path("/sys/fs/cgroup")
     mount = root if request.param == "unified" and (root / "cgroup.controllers").exists() else root / request.param
     if not (mount / "cgroup.procs").exists():
-        pytest.skip(f"this kernel has no {request.param} hierarchy")
+        pytest.skip(f"the kernel lacks a {request.param} hierarchy")
     cgroup = mount / f"pyswarm-test-frozen-{os.getpid()}"
     cgroup.mkdir()
     file, value = ("freezer.state", "FROZEN") if request.param == "freezer" else ("cgroup.freeze", "1")
