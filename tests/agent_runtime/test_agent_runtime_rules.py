@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from lib.source import ROOT
 
 FORKS = {"os.fork", "os.forkpty", "pty.fork", "os.system", "os.popen"}
@@ -15,6 +16,7 @@ def sources() -> list[Path]:
     return sorted((ROOT / "agent_runtime").rglob("*.py"))
 
 
+@pytest.mark.long
 def test_the_daemon_never_forks() -> None:
     # gRPC's threads make a fork undefined: processes are started with posix_spawn only. The OCI command line is a
     # program of its own, with one thread.
@@ -70,6 +72,7 @@ def test_the_spawner_imports_only_a_few_standard_library_modules() -> None:
     }
 
 
+@pytest.mark.long
 def test_the_command_line_starts_without_the_protocol() -> None:
     # An engine starts it for each step of a container's lifecycle, and protobuf would be a fifth of that cost.
     script = "import sys, pyswarm.agent_runtime.oci.main; print('google.protobuf' in sys.modules)"

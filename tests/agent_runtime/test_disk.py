@@ -6,7 +6,7 @@ from lib.runtime_host import RuntimeHost
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
 async def test_layers_containers_and_volumes_have_the_size_of_their_files(host: RuntimeHost) -> None:

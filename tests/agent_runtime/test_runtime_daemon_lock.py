@@ -10,6 +10,8 @@ from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.paths import NodePaths
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.kernel
 async def test_a_daemon_that_is_refused_leaves_the_others_unfinished_work_alone(tmp_path: Path) -> None:

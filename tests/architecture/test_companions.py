@@ -7,7 +7,10 @@ proto/model/spec.py. Add it here only if it is about the main container alone, o
 import ast
 import re
 
+import pytest
 from lib.source import ROOT, nodes_of, product_files
+
+pytestmark = pytest.mark.long
 
 PACKAGES = ("manager/", "common/", "cli/", "engine/")
 

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from lib.source import ROOT, calls, dotted, files_of_tests, nodes_of, product_files, tree_of
 
+pytestmark = pytest.mark.long
+
 MODULES = product_files()
 PACKAGES = [f for f in MODULES if f.name == "__init__.py"]
 

@@ -24,6 +24,7 @@ def each_brace_to_the_end(size: int) -> None:
     re.findall(r"\{(.*?)\}", "{" * size)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("work", "least", "most"),
     [
@@ -38,6 +39,7 @@ def test_growth_is_detected(work: Callable[[int], object], least: float, most: f
     assert least <= growth(lambda size: partial(work, size), sizes=(100, 300, 900)) <= most
 
 
+@pytest.mark.long
 def test_endless_work_is_aborted() -> None:
     with pytest.raises(TooManySteps):
         steps_of(lambda: re.fullmatch("(?:[-_]*[a-z]+)*", "a" * 30 + "."), most=100_000)

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 _FOR_OTHERS = {"yaml", "difflib", "zoneinfo", "pyswarm.cli", "pyswarm.engine", "pyswarm.cli.compose"}
 _PURE_PYTHON_PROTOBUF = {"google.protobuf.internal.decoder"}
 """Loaded if a module imports protobuf's descriptors before pyswarm.proto.v1, which defers it."""
@@ -121,7 +123,6 @@ assert LogDriver.FromString(LogDriver(name="local").SerializeToString()).name ==
     subprocess.run([sys.executable, "-c", script], check=True)
 
 
-@pytest.mark.long
 def test_the_manager_starts_without_argparse():
     script = "import sys, pyswarm.manager.main, pyswarm.manager.daemon; assert 'argparse' not in sys.modules"
     subprocess.run([sys.executable, "-c", script], check=True)

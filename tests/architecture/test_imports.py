@@ -21,6 +21,8 @@ from lib.source import (
     top_level,
 )
 
+pytestmark = pytest.mark.long
+
 IMPURE = {
     *("asyncio", "time", "random", "secrets", "uuid", "os", "socket", "subprocess", "threading", "grpc", "pysyncobj"),
     *("multiprocessing", "concurrent", "tempfile", "shutil", "selectors", "signal"),

@@ -24,6 +24,7 @@ USER_PATTERN_FILES = (
 """`--filter name=PATTERN` and `env-regex`: matched in the caller's own process, or rejected if it may take long."""
 
 
+@pytest.mark.long
 def test_no_pattern_has_nested_repeats() -> None:
     patterns = {
         f"{file}:{call.lineno}": call.args[0]

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterator
 
 import click
+import pytest
 from lib.source import ROOT, product_files
 
 from pyswarm.cli.main import cli
@@ -40,6 +41,7 @@ def unknown_word(line: str) -> str | None:
     return None
 
 
+@pytest.mark.long
 def test_suggested_commands_exist() -> None:
     lines = list(suggested_commands())
     assert len(lines) > 100

@@ -13,7 +13,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.cgroups import cgroup_paths, hierarchies
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

@@ -20,6 +20,7 @@ NOT_A_STATE = {"worker/image_peers/distribution.py"}
 """`KeptImage.why` is a code."""
 
 
+@pytest.mark.long
 def test_no_code_compares_the_text_of_a_state() -> None:
     files = [file for file in product_files() if str(file) not in NOT_A_STATE]
     functions = [(file, function) for file in files for function in _functions_with_text(nodes_of(file))]

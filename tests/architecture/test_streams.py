@@ -40,6 +40,7 @@ def uncancelled_streams(nodes: tuple[ast.AST, ...]) -> Iterator[int]:
             yield node.lineno
 
 
+@pytest.mark.long
 def test_a_stream_in_a_variable_is_cancelled() -> None:
     assert [f"{file}:{line}" for file in DAEMONS for line in uncancelled_streams(nodes_of(file))] == []
 
@@ -64,6 +65,7 @@ def test_the_soak_abandons_every_streaming_method() -> None:
     assert abandoned.isdisjoint(grpc_calls.EXCEPTIONS)
 
 
+@pytest.mark.long
 def test_the_soak_abandons_every_streaming_route_of_the_docker_api() -> None:
     """Add a recipe to tests/lib/soak/streams/docker_calls.py for a new one."""
     assert {" ".join(name.split()[:2]) for name in docker_calls.RECIPES} == docker_calls.streaming_routes()
@@ -74,6 +76,7 @@ def _yields(node: ast.AST) -> bool:
     return isinstance(node, ast.Yield) or any(map(_yields, children))
 
 
+@pytest.mark.long
 def test_no_generator_yields_inside_a_task_group_or_a_timeout() -> None:
     """Either would cancel the generator's reader, and a task group turns the reader's leaving into an error."""
     scopes = ("TaskGroup", "unwrapping_task_group", "timeout", "timeout_at")

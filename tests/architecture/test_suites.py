@@ -76,6 +76,7 @@ def test_one_target_runs_every_end_to_end_file_that_pytest_does_not_collect_by_i
     assert uncollected - selected == set()
 
 
+@pytest.mark.long
 def test_the_scheduled_workflow_runs_each_suite(tmp_path: Path):
     jobs = yaml.safe_load((ROOT / ".github/workflows/scheduled.yml").read_text())["jobs"]
     environment = {"PATH": "/usr/bin", "GITHUB_OUTPUT": str(tmp_path / "output")}

@@ -38,6 +38,7 @@ def test_other_exits_are_reported_by_python(command: str) -> None:
     assert (status, errors.endswith("it failed\n")) == (1, True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("is_clone", "generated_at", "is_advised"), [(True, 1, True), (True, 3, False), (False, 1, False)]
 )

@@ -162,6 +162,7 @@ RAW_WRITERS = {
 }
 
 
+@pytest.mark.long
 def test_only_the_known_modules_bypass_the_escaping() -> None:
     raw = ("write_raw", "stdout.buffer", "stderr.buffer", "__stdout__", "__stderr__", "get_binary_stream")
     writers = {

@@ -25,17 +25,20 @@ def spawn(pyswarm: Any, *words: str | bytes, shell: str = 'exec "$@"', out: Any 
     return subprocess.run(line, stdout=out, stderr=subprocess.PIPE, env={**os.environ, **more}, timeout=60, check=False)
 
 
+@pytest.mark.long
 def test_a_command_succeeds_with_closed_standard_streams(pyswarm: Any, control: Any) -> None:
     control.add(a_service("web", replicas=0))
     done = spawn(pyswarm, "service", "scale", "web=0", shell='exec "$@" <&- >&-')
     assert (done.returncode, done.stderr) == (0, b"")
 
 
+@pytest.mark.long
 def test_a_full_disk_is_reported_once(pyswarm: Any, control: Any) -> None:
     done = spawn(pyswarm, "node", "ls", shell='exec "$@" > /dev/full')
     assert (done.returncode, done.stderr) == (1, b"Error: No space left on device\n")
 
 
+@pytest.mark.long
 def test_a_closed_pipe_causes_no_traceback(pyswarm: Any, control: Any) -> None:
     reading, writing = os.pipe()
     os.close(reading)
@@ -44,12 +47,14 @@ def test_a_closed_pipe_causes_no_traceback(pyswarm: Any, control: Any) -> None:
     assert (done.returncode, done.stderr) == (1, b"")
 
 
+@pytest.mark.long
 def test_text_is_utf_8_whatever_the_locale(pyswarm: Any, control: Any) -> None:
     control.add(a_node("n1", labels={"place": "Köln…"}))
     done = spawn(pyswarm, "node", "inspect", "--pretty", "n1", PYTHONIOENCODING="latin-1")
     assert "Köln…".encode() in done.stdout, done
 
 
+@pytest.mark.long
 def test_an_undecodable_name_is_rejected(pyswarm: Any, control: Any) -> None:
     done = spawn(pyswarm, "why", b"\xff")
     assert done.returncode == 1
@@ -131,6 +136,7 @@ def test_a_group_without_a_subcommand_shows_its_help(pyswarm: Any) -> None:
     assert result.err.startswith("Usage: ")
 
 
+@pytest.mark.long
 def test_a_shell_completes_commands(pyswarm: Any) -> None:
     script = pyswarm.ok("completion", "bash")
     asking = f'{script}\nCOMP_WORDS=(pyswarm node pro) COMP_CWORD=2; _pyswarm_completion "$1"; echo "${{COMPREPLY[@]}}"'

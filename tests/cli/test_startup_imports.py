@@ -77,6 +77,7 @@ def own(modules: set[str]) -> list[str]:
     return sorted(name for name in modules if name.startswith("pyswarm."))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("line", "expected", "modules_max"), [("service ls", "web", 82), ("node ls", "n1", 89), ("ps -a", "shop:1", 82)]
 )
@@ -93,6 +94,7 @@ def test_help_imports_little() -> None:
     assert len(own(modules)) <= 19
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("typed", "expected", "modules_max"),
     [
@@ -109,6 +111,7 @@ def test_completion_imports_little(typed: str, expected: str, modules_max: int) 
     assert len(own(modules)) <= modules_max
 
 
+@pytest.mark.long
 def test_other_read_only_commands_import_nothing_heavy() -> None:
     names = ("networks.network", "images.image", "stacks.stack", "volumes.volume", "services.ps", "info", "events")
     script = f"import sys, {', '.join(f'pyswarm.cli.commands.{name}' for name in names)}; print(*sys.modules)"

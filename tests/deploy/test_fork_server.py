@@ -10,7 +10,7 @@ import pytest
 
 from pyswarm.deploy.lab.fork_server import ForkServer
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")

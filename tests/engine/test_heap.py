@@ -3,6 +3,10 @@
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.long
+
 _PROGRAM = """
 from resource import RUSAGE_SELF, getrusage
 from pyswarm.engine.heap import streaming_heap_thresholds

@@ -15,6 +15,8 @@ from lib.shapes import ALL, Shape
 from pyswarm import manager
 from pyswarm.manager.core.dispatcher.liveness import Liveness
 
+pytestmark = pytest.mark.long
+
 DECIDING = (
     "api.access",
     "api.explain",
@@ -30,7 +32,6 @@ FEW = 12
 """Objects in a cluster that is only to show who decides."""
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("size", [30, 100])
 @pytest.mark.parametrize("shape", ALL, ids=str)
 def test_steps_grow_with_the_cluster(shape: Shape, size: int) -> None:

@@ -4,6 +4,10 @@ import os
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.long
+
 DIES = """
 import asyncio, threading
 from pyswarm.manager.main import run

@@ -29,6 +29,7 @@ for old, new in zip(sys.argv[1::2], sys.argv[2::2]):
 """
 
 
+@pytest.mark.long
 def test_each_old_path_imports_the_moved_module_in_a_new_process() -> None:
     words = [word for pair in MOVED_MODULES.items() for word in pair]
     run = subprocess.run([sys.executable, "-c", CHECK, *words], capture_output=True, text=True)
@@ -55,6 +56,7 @@ def test_a_moved_name_still_resolves_in_its_old_module(module_name: str) -> None
     assert not hasattr(module, "NeverExisted")
 
 
+@pytest.mark.long
 def test_an_earlier_pyswarmd_can_start_the_dns_server() -> None:
     def usage(module: str) -> tuple[int, str]:
         run = subprocess.run([sys.executable, "-m", module, "--help"], capture_output=True, text=True)

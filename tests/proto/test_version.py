@@ -7,6 +7,8 @@ import pytest
 
 from pyswarm.proto.version import VERSION
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("module", ["cli.main", "agent_runtime.oci.main"])
 def test_a_command_prints_the_built_version(module: str):

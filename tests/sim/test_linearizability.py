@@ -89,6 +89,7 @@ def made_by_a_register(seed: int, operations: int = 60, clients: int = 5) -> lis
     return history
 
 
+@pytest.mark.long
 def test_whatever_a_register_does_is_linearizable() -> None:
     for seed in range(60):
         assert find_violation(made_by_a_register(seed)) is None, f"seed {seed}"

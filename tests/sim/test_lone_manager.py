@@ -12,6 +12,8 @@ from lib.sim.virtual_time import VirtualLoop
 
 from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS, grace_seconds
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(autouse=True)
 def quiet() -> Iterator[None]:

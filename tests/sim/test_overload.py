@@ -7,6 +7,8 @@ from lib.cluster_sim.simulation import Broken, simulate
 from pyswarm.manager.core.dispatcher import eviction
 from pyswarm.manager.core.dispatcher.serving import node_watch
 
+pytestmark = pytest.mark.long
+
 SEEDS = range(9, 100, 10)
 
 
@@ -21,7 +23,6 @@ def test_without_holds_a_healthy_node_is_marked_down(monkeypatch: pytest.MonkeyP
         simulate_seeds()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("rate", "violation"), [(1000, "after the first were due"), (1, "dead nodes are down")])
 def test_another_pace_than_the_stated_one_is_noticed(
     monkeypatch: pytest.MonkeyPatch, rate: int, violation: str

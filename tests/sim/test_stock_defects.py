@@ -49,6 +49,7 @@ def functions_in(name: str) -> set[str]:
     return {node.name for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("defect", COUNTERPARTS)
 def test_every_defect_has_a_passing_counterpart(defect: str) -> None:
     file, function = COUNTERPARTS[defect]

@@ -24,6 +24,8 @@ from pyswarm.proto.model.states import Availability
 from pyswarm.proto.model.volumes import ManagedVolume
 from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest
 
+pytestmark = pytest.mark.long
+
 Script = Callable[[Cluster], Awaitable[None]]
 Mutation = Callable[[pytest.MonkeyPatch], None]
 
@@ -322,7 +324,6 @@ def test_two_primaries_try_to_connect_less_and_less_often() -> None:
     assert 2 <= sum("n2 did CONNECT" in line for line in simulate(script).transcript) <= 8
 
 
-@pytest.mark.long
 def test_a_seed_repeats_its_walk() -> None:
     assert simulate(walk, 0).transcript == simulate(walk, 0).transcript
 

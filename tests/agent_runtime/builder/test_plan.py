@@ -192,6 +192,7 @@ def _many_records(size: int) -> Any:
     return partial(select_for_prune, [record(str(n), 1, n, parent=str(n - 1)) for n in range(size)], lambda _: True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shape", [_many_stages, _many_records])
 def test_planning_cost_grows_linearly(shape: Any) -> None:
     assert growth(shape, (10, 100)) <= GROWTH_MAX

@@ -58,6 +58,7 @@ HOSTILE = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", HOSTILE)
 def test_a_file_that_exceeds_a_limit_is_refused_with_line_limit_and_remedy(name: str) -> None:
     text, limit = HOSTILE[name]
@@ -71,6 +72,7 @@ def test_the_refusal_comes_before_the_base_image_is_pulled() -> None:
         plan(parse_dockerfile("FROM r.test/base\n" + doubled(20) + lines("ENV e{0}=$a", 300)), OPTIONS, {})
 
 
+@pytest.mark.long
 def test_a_large_ordinary_file_is_within_the_budget() -> None:
     variables = lines("ENV NAME_{0}=/opt/some/long/path/to/version-{0}/bin:${{PATH#*:}}", 200)
     script = "COPY <<E /script\n" + "echo \"$NAME_1\" 'and so on'\n" * 10_000 + "E\n"

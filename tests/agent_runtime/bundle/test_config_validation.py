@@ -152,6 +152,7 @@ FULL = GOOD | {
 }  # fmt: skip
 
 
+@pytest.mark.long
 @settings(max_examples=int(os.environ.get("FUZZ_EXAMPLES", examples(300))), deadline=None)
 @given(path=st.sampled_from(_paths(FULL)), value=JSON)
 def test_any_config_is_compiled_or_refused_with_its_invalid_field(path: tuple[Any, ...], value: Any) -> None:

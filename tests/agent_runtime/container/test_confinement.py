@@ -33,6 +33,7 @@ def status_field(lines: list[str], name: str) -> str:
     return next(line.split(":\t")[1].strip() for line in lines if line.startswith(f"{name}:"))
 
 
+@pytest.mark.long
 async def test_a_container_is_pid_one_and_sees_only_its_own_processes(host: RuntimeHost) -> None:
     _, lines = await host.shell("ps -o pid,args | cat")
     pids = [int(line.split()[0]) for line in lines[1:]]
@@ -74,6 +75,7 @@ async def test_a_user_without_rights_can_write_to_its_own_standard_output_by_nam
     assert await host.shell("echo hello > /dev/stdout", user="web") == (0, ["hello"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "attempt",
     [

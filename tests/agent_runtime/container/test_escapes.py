@@ -23,7 +23,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 MIB = 1024 * 1024
 EXECS = 60
@@ -108,7 +108,6 @@ print("foreign", foreign > 0, "refused", refused > 0, flush=True)
 """
 
 
-@pytest.mark.long
 async def test_a_hostile_container_sees_nothing_of_ours_in_processes_that_join_it(host: RuntimeHost) -> None:
     await attack(host, "spy", _SPY)
     await host.follow_until("spy", "spying")
@@ -162,7 +161,6 @@ while not stop:
 """
 
 
-@pytest.mark.long
 async def test_links_exchanged_while_mounts_are_made_never_lead_outside(host: RuntimeHost, tmp_path: Path) -> None:
     volume, outside = tmp_path / "volume", tmp_path / "outside"
     volume.mkdir()
@@ -190,7 +188,6 @@ async def test_links_exchanged_while_mounts_are_made_never_lead_outside(host: Ru
     assert mount_table(host.root, tmp_path) == before
 
 
-@pytest.mark.long
 async def test_an_images_own_null_device_is_not_what_hides_the_kernels_files(layer: Path, tmp_path: Path) -> None:
     image, target = tmp_path / "image", tmp_path / "target"
     shutil.copytree(layer, image, symlinks=True)
@@ -204,7 +201,6 @@ async def test_an_images_own_null_device_is_not_what_hides_the_kernels_files(lay
     assert target.read_text() == "untouched"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["dev", "sys"])
 async def test_an_image_cannot_put_a_kernels_tree_behind_a_link(layer: Path, tmp_path: Path, name: str) -> None:
     image = tmp_path / "image"
@@ -283,7 +279,6 @@ async def test_a_set_user_id_program_of_a_volume_gives_no_rights(host: RuntimeHo
 # Exhaustion
 
 
-@pytest.mark.long
 async def test_endless_output_fills_neither_disk_nor_memory(host: RuntimeHost) -> None:
     assert host.daemon is not None
 
@@ -300,7 +295,6 @@ async def test_endless_output_fills_neither_disk_nor_memory(host: RuntimeHost) -
     assert (await host.records("flood", tail=1))[0].data == b"end"
 
 
-@pytest.mark.long
 async def test_in_memory_files_count_against_the_memory_limit(host: RuntimeHost) -> None:
     script = "cd /dev/shm; i=0; while :; do mkdir $i $i/{a,b,c,d,e,f,g,h}; i=$((i+1)); done"
     await host.start("inodes", "sh", "-c", script, limits=types.Resources(memory_bytes=16 * MIB))

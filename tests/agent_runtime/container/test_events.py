@@ -19,6 +19,8 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailabl
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
+pytestmark = pytest.mark.long
+
 kernel = pytest.mark.kernel
 on_one_loop = pytest.mark.asyncio(loop_scope="module")
 RECORD = ContainerRecord(
@@ -38,7 +40,6 @@ async def events_until(host: RuntimeHost, last: str) -> AsyncIterator["asyncio.T
         yield tasks.create_task(host.hear(time.time(), last))
 
 
-@pytest.mark.long
 @kernel
 @on_one_loop
 async def test_every_step_of_the_lifecycle_has_an_event(box: RuntimeHost) -> None:
@@ -121,7 +122,6 @@ async def test_a_health_change_is_emitted_and_shown(box: RuntimeHost) -> None:
     assert actions == ["create", "start", "health_status: healthy", "health_status: unhealthy", "kill", "die"]
 
 
-@pytest.mark.long
 @kernel
 async def test_the_next_daemon_emits_what_happened_without_a_daemon(host: RuntimeHost) -> None:
     started = await host.start("brief", "sh", "-c", "trap 'exit 5' TERM; echo up; while :; do sleep 1000 & wait; done")

@@ -13,7 +13,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 Mode = Literal["w", "w:gz", "w:bz2", "w:xz"]
 
@@ -32,7 +32,6 @@ async def put(host: RuntimeHost, path: str, archive: bytes, **how: Any) -> None:
     )
 
 
-@pytest.mark.long
 async def test_compressed_archives_are_unpacked_in_a_container_that_has_never_run(shared_host: RuntimeHost) -> None:
     await shared_host.create_standalone("c", "sh", "-c", "cat /0 /1 /2")
     modes: tuple[Mode, ...] = ("w:gz", "w:bz2", "w:xz")

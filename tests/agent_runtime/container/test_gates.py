@@ -93,6 +93,7 @@ async def test_a_released_container_is_adopted_by_the_next_daemon(daemon: Daemon
     await daemon.spawner.release("box")
 
 
+@pytest.mark.long
 async def test_a_container_whose_daemon_died_before_releasing_it_never_started(daemon: Daemon) -> None:
     barrier = await daemon.hold("sleep", "1000")
     daemon.state.publish_process("box")

@@ -12,7 +12,7 @@ from pyswarm.agent_runtime.bundle.defaults import INIT_PATH
 from pyswarm.agent_runtime.components import INIT_PROGRAM
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 ORPHAN = "(exec sleep 300 & echo $!); exec sleep 1000"
 
@@ -29,7 +29,6 @@ async def execute(host: RuntimeHost, script: str) -> str:
     return b"".join(output.stdout for output in outputs).decode().strip()
 
 
-@pytest.mark.long
 async def test_orphans_are_reaped(box: RuntimeHost) -> None:
     await box.start("box", "sh", "-c", ORPHAN, init=True)
     async for record in box.stub.ReadLogs(pb.ReadLogsRequest(id="box", tail=-1, follow=True)):

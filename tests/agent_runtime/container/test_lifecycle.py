@@ -41,6 +41,7 @@ async def test_a_container_passes_through_its_states(host: RuntimeHost) -> None:
         await host.get("one")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("code", [0, 1, 42, 255])
 async def test_the_exit_code_is_the_programs(host: RuntimeHost, code: int) -> None:
     assert await host.shell(f"exit {code}") == (code, [])
@@ -203,6 +204,7 @@ async def test_watch_sends_the_current_state_and_then_every_change(host: Runtime
     assert seen == wanted
 
 
+@pytest.mark.long
 async def test_many_containers_at_once_each_keep_their_own_exit_code(host: RuntimeHost) -> None:
     async def one(number: int) -> tuple[int, list[str]]:
         return await host.run(f"c{number}", "sh", "-c", f"echo {number}; exit {number}")

@@ -13,7 +13,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 _MADE_UP = 240
 """A major number for local use, which no driver has: a permitted open of such a device fails with ENXIO."""
@@ -30,7 +30,6 @@ def _reasons(lines: list[str]) -> list[str]:
     return [line.rpartition(": ")[2] for line in lines]
 
 
-@pytest.mark.long
 async def test_a_privileged_container_has_everything(shared_host: RuntimeHost):
     script = (
         "grep -E 'CapEff|Seccomp:' /proc/self/status | cut -f 2; grep -c ' /proc/[a-z]' /proc/mounts;"
@@ -45,7 +44,6 @@ async def test_a_privileged_container_has_everything(shared_host: RuntimeHost):
     )
 
 
-@pytest.mark.long
 async def test_devices_are_there_with_the_rights_that_were_asked_for(shared_host: RuntimeHost, tmp_path: Path):
     _device(tmp_path / "cards/deep/card0", 2)
     devices = [
@@ -157,7 +155,6 @@ async def test_paths_names_and_mounts_are_as_they_were_asked_for(shared_host: Ru
     assert (tmp_path / "new/one/f").exists()
 
 
-@pytest.mark.long
 async def test_resource_tuning_applies_and_an_update_outlives_the_daemon(shared_host: RuntimeHost):
     script = "grep Cpus_allowed_list /proc/self/status | cut -f 2"
     tuning = types.Tuning(cpuset_cpus="0", cgroup_parent="mine", cpu_shares=512)
@@ -182,7 +179,6 @@ async def test_resource_tuning_applies_and_an_update_outlives_the_daemon(shared_
     )
 
 
-@pytest.mark.long
 async def test_a_privileged_container_may_have_the_nodes_dev_and_a_terminal(shared_host: RuntimeHost):
     wanted = types.Confinement(privileged=True, ipc_namespace="host")
     dev = [types.Mount(type=types.BIND, source="/dev", target="/dev")]
@@ -192,7 +188,6 @@ async def test_a_privileged_container_may_have_the_nodes_dev_and_a_terminal(shar
     assert (code, [line.strip() for line in lines]) == (0, ["/dev/pts/0", str(os.stat("/dev/shm").st_dev)])
 
 
-@pytest.mark.long
 async def test_block_io_and_real_time_are_set_where_the_kernel_has_them(shared_host: RuntimeHost):
     lacks = (await shared_host.stub.GetVersion(pb.GetVersionRequest())).lacks
     disks = sorted(Path("/dev").glob("loop[0-9]"))
@@ -209,7 +204,6 @@ async def test_block_io_and_real_time_are_set_where_the_kernel_has_them(shared_h
         )
 
 
-@pytest.mark.long
 async def test_submounts_follow_the_bind_options(layer: Path, tmp_path: Path):
     for name in ("shared/inner", "shared/made", "private"):
         (tmp_path / name).mkdir(parents=True)
@@ -240,7 +234,6 @@ async def test_submounts_follow_the_bind_options(layer: Path, tmp_path: Path):
             await host.start("box", "true", mounts=[bind("/m", tmp_path / "private", propagation="shared")])
 
 
-@pytest.mark.long
 async def test_a_profile_of_a_distribution_lets_a_container_run(shared_host: RuntimeHost):
     profile = Path("/usr/share/containers/seccomp.json")
     wanted = types.Confinement(seccomp=profile.read_text())

@@ -30,7 +30,7 @@ from pyswarm.worker.secrets.files import SecretFiles
 from pyswarm.worker.volumes.task_storage import add_task_storage
 from pyswarm.worker.volumes.task_volumes import TaskVolumes
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 PASSWORD = b"correct $$horse\xff"
 PAYLOADS = {"password": PASSWORD, "script": b"#!/bin/sh\necho script\n", "binary": b"a\0b", "large": b"x" * 140_000}

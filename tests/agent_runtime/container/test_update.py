@@ -11,7 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 MIB = 1024 * 1024
 
@@ -46,7 +46,6 @@ async def start_listener(host: RuntimeHost) -> None:
     await host.follow_until("box", "up")
 
 
-@pytest.mark.long
 async def test_a_paused_container_is_frozen_until_it_is_unpaused(host: RuntimeHost) -> None:
     await start_listener(host)
     paused = await pause(host, "box")
@@ -60,7 +59,6 @@ async def test_a_paused_container_is_frozen_until_it_is_unpaused(host: RuntimeHo
     await asking
 
 
-@pytest.mark.long
 async def test_a_pause_outlives_the_daemon(host: RuntimeHost) -> None:
     await start_listener(host)
     await pause(host, "box")
@@ -127,7 +125,6 @@ async def test_updated_limits_apply_to_a_later_start_and_survive_the_daemon(host
     assert (usage.memory_limit, usage.pids_limit) == (48 * MIB, 7)
 
 
-@pytest.mark.long
 async def test_limits_that_would_kill_or_make_no_sense_are_refused(host: RuntimeHost) -> None:
     script = "x=$(head -c 30000000 /dev/zero | tr '\\0' x); echo up; sleep 1000; echo $x"
     await host.start("box", "sh", "-c", script, limits=types.Resources(memory_bytes=256 * MIB))

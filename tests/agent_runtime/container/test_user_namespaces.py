@@ -19,7 +19,7 @@ from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 BIND_SERVICE = bytes.fromhex("01000002" + "00040000" + "00000000" * 3)
 """The attribute that `setcap cap_net_bind_service=ep` writes."""

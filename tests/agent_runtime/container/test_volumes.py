@@ -11,7 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest.fixture
@@ -28,7 +28,6 @@ async def names(host: RuntimeHost) -> list[str]:
     return [each.name for each in answer.volumes]
 
 
-@pytest.mark.long
 async def test_what_one_container_writes_another_reads_until_the_volume_is_removed(host: RuntimeHost) -> None:
     assert await host.shell("echo kept > /data/file", mounts=[volume("kept")]) == (0, [])
     assert await host.shell("cat /data/file", mounts=[volume("kept", read_only=True)]) == (0, ["kept"])
@@ -39,7 +38,6 @@ async def test_what_one_container_writes_another_reads_until_the_volume_is_remov
     await host.stub.RemoveVolume(pb.RemoveVolumeRequest(name="kept"))
 
 
-@pytest.mark.long
 async def test_a_new_volume_is_populated_from_the_image_with_its_owners(host: RuntimeHost) -> None:
     inside = await host.shell("stat -c '%n %a %u' /etc /etc/passwd; ls -A /etc | sort")
     copied = await host.shell(
@@ -72,7 +70,6 @@ async def test_containers_that_start_together_share_one_volume(host: RuntimeHost
     await host.stub.RemoveVolume(pb.RemoveVolumeRequest(name="together"))
 
 
-@pytest.mark.long
 async def test_a_file_can_be_mounted_on_a_dangling_link_of_the_image(layer: Path, tmp_path: Path) -> None:
     image, zone = tmp_path / "image", tmp_path / "zone"
     shutil.copytree(layer, image, symlinks=True)

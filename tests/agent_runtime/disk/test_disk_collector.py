@@ -151,6 +151,7 @@ async def test_an_image_that_becomes_needed_during_the_registry_check_stays(node
         assert await node.why_it_stays() == "needed by a container"
 
 
+@pytest.mark.long
 async def test_an_image_that_cannot_be_fetched_again_stays(node: Node) -> None:
     loaded, renamed, private = an_image("loaded"), an_image("renamed"), an_image("private")
     await node.load("example.org/loaded:1", loaded)
@@ -194,6 +195,7 @@ async def test_the_registry_is_checked_after_an_upgrade_or_without_data_from_man
     assert (await Node(node.folder).why_it_stays()).endswith("is unreachable")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("disk", "days"), [(DiskUsage(88_000_000, 12_000_000), 0.1), (ROOMY, 7.1)])
 async def test_replaced_images_go_together_with_the_cache_that_shares_their_layers(
     node: Node, disk: DiskUsage, days: float

@@ -47,6 +47,7 @@ async def test_an_image_too_large_is_reported_and_its_space_is_freed(disk: Path,
         assert (await store.pull(registry.reference, ignore)).id == SMALL.id
 
 
+@pytest.mark.long
 async def test_a_pull_needs_no_space_for_a_layers_archive_beside_its_files(
     disk: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

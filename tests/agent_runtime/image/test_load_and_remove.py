@@ -342,6 +342,7 @@ async def test_removing_during_a_pull_leaves_the_layers_it_shares(store: ImageSt
     assert on_disk(tmp_path) == (2, 2), "what the pull kept from being collected is collected when it ends"
 
 
+@pytest.mark.long
 async def test_a_stalled_save_keeps_only_the_layers_of_its_own_images(store: ImageStore, tmp_path: Path) -> None:
     large = make_image(layer_tar(entry("large", bytes(3 << 20))), COMMON)
     await load(store, ("large:1", large), ("two:1", TWO))

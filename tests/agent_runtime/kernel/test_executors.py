@@ -15,6 +15,7 @@ from pyswarm.agent_runtime.kernel.program_format import HEADER, OPERATION, POINT
 pytestmark = pytest.mark.kernel
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["python", "native"])
 @pytest.mark.parametrize("case", executor_cases.CASES)
 def test_both_executors(case: str, kind: str) -> None:

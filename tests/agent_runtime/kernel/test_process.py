@@ -80,6 +80,7 @@ def test_the_machine_is_the_same_until_it_reboots() -> None:
     assert "pid:[" in machine_identity()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", [kernel_version(), (6, 1)], ids=str)
 @pytest.mark.parametrize(("ending", "code"), [("raise SystemExit(7)", 7), ("import os; os.kill(os.getpid(), 9)", 137)])
 async def test_the_exit_of_a_foreign_child_is_detected_once_it_is_reaped(

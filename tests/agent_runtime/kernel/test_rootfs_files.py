@@ -40,6 +40,7 @@ def test_a_non_regular_file_is_never_opened(root: int, tmp_path: Path, monkeypat
     assert (read_file(root, "/etc/passwd"), [flags & os.O_PATH for flags in asked]) == ("", [os.O_PATH])
 
 
+@pytest.mark.long
 def test_a_link_with_a_parent_in_it_is_followed_while_others_rename(root: int, tmp_path: Path) -> None:
     (tmp_path / "rootfs/etc/passwd").symlink_to("../etc/group")
     (tmp_path / "rootfs/etc/group").write_text("found")

@@ -74,6 +74,7 @@ _MOST_ASKED = {pyseccomp.resolve_syscall(pyseccomp.Arch.NATIVE, name) for name i
 _MACHINES = (0xC000003E, 0xC00000B7)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "granted", [capabilities.DEFAULT, frozenset(), frozenset(capabilities.NAMES)], ids=["default", "none", "all"]
 )

@@ -25,6 +25,7 @@ def test_a_tree_is_removed_without_following_links(tmp_path: Path, native: bool)
     assert [path.name for path in outside.iterdir()] == ["kept"]
 
 
+@pytest.mark.long
 @EITHER
 def test_a_directory_of_many_files_is_emptied(tmp_path: Path, native: bool) -> None:
     tree = tmp_path / "tree"

@@ -22,7 +22,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 from pyswarm.proto.v1.volume_jobs_pb2 import InspectPoolRequest
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob as Job
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 CREATE_SUBVOLUME = """
 #include <fcntl.h>
@@ -121,7 +121,6 @@ async def test_standalone_containers_and_the_node_itself_get_no_cluster_volume(s
         await shared_host.stub.CreateVolume(pb.CreateVolumeRequest(name="db", driver="cluster"))
 
 
-@pytest.mark.long
 async def test_the_pool_outlives_the_daemon_and_is_mounted_again_after_a_boot(shared_host: RuntimeHost) -> None:
     host = shared_host
     await create(host, "kept")

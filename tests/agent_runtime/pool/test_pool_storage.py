@@ -46,6 +46,7 @@ def test_a_tenth_of_the_disk_is_left_to_the_host() -> None:
     assert [growable_bytes(disk_bytes=100 * GIB, disk_free_bytes=free * GIB) for free in (9, 12)] == [0, 2 * GIB]
 
 
+@pytest.mark.long
 async def test_the_pool_grows_by_itself_and_never_has_holes(tmp_path: Path) -> None:
     image = tmp_path / "pool.img"
     async with open_pool(tmp_path) as node:
@@ -63,6 +64,7 @@ async def test_the_pool_grows_by_itself_and_never_has_holes(tmp_path: Path) -> N
         await eventually(lambda: node.pool.storage.space().size_bytes > 2 * GIB)
 
 
+@pytest.mark.long
 async def test_an_interrupted_growth_is_finished_by_the_next_daemon(tmp_path: Path) -> None:
     async with open_pool(tmp_path) as node:
         await node.pool.open(create=True)
@@ -72,6 +74,7 @@ async def test_an_interrupted_growth_is_finished_by_the_next_daemon(tmp_path: Pa
         assert node.pool.storage.space().size_bytes == 2 * GIB
 
 
+@pytest.mark.long
 async def test_a_pool_file_that_was_copied_with_holes_is_allocated_again(tmp_path: Path) -> None:
     async with open_pool(tmp_path) as node:
         await node.pool.open(create=True)
@@ -81,6 +84,7 @@ async def test_a_pool_file_that_was_copied_with_holes_is_allocated_again(tmp_pat
         assert (tmp_path / "pool.img").stat().st_blocks * 512 >= GIB + GIB // 4
 
 
+@pytest.mark.long
 async def test_a_pool_that_is_still_in_use_gets_no_second_loop_device(tmp_path: Path) -> None:
     async with open_pool(tmp_path) as node:
         copy = await node.create(job_volume())
@@ -111,6 +115,7 @@ def test_a_node_without_space_or_btrfs_progs_says_so(
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 async def test_quota_maintenance_keeps_the_groups_of_existing_volumes(tmp_path: Path) -> None:
     async with open_pool(tmp_path) as node:
         copy = await node.create(job_volume())
@@ -119,6 +124,7 @@ async def test_quota_maintenance_keeps_the_groups_of_existing_volumes(tmp_path: 
         assert btrfs.qgroup_ids(copy) == [btrfs.subvolume_info(copy).id]
 
 
+@pytest.mark.long
 async def test_a_dedicated_pool_must_be_mounted_and_the_only_one(tmp_path: Path) -> None:
     async with open_pool(tmp_path / "disk") as disk, asyncio.TaskGroup() as tasks:
         pool = Pool(DedicatedPool(disk.pool.root, tmp_path), tasks, devices=tmp_path / "devices")
@@ -132,6 +138,7 @@ async def test_a_dedicated_pool_must_be_mounted_and_the_only_one(tmp_path: Path)
             DedicatedPool(disk.pool.root, disk.directory).mount()
 
 
+@pytest.mark.long
 async def test_volumes_can_be_moved_away_and_deleted_from_a_full_pool(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,7 +17,7 @@ from pyswarm.common.node.capacity import cap_to_enclosing_cgroup, machine_capaci
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 MIB = 1 << 20
 MEMORY_CAP, PIDS_CAP = 96 * MIB, 80
@@ -92,7 +92,6 @@ async def test_a_memory_hog_and_a_fork_bomb_stop_at_the_caps(host: RuntimeHost, 
     assert host.cgroups.oom_kills("holder") == 0
 
 
-@pytest.mark.long
 async def test_a_cap_waits_for_containers_that_are_above_it_and_is_restored_when_changed(host: RuntimeHost):
     await restart(host, is_capped=False)
     await host.start("large", *hold_memory_command(120))
@@ -108,7 +107,6 @@ async def test_a_cap_waits_for_containers_that_are_above_it_and_is_restored_when
     await eventually(lambda: memory_limit(host).read_text() == f"{MEMORY_CAP}\n")
 
 
-@pytest.mark.long
 async def test_a_lower_limit_that_the_parent_had_before_it_was_capped_stays(host: RuntimeHost):
     await host.kill_daemon()
     os.removexattr(memory_limit(host).parent, "user.pyswarm.earlier-limit.memory")
@@ -118,7 +116,6 @@ async def test_a_lower_limit_that_the_parent_had_before_it_was_capped_stays(host
     assert memory_limit(host).read_text() == f"{48 * MIB}\n"
 
 
-@pytest.mark.long
 async def test_the_parent_gets_its_share_back_when_a_privileged_container_ends(host: RuntimeHost):
     await host.start("holder", *hold_memory_command(40), confinement=types.Confinement(privileged=True))
     await eventually(lambda: int(memory_limit(host).read_text()) <= MEMORY_CAP - 40 * MIB)

@@ -77,12 +77,14 @@ def describe(directory: Path) -> object:
     return directory.stat().st_uid, directory.stat().st_mode, files
 
 
+@pytest.mark.long
 def test_the_next_start_completes_an_interrupted_copy(driver: Driver, image: Path) -> None:
     for name, directory in interrupted_volumes(driver):
         driver.populate(name)
         assert describe(directory) == describe(image), name
 
 
+@pytest.mark.long
 def test_files_that_were_written_after_the_interruption_are_kept(driver: Driver) -> None:
     for name, directory in interrupted_volumes(driver):
         directory.mkdir(exist_ok=True)

@@ -6,6 +6,8 @@ from typing import Any
 import pytest
 from lib.user_cluster import user_cluster
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.usefixtures("control")
 @pytest.mark.parametrize(
@@ -32,7 +34,6 @@ def test_what_cannot_work_is_refused_by_name(pyswarm: Any, words: str, error: st
     assert error in result.err
 
 
-@pytest.mark.long
 def test_a_cluster_volume_is_managed_through_a_context(pyswarm: Any):
     with user_cluster() as cluster:
         pyswarm.paths = cluster.leader.paths

@@ -8,6 +8,8 @@ import pytest
 from lib.builders import a_node
 from lib.fakes.live_manager import LiveManager, live_manager
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def manager(pyswarm: Any) -> Iterator[LiveManager]:

@@ -36,6 +36,7 @@ THROUGH_MANAGERS = ("builder ps", "builder cancel",
 )  # fmt: skip
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("words", ON_THIS_MACHINE)
 def test_local_commands_reject_a_remote_host(pyswarm: Any, words: str) -> None:
     words = words.format(folder=pyswarm.paths.root / "certificates")

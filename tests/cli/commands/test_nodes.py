@@ -228,6 +228,7 @@ def test_a_promotion_returns_when_the_node_has_joined(pyswarm: Any, nodes: Any, 
     assert (result.status, result.err, len(polls)) == (0, "", 3)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("constraint", "words", "is_stranded"),
     [

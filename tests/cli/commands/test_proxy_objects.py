@@ -23,6 +23,7 @@ def cluster(pyswarm: Any) -> Iterator[None]:
         yield
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("cluster")
 @pytest.mark.parametrize("command", [("secret", "ls"), ("config", "ls"), EVENTS], ids=lambda words: words[0])
 def test_only_plain_output_on_a_terminal_hides_them(

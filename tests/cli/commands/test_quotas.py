@@ -18,6 +18,8 @@ from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub
 
+pytestmark = pytest.mark.long
+
 MIB = 1024**2
 IMAGE = "registry.test/web:1"
 DEFAULTS: dict[str, Any] = {"user_namespace": "auto", "layer_limit_bytes": 32 * MIB}

@@ -114,6 +114,7 @@ def test_the_list_shows_each_certificate_and_the_remedies_apart(pyswarm: Any, ro
     assert "api.example: Add a DNS record.\nblog.example: Open port 80." in result.err
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("settings", "annotations", "is_sent"),
     [
@@ -202,6 +203,7 @@ def test_a_deploy_fails_if_a_proxy_may_serve_older_routes(
     assert re.search("the proxy on node w1 .* older", pyswarm.fails(*CREATE, IMAGE))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "command",
     [

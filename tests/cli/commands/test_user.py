@@ -85,6 +85,7 @@ def test_update_changes_only_what_is_given(cluster: UserCluster, root: Any):
     assert stored(cluster, "bob").spec == UserSpec("bob", UserRole.ADMIN)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("words", "cause"),
     [

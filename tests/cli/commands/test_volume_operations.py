@@ -182,6 +182,7 @@ def test_cancel_waits_until_the_operation_is_reverted(pyswarm: Any, volumes: Scr
     assert pyswarm.ok("volume", "cancel", "-d", "restored_as") == "op1\n"
 
 
+@pytest.mark.long
 def test_a_restore_needs_confirmation_unless_it_replaces_nothing(
     pyswarm: Any, volumes: ScriptedVolumes, monkeypatch: pytest.MonkeyPatch
 ):
@@ -221,6 +222,7 @@ def test_all_lost_continues_past_a_failure_and_names_volumes_without_a_target(py
     assert [each.volume.name for each in volumes.requests] == ["wiki"]
 
 
+@pytest.mark.long
 def test_all_lost_runs_several_restores_and_names_the_rest_when_interrupted(
     pyswarm: Any, volumes: ScriptedVolumes, monkeypatch: pytest.MonkeyPatch
 ):

@@ -66,6 +66,7 @@ def test_why_without_a_quorum_says_that_writes_may_wait(pyswarm: Any, monkeypatc
     assert "writes to a volume with `standby: sync` wait" in error
 
 
+@pytest.mark.long
 def test_a_plan_shows_what_a_deploy_would_do_and_changes_nothing(pyswarm: Any, manager: LiveManager, tmp_path: Path):
     text = pyswarm.ok("stack", "plan", "-c", stack_file(tmp_path), "shop")
     assert "Service shop_web: create" in text

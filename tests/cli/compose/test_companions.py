@@ -257,6 +257,7 @@ def tree_of(value: object) -> Node:
     return Scalar(str(value), location, is_plain=False)
 
 
+@pytest.mark.long
 def test_a_tree_keeps_every_text_through_its_printed_form() -> None:
     random = Random(1)
     pieces = [*"$#:'\"\\ \t\r\n\x1b\x85\u2028\ufeffé", "${A}", "\n# a\n", "null", "true", "010", "<<", "---", "a" * 70]
@@ -284,6 +285,7 @@ def mutations(node: Node, others: tuple[Node, ...]) -> Iterator[Node]:
             yield from (replace(node, items=(*before, each, *after)) for each in mutations(item, others))
 
 
+@pytest.mark.long
 def test_a_value_of_any_type_in_any_place_is_accepted_or_refused_with_a_position() -> None:
     root = parse_document(EVERY_KEY, "f")
     others = tuple(parse_document("{a: , b: -1, c: [[]], d: {secret: []}}", "f").entries.values())

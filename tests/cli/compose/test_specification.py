@@ -215,6 +215,7 @@ def test_every_key_of_the_specification_is_known(section: str) -> None:
     assert set(KEYS[section].split()) - getattr(known_keys, section).all_keys == set()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("value", AS_IF_ABSENT)
 def test_a_value_that_asks_for_nothing_changes_nothing(value: str) -> None:
     expected = result_of(FULL)

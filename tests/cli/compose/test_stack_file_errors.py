@@ -319,6 +319,7 @@ def accepts_or_names_the_line(text: str) -> None:
     assert PLACE.match(message) if message else parsed.services, message
 
 
+@pytest.mark.long
 @given(st.one_of(st.text(), YAMLISH))
 @settings(max_examples=examples(300), deadline=None)
 def test_any_text_is_either_a_stack_or_refused_with_its_line(text: str) -> None:

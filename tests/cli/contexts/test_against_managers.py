@@ -18,6 +18,8 @@ from pyswarm.common.pki.invitation import make_invitation
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.rpc.calls import SwarmChannel
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[UserCluster]:

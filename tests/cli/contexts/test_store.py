@@ -126,6 +126,7 @@ def test_an_update_keeps_the_key(prod: ContextConfig, pyswarm: Any) -> None:
     assert parse_credentials(line, source="") == moved
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("line", "cause"),
     [

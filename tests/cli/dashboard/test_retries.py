@@ -110,6 +110,7 @@ def test_the_watch_of_a_removed_user_backs_off():
     assert 10 <= client.calls["Watch"] <= 16
 
 
+@pytest.mark.long
 def test_the_mirror_asks_once_a_second_without_a_quorum():
     client = FailingClient(partial(NoLeader, "no quorum"))
     run_for_ten_minutes(mirror_of(client).run)

@@ -20,6 +20,8 @@ from pyswarm.cli.dashboard.server import listening
 from pyswarm.cli.settings import Settings
 from pyswarm.proto.model.states import Availability
 
+pytestmark = pytest.mark.long
+
 FRAME_SECONDS = 0.02
 
 

@@ -73,6 +73,7 @@ def test_a_healthy_node_has_no_problems() -> None:
     assert problems() == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("change", "check", "level"),
     [

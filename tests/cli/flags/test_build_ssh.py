@@ -12,6 +12,8 @@ from pyswarm.cli.client.ssh_agent import converse
 from pyswarm.cli.flags.build import agents_of
 from pyswarm.proto.errors import InvalidArgument
 
+pytestmark = pytest.mark.long
+
 
 def new_key(path: Path, *options: str) -> Path:
     subprocess.run(["ssh-keygen", "-q", "-N", "", "-f", path, *options], check=True)

@@ -60,6 +60,7 @@ ITS_NAME = {
 """What it is removed by, where that is not all of it."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flag", ADDED_AND_REMOVED)
 def test_every_added_value_can_be_removed(pyswarm: Any, control: Any, flag: str) -> None:
     pyswarm.ok("service", "create", "-d", "--name", "web", "web:1")

@@ -36,6 +36,7 @@ def test_option_values_and_container_arguments_are_left_unchanged(pyswarm: Any, 
     assert (list(spec.env), list(spec.args)) == (["--init=true", "--tty=true"], ["run", "--init=true"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("words", ["-d -c=FILE s", "-dc=FILE s", "-dcFILE s", "ac --detach=true -c FILE"])
 def test_a_short_flag_accepts_a_value_after_an_equals_sign(
     pyswarm: Any, control: Any, tmp_path: Path, words: str

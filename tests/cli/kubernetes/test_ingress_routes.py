@@ -128,6 +128,7 @@ JOB = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("other", "warning"),
     [

@@ -67,6 +67,7 @@ def values(readings: Readings, name: str, **labels: str) -> list[float]:
     return [s.value for s in samples if s.name == f"pyswarm_{name}" and labels.items() <= s.labels.items()]
 
 
+@pytest.mark.long
 def test_every_metric_is_produced_and_promtool_accepts_them():
     text = render(full_readings())
     assert re.findall(r"# TYPE pyswarm_(\w+) (\w+)", text.decode()) == [(n, m.type) for n, m in METRICS.items()]
@@ -119,6 +120,7 @@ def test_each_volume_has_the_state_of_its_backups():
     assert values(readings, "volume_backup_failed", volume="scratch") == []
 
 
+@pytest.mark.long
 def test_only_cluster_volumes_have_an_availability_and_a_standby():
     readings, names = full_readings(), ("orders", "mail", "photos", "shop_data")
     for metric, expected in {

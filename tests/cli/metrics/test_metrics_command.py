@@ -24,12 +24,13 @@ from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
 
+pytestmark = pytest.mark.long
+
 
 def values(text: str, name: str) -> list[float]:
     return sorted(float(value) for value in re.findall(rf"^pyswarm_{name}(?:{{.*}})? (\S+)$", text, re.MULTILINE))
 
 
-@pytest.mark.long
 def test_scopes_failures_and_a_lost_quorum(pyswarm: Any):
     with user_cluster(managers=2) as cluster:
         leader, follower = cluster.leader, cluster.follower
@@ -97,7 +98,6 @@ async def test_the_server_caches_and_outlives_its_manager():
             serving.cancel()
 
 
-@pytest.mark.long
 def test_an_external_ca_is_reported_as_up_until_it_stops(pyswarm: Any, tmp_path: Path):
     with user_cluster() as cluster, Cfssl(tmp_path / "cfssl", ca=make_ca("External")) as cfssl:
         pyswarm.paths, stored = cluster.leader.paths, cluster.snapshot.cluster

@@ -247,6 +247,7 @@ def test_service_ps_appends_the_reason_to_the_state_and_shows_no_error(shown: Ta
     assert (row["CurrentState"], row["Error"]) == (state, "")
 
 
+@pytest.mark.long
 def test_service_create_fails_at_the_deadline_although_no_event_comes(pyswarm: Any, control: Any):
     def get_stuck(cluster: FakeControl) -> None:
         cluster.add(task(PREPARING, service=next(iter(cluster.services.values())), err="cannot reach registry r"))

@@ -26,6 +26,8 @@ from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 from pyswarm.worker.agent.node_storage import _remove_volume
 
+pytestmark = pytest.mark.long
+
 PROJECT = """\
 name: shop
 services:

@@ -68,6 +68,7 @@ def outcome_of_both(path: Path, request: Any = None, *, is_blocking: bool, **opt
     return expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [0, 1, 16_384, 70_000, 20_000_000])
 def test_a_response_of_any_size_arrives(server: Control, size: int) -> None:
     server.outcome = pb.ListServicesResponse(services=[types_pb2.Service(id="x" * size)] if size else [])
@@ -97,6 +98,7 @@ def test_an_error_of_the_daemon_is_the_same_and_is_not_retried(server: Control, 
     assert server.calls == 2
 
 
+@pytest.mark.long
 @settings(
     derandomize=True, deadline=None, max_examples=examples(30), suppress_health_check=list(HealthCheck), database=None
 )

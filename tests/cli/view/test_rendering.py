@@ -64,6 +64,7 @@ def test_a_table_row_is_always_one_line() -> None:
     ]
 
 
+@pytest.mark.long
 @given(st.lists(st.text(max_size=10)))
 def test_any_two_names_are_comparable(names: list[str]) -> None:
     assert len(sorted(names, key=natural_key)) == len(names)

@@ -205,6 +205,7 @@ ANYTHING = st.recursive(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=examples(60), deadline=None)
 @given(st.sampled_from(paths_in(EVERYTHING)), ANYTHING)
 def test_any_body_is_refused_or_given_back_as_the_same_spec(path: str, value: object) -> None:

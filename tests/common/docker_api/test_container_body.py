@@ -183,6 +183,7 @@ _VALUES = st.recursive(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=examples(60))
 @given(st.sampled_from([*HOST, *CONFIG]), _VALUES)
 def test_any_value_of_any_field_is_rejected_or_can_be_inspected(member: str, value: object) -> None:

@@ -119,6 +119,7 @@ def test_a_tasks_container_is_inspected_without_a_spec() -> None:
     )
 
 
+@pytest.mark.long
 def test_listing_cost_per_container_is_constant() -> None:
     def work(count: int) -> partial[object]:
         images = {f"sha256:{n}": pb.Image(id=f"sha256:{n}", references=[f"r.test/a:{n}"]) for n in range(count)}

@@ -11,6 +11,8 @@ from lib.images.dockerfile_oracle import ours, theirs
 from pyswarm.common.dockerfile.instructions import parse_dockerfile
 from pyswarm.common.dockerfile.location import InvalidDockerfile
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(
     "text",

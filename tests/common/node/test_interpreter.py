@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(
     ("module", "words"), [("worker.node", []), ("cli.main", ["lab", "up", "--managers", "0"])], ids=["pyswarmd", "lab"]

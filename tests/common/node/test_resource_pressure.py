@@ -69,6 +69,7 @@ def test_a_write_that_lacks_space_outweighs_the_free_blocks() -> None:
     assert [each.type for each in disk_conditions([over_quota])] == [DISK_FULL]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("directory", "damage", "expected"),
     [

@@ -92,6 +92,7 @@ def test_the_file_is_checked_before_a_restart(paths: NodePaths):
     assert (code, output.splitlines()[0]) == (1, f"{paths.config_file}: unknown setting a")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "one_shot",
     ["manager.member.bootstrap", "manager.member.restore", "worker.agent.enroll"],

@@ -135,6 +135,7 @@ def test_a_certificate_that_cannot_be_the_clusters_ca_is_refused(how: dict[str, 
     assert words in refusal(ca.certificate_pem.encode(), ca.key_pem.encode())
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore::UserWarning")  # cryptography warns about some damaged names and serial numbers
 def test_damaged_files_are_accepted_or_refused_but_never_crash() -> None:
     chance, refused = random.Random(1), 0

@@ -69,6 +69,7 @@ async def test_a_secret_in_an_error_that_is_printed_as_json_is_hidden(
     assert raised.value.message.endswith("status 1: Fatal: bad token ***")
 
 
+@pytest.mark.long
 @pytest.mark.needs("restic")
 async def test_a_silent_store_is_given_up(
     silent_store: tuple[Restic, socket.socket], monkeypatch: pytest.MonkeyPatch
@@ -78,6 +79,7 @@ async def test_a_silent_store_is_given_up(
         await silent_store[0].ensure_exists()
 
 
+@pytest.mark.long
 @pytest.mark.needs("restic")
 async def test_a_backup_to_a_silent_store_does_not_wait_for_its_own_time_limit(
     silent_store: tuple[Restic, socket.socket], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
@@ -89,6 +91,7 @@ async def test_a_backup_to_a_silent_store_does_not_wait_for_its_own_time_limit(
         await silent_store[0].create_and_save_draft(tmp_path, ["state"])
 
 
+@pytest.mark.long
 @pytest.mark.needs("restic")
 async def test_cancellation_ends_restic(silent_store: tuple[Restic, socket.socket]) -> None:
     restic, listener = silent_store

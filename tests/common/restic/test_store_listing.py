@@ -52,6 +52,7 @@ def store(monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
         thread.join()
 
 
+@pytest.mark.long
 def test_all_pages_are_read_in_the_region_that_the_store_asks_for(store: Store) -> None:
     store.responses = [
         (400, "<Error><Code>AuthorizationHeaderMalformed</Code><Region>eu-north-1</Region></Error>"),
@@ -64,6 +65,7 @@ def test_all_pages_are_read_in_the_region_that_the_store_asks_for(store: Store) 
     assert "/eu-north-1/s3/" in authorization
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("status", "body", "kind"),
     [

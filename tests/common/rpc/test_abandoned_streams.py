@@ -17,6 +17,8 @@ from pyswarm.proto.errors import NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
 
+pytestmark = pytest.mark.long
+
 CHUNK = bytes(256 * 1024)
 
 

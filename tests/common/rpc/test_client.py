@@ -76,6 +76,7 @@ async def test_a_server_that_does_not_answer_in_time_is_named(worker: Path):
                 await renew(channel, timeout=0.2)
 
 
+@pytest.mark.long
 async def test_a_response_may_be_large_but_a_request_may_not(ca: ClusterCA, tmp_path: Path):
     """With more than 16 MiB of configs, or 80,000 tasks, listing them used to fail."""
     greeter = Greeter("x" * (MESSAGE_MAX_BYTES + 1))
@@ -88,6 +89,7 @@ async def test_a_response_may_be_large_but_a_request_may_not(ca: ClusterCA, tmp_
             await publish(channel, [greeter.name])
 
 
+@pytest.mark.long
 async def test_a_server_that_is_busy_when_it_is_connected_to_is_waited_for(tmp_path: Path):
     busy = socket.socket(socket.AF_UNIX)
     busy.bind(str(tmp_path / "busy.sock"))
@@ -268,6 +270,7 @@ async def test_an_error_of_a_stream_with_streams_both_ways_is_translated(manager
             await anext(aiter(call))
 
 
+@pytest.mark.long
 async def test_a_client_that_still_writes_gets_the_peers_final_status(managers: Managers):
     """`exec` with much on its standard input ended as "Internal error from Core" when the command did not read all."""
     requests = [b""] * 1000

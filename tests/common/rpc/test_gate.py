@@ -146,6 +146,7 @@ async def test_a_connection_does_not_outlive_the_certificate_that_opened_it(worl
             await renew(channel)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", ["/pyswarm.v1.Forgotten/Open", "/pyswarm.v1.CA/NoSuchMethod", "/x/y"])
 @pytest.mark.parametrize("kind", ["unary_unary", "unary_stream", "stream_unary", "stream_stream"])
 async def test_unknown_methods_and_those_without_an_access_rule_are_denied_to_managers(

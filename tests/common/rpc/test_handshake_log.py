@@ -14,6 +14,8 @@ from pyswarm.common.rpc.core_lines import PENDING_REASONS_MAX, CoreLogParser, Ha
 from pyswarm.common.rpc.core_log import LINES_PER_SECOND_MAX, HandshakeFailureLog
 from pyswarm.common.rpc.tls_reasons import Reason
 
+pytestmark = pytest.mark.long
+
 DAEMON = """
 from pyswarm.common.rpc import core_log
 core_log.install()

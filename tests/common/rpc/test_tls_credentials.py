@@ -109,6 +109,7 @@ def _pair_fits(certificates: tuple[bytes, bytes, bytes]) -> bool:
     )
 
 
+@pytest.mark.long
 def test_a_reader_during_renewals_gets_a_matching_key_and_certificate(ca: ClusterCA, tmp_path: Path):
     directory = ca.issue(tmp_path / "certificates", "m1", Role.MANAGER)
     done = threading.Event()
@@ -197,6 +198,7 @@ def test_certificates_and_key_are_for_their_owner_only(ca: ClusterCA, tmp_path: 
     shutil.rmtree(directory)
 
 
+@pytest.mark.long
 def test_no_credentials_are_made_when_grpc_was_imported_too_early(tmp_path: Path):
     script = "import grpc; from pyswarm.common.rpc.tls import pinned_root_credentials; pinned_root_credentials(b'')"
     environment = {name: value for name, value in os.environ.items() if name != "GRPC_SSL_CIPHER_SUITES"}

@@ -38,6 +38,7 @@ def test_valid_texts_are_rendered_alike_by_nodes_and_managers(text: str, result:
     assert render_placeholders(text, VALUES) == expand_placeholders(text, VALUES) == result
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("text", "message"),
     [

@@ -37,6 +37,7 @@ def test_a_template_is_rendered(template: str, text: str) -> None:
     assert render(template, {"A": 1, "B": {"C": "x", "D": [1]}, "T": True, "Labels": {"one": "1"}}) == text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("template", "cause"),
     [
@@ -69,6 +70,7 @@ def test_an_invalid_template_names_the_cause(template: str, cause: str) -> None:
     assert cause in caught.value.message
 
 
+@pytest.mark.long
 @given(st.text(max_size=30))
 def test_no_template_breaks_the_renderer(template: str) -> None:
     try:

@@ -68,6 +68,7 @@ def test_the_error_names_the_invalid_part(typed: str, message: str) -> None:
     assert raised.value.remedy
 
 
+@pytest.mark.long
 @given(st.text(max_size=60))
 def test_any_text_is_a_reference_or_invalid_and_a_normal_form_is_stable(text: str) -> None:
     try:

@@ -83,6 +83,7 @@ def test_validation_refuses_what_an_api_client_can_send(routes: list[Route], cau
     assert cause in problem.message
 
 
+@pytest.mark.long
 def test_a_mutated_route_is_refused_or_has_only_plain_characters_and_round_trips() -> None:
     generator, accepted = random.Random(1), 0
     pieces = [

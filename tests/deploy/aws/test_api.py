@@ -37,6 +37,7 @@ def ask(profile: str = "") -> None:
     AwsApi(REGION, profile=profile).call("sts", "get_caller_identity")
 
 
+@pytest.mark.long
 def test_missing_credentials_and_profiles_explain_how_to_log_in(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
@@ -45,6 +46,7 @@ def test_missing_credentials_and_profiles_explain_how_to_log_in(monkeypatch: pyt
             ask(profile)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("code", "remedy"), [("InvalidClientTokenId", "aws configure"), ("AccessDenied", "permissions")]
 )
@@ -54,6 +56,7 @@ def test_a_refusal_names_the_call_and_the_remedy(answering: Answering, code: str
         ask()
 
 
+@pytest.mark.long
 def test_no_response_and_an_invalid_region_are_explained(answering: Answering, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(api, "_ATTEMPTS", 1)
     answering(lambda call: Reply(200, b"Log in to the hotel's network"))
@@ -67,6 +70,7 @@ def test_no_response_and_an_invalid_region_are_explained(answering: Answering, m
         AwsApi("eu-west-1a")
 
 
+@pytest.mark.long
 def test_a_missing_package_is_rejected_and_an_unreachable_one_gives_a_warning(
     answering: Answering, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -127,6 +131,7 @@ def test_random_damage_to_a_price_list_raises_no_other_error(start: int, length:
         rate_in([whole[:start] + text + whole[start + length :]], unit="Hrs", usage="BoxUsage")
 
 
+@pytest.mark.long
 def test_neither_a_node_nor_the_help_imports_boto3() -> None:
     code = "import sys, pyswarm.deploy.aws.node, pyswarm.deploy.aws.spec; sys.exit('botocore' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=100)

@@ -83,6 +83,7 @@ def test_only_ssh_for_the_administrator_and_the_documented_ports_between_nodes_a
     assert rules() - between == {("tcp", 22, 22, "203.0.113.7/32")}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("slot", range(1, 7))
 @pytest.mark.parametrize(
     ("text", "rule"),

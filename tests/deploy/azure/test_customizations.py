@@ -22,6 +22,7 @@ def rule(priority: int) -> dict[str, Any]:
     return {"name": "monitoring", "properties": properties}
 
 
+@pytest.mark.long
 def test_scale_keeps_added_rules_subnets_and_pools(azure: FakeAzure, admin: Administrator) -> None:
     world = azure.world
     admin.provider(publish="443", publish_from="0.0.0.0/0", spot="true").apply(DESIRED)

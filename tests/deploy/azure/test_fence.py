@@ -22,7 +22,7 @@ from pyswarm.worker.network.firewall.firewall import CLOUD_TABLE
 from pyswarm.worker.network.firewall.rules import TABLE
 from pyswarm.worker.network.node import host_network
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 AZURE = "168.63.129.16"
 

@@ -17,6 +17,7 @@ def pool_sizes(azure: FakeAzure) -> list[int]:
     return [len(each.pools) for each in azure.world.machines.values()]
 
 
+@pytest.mark.long
 def test_each_published_port_has_a_rule_and_a_probe(azure: FakeAzure, admin: Administrator) -> None:
     admin.provider(**BALANCED).apply(DESIRED)
     (balancer,) = azure.world.of_type(LOAD_BALANCERS)
@@ -29,6 +30,7 @@ def test_each_published_port_has_a_rule_and_a_probe(azure: FakeAzure, admin: Adm
     assert {tuple(each.pools) for each in azure.world.machines.values()} == {(rules[0]["backendAddressPool"]["id"],)}
 
 
+@pytest.mark.long
 def test_the_address_lasts_through_scale_and_upgrade_until_down(azure: FakeAzure, admin: Administrator) -> None:
     provider = admin.provider(**BALANCED)
     assert provider.load_balancer_address() == ""
@@ -43,6 +45,7 @@ def test_the_address_lasts_through_scale_and_upgrade_until_down(azure: FakeAzure
     assert (provider.load_balancer_address(), azure.world.resources) == ("", {})
 
 
+@pytest.mark.long
 def test_it_is_added_to_and_removed_from_running_machines(azure: FakeAzure, admin: Administrator) -> None:
     plain = admin.provider(**PUBLISHED)
     plain.apply(DESIRED)
@@ -62,6 +65,7 @@ def test_it_is_added_to_and_removed_from_running_machines(azure: FakeAzure, admi
     assert azure.world.of_type(LOAD_BALANCERS) + azure.world.of_type(ADDRESSES) == []
 
 
+@pytest.mark.long
 def test_its_address_counts_against_the_quota_once(azure: FakeAzure, admin: Administrator) -> None:
     azure.world.address_quota["PublicIPAddresses"] = 5
     with pytest.raises(DeployError, match="6 more PublicIPAddresses"):

@@ -23,6 +23,8 @@ from pyswarm.deploy.boot.settings import BootSettings, parse
 from pyswarm.deploy.cloud_init import install, parts
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
 
+pytestmark = pytest.mark.long
+
 
 def settings_of(machine: VirtualMachine) -> BootSettings:
     before, after = parts()

@@ -11,6 +11,8 @@ from lib.fakes.packages import deb_bytes
 
 from pyswarm.deploy.machines.interface import DeployError
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize(
     ("python", "glibc", "message"),

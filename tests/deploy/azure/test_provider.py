@@ -16,6 +16,7 @@ def changes(azure: FakeAzure) -> list[Request]:
     return [each for each in azure.requests if each.method not in ("GET", "HEAD")]
 
 
+@pytest.mark.long
 def test_up_twice_makes_the_machines_once_and_down_leaves_nothing(azure: FakeAzure, admin: Administrator) -> None:
     provider, world = admin.provider(), azure.world
     assert provider.machines() == []
@@ -50,6 +51,7 @@ def test_check_price_and_plan_change_nothing(azure: FakeAzure, admin: Administra
     assert changes(azure) == []
 
 
+@pytest.mark.long
 def test_only_the_named_machines_are_deleted(azure: FakeAzure, admin: Administrator) -> None:
     provider = admin.provider()
     provider.apply(replace(DESIRED, workers=4))
@@ -62,6 +64,7 @@ def test_only_the_named_machines_are_deleted(azure: FakeAzure, admin: Administra
     assert provider.machines() == [*before[:3], *before[5:]]
 
 
+@pytest.mark.long
 def test_a_local_package_is_uploaded_once_after_the_role_has_propagated(azure: FakeAzure, admin: Administrator) -> None:
     provider, desired = admin.provider(), admin.with_local_package()
     azure.world.role_refusals = 3
@@ -72,6 +75,7 @@ def test_a_local_package_is_uploaded_once_after_the_role_has_propagated(azure: F
     assert sum(each.body == PACKAGE for each in azure.requests) == 1
 
 
+@pytest.mark.long
 def test_a_new_package_applies_to_future_machines(azure: FakeAzure, admin: Administrator) -> None:
     provider, old = admin.provider(), admin.with_local_package()
     provider.apply(old)
@@ -81,6 +85,7 @@ def test_a_new_package_applies_to_future_machines(azure: FakeAzure, admin: Admin
     assert has_new == [False] * 5 + [True]
 
 
+@pytest.mark.long
 def test_a_package_that_has_changed_or_may_not_be_uploaded_makes_no_machine(
     azure: FakeAzure, admin: Administrator
 ) -> None:
@@ -94,6 +99,7 @@ def test_a_package_that_has_changed_or_may_not_be_uploaded_makes_no_machine(
     assert azure.world.machines == {}
 
 
+@pytest.mark.long
 def test_a_machine_that_fails_to_join_fails_up_and_the_next_up_replaces_it_alone(
     azure: FakeAzure, admin: Administrator
 ) -> None:
@@ -124,6 +130,7 @@ def test_a_failed_machine_that_may_be_a_node_is_not_deleted(azure: FakeAzure, ad
     assert len(azure.world.machines) == 5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("statuses", "is_replaced"),
     [
@@ -144,6 +151,7 @@ def test_a_failed_machine_without_the_extension_is_replaced_only_if_it_has_never
     assert [name != machine.name for name in azure.world.machines] == [is_replaced]
 
 
+@pytest.mark.long
 def test_up_after_a_timeout_waits_for_the_deployment_and_resumes(azure: FakeAzure, admin: Administrator) -> None:
     azure.world.outcome = lambda _: None
     with pytest.raises(DeployError, match="45 minutes"):
@@ -155,6 +163,7 @@ def test_up_after_a_timeout_waits_for_the_deployment_and_resumes(azure: FakeAzur
     assert set(azure.world.machines) == machines
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nth", range(4))
 def test_up_resumes_after_any_change_has_failed(azure: FakeAzure, admin: Administrator, nth: int) -> None:
     desired = admin.with_local_package()
@@ -165,6 +174,7 @@ def test_up_resumes_after_any_change_has_failed(azure: FakeAzure, admin: Adminis
     assert (len(azure.world.machines), len(azure.world.of_type("Microsoft.KeyVault/vaults"))) == (5, 2)
 
 
+@pytest.mark.long
 def test_vaults_that_may_not_be_purged_are_named_and_do_not_hinder_the_next_up(
     azure: FakeAzure, admin: Administrator
 ) -> None:
@@ -201,6 +211,7 @@ def test_a_subscription_that_the_login_does_not_see_does_not_look_empty(admin: A
             step()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("given", "message"),
     [
@@ -245,6 +256,7 @@ def test_a_url_with_a_secret_or_of_another_cloud_is_refused(admin: Administrator
     assert "hidden" not in str(refused.value)
 
 
+@pytest.mark.long
 def test_the_quota_must_cover_the_missing_machines(azure: FakeAzure, admin: Administrator) -> None:
     azure.world.quota["standardDSv5Family"] = 10
     admin.provider(spot="true").check(replace(DESIRED, workers=4))
@@ -256,6 +268,7 @@ def test_the_quota_must_cover_the_missing_machines(azure: FakeAzure, admin: Admi
         admin.provider().check(replace(DESIRED, workers=3))
 
 
+@pytest.mark.long
 def test_what_a_scale_set_cannot_change_is_refused(admin: Administrator) -> None:
     admin.provider().apply(DESIRED)
     for given, message in (
@@ -268,6 +281,7 @@ def test_what_a_scale_set_cannot_change_is_refused(admin: Administrator) -> None
             admin.provider(**given).check(DESIRED)
 
 
+@pytest.mark.long
 def test_a_region_without_zones_is_accepted_with_zones_none_and_a_warning(
     azure: FakeAzure, admin: Administrator
 ) -> None:
@@ -278,6 +292,7 @@ def test_a_region_without_zones_is_accepted_with_zones_none_and_a_warning(
     assert not any("zones" in each for each in azure.world.of_type(SCALE_SETS))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("address", "warnings"), [("203.0.113.7", 0), ("203.0.113.8", 1), ("2001:db8::1", 0)])
 def test_an_administrator_who_would_be_locked_out_is_warned(admin: Administrator, address: str, warnings: int) -> None:
     admin.claims["ipaddr"] = address

@@ -9,6 +9,8 @@ from lib.fake_azure.world import ROLE_ASSIGNMENTS, error
 
 from pyswarm.deploy.machines.interface import DeployError
 
+pytestmark = pytest.mark.long
+
 HOST = "shopimages.azurecr.io"
 
 

@@ -85,6 +85,7 @@ _ERRORS = st.recursive(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=examples(40))
 @given(_ERRORS)
 def test_any_answer_becomes_a_few_printable_lines(error: Any) -> None:

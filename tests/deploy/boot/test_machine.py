@@ -45,6 +45,7 @@ def disturb(world: World, host: Host) -> None:
             world.time += CLAIM_SECONDS * world.random.uniform(0.5, 3)
 
 
+@pytest.mark.long
 def test_exactly_one_cluster_forms_under_any_faults() -> None:
     terms = 0
     for seed in range(SEEDS):
@@ -65,6 +66,7 @@ def test_exactly_one_cluster_forms_under_any_faults() -> None:
     assert terms > 1.5 * SEEDS, "too few claimants were replaced for this to show anything"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fate", ["dies", "hangs"])
 def test_a_claimant_that_stops_at_any_step_before_its_outcome_is_replaced(fate: str) -> None:
     for steps in itertools.count(1):

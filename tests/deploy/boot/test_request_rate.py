@@ -32,6 +32,7 @@ class RateLimitedHost(Host):
         return await asyncio.Future()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("workers", "settled_seconds"), [(2, 0), (500, 60)])
 @on_a_virtual_clock
 async def test_waiting_workers_leave_room_for_the_managers_and_keep_asking(workers: int, settled_seconds: int) -> None:

@@ -88,12 +88,14 @@ def test_the_user_data_holds_the_script_and_the_settings_and_fits_every_template
     assert len(text) < 16384 - 2500, "EC2 takes 16 kB, and the settings need space"
 
 
+@pytest.mark.long
 def test_a_package_in_s3_is_fetched_as_the_machines_role(server: Server, tmp_path: Path) -> None:
     install.fetch(AWS, "s3://bucket/p/pyswarm_0.2~dev+g1.deb", SHA256, tmp_path / "file")
     assert server.asked[0].url.endswith("/bucket/p/pyswarm_0.2~dev%2Bg1.deb")
     assert_signed(server.asked[0], S3SigV4Auth, "s3")
 
 
+@pytest.mark.long
 def test_the_azure_token_is_sent_only_to_the_deployments_storage_account(server: Server, tmp_path: Path) -> None:
     settings = {"provider": "azure", "artefact": server.url, "artefact_is_private": True, "cloud": {"client_id": "c"}}
     server.statuses = [302]
@@ -102,6 +104,7 @@ def test_the_azure_token_is_sent_only_to_the_deployments_storage_account(server:
     assert [each.headers["Authorization"] for each in server.asked] == ["Bearer made-up", None, None]
 
 
+@pytest.mark.long
 def test_delayed_permissions_are_waited_for_and_a_missing_package_is_not(server: Server, tmp_path: Path) -> None:
     server.statuses = [403, 503, 200, 404]
     install.fetch(AWS, f"{server.url}/p", SHA256, tmp_path / "file")
@@ -109,6 +112,7 @@ def test_delayed_permissions_are_waited_for_and_a_missing_package_is_not(server:
         install.fetch(AWS, f"{server.url}/p?sig=hidden", SHA256, tmp_path / "file")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("scheme", "error"), [("http", f"has the SHA-256 {SHA256}, not 000"), ("ftp", "must begin with https://")]
 )

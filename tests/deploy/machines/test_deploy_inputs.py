@@ -107,6 +107,7 @@ def test_a_file_is_compared_with_the_checksums_beside_it(tmp_path: Path):
         artefacts.artefact_of(str(file), "")
 
 
+@pytest.mark.long
 def test_a_url_is_fetched_and_kept_only_with_the_right_checksum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setenv("no_proxy", "*")
     file, folder = a_package(tmp_path, "1"), tmp_path / "deployment"
@@ -165,6 +166,7 @@ def test_a_node_of_another_cluster_is_recognised(info: MachineInfo, noted: str, 
     assert is_in_other_cluster(info, owner="we", cluster_id=noted) is is_anothers
 
 
+@pytest.mark.long
 @pytest.mark.needs("ssh")
 def test_arguments_are_passed_unchanged():
     words = ["a b", "", "$HOME", "it's", "*", "two\nlines"]

@@ -214,6 +214,7 @@ def test_no_manager_is_restarted_while_another_is_away(user: User):
     assert world.done == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_self_bootstrapping", [True, False], ids=["a cloud", "through shells"])
 @pytest.mark.parametrize(
     ("before", "line", "names", "version"),

@@ -167,6 +167,7 @@ async def test_finish_does_not_copy_what_a_docker_container_still_writes(host: H
         await finish._copy(host.machine, "shop_data", str(host.source("0ld")))
 
 
+@pytest.mark.long
 async def test_finish_copies_a_volume_only_while_its_service_is_stopped_and_resumes_it_after_a_failure(
     host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:

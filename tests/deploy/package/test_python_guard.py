@@ -38,6 +38,7 @@ def test_a_command_without_its_python_names_the_cause_and_a_remedy(tmp_path: Pat
     assert remedy in result.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("step", "is_refused"),
     [

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from lib.source import ROOT
 
+pytestmark = pytest.mark.long
+
 _COMMIT = "git -c user.name=test -c user.email=test@example.com commit --quiet --allow-empty --message"
 
 

@@ -98,6 +98,7 @@ async def test_the_runtime_gets_tokens_only_for_the_named_registries(clouds: Moc
     assert logins == clouds.issued * 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("host", [ECR, ACR])
 async def test_a_token_that_runs_out_is_replaced(clouds: MockClouds, host: str):
     loop, clock = asyncio.get_running_loop(), FakeClock()
@@ -114,6 +115,7 @@ async def test_a_token_that_runs_out_is_replaced(clouds: MockClouds, host: str):
     assert await tokens.login(host, "id-1") == clouds.issued[1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("host", "remedy"), [(ECR, "ecr:GetAuthorizationToken"), (ACR, "AcrPull")])
 async def test_a_refusal_names_the_missing_right_and_no_token(clouds: MockClouds, host: str, remedy: str):
     clouds.is_denying = True

@@ -26,7 +26,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.v1 import buildkit_pb2 as buildkit
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 LOCAL = [buildkit.Exporter(Type="local")]
 COPY_ALL = "FROM scratch\nCOPY . /"
@@ -49,7 +49,6 @@ def session_with(dockerfile: str, files: dict[str, bytes | None] | None = None, 
     return SessionServices({"dockerfile": {"Dockerfile": dockerfile.encode()}, "context": files or {}}, **more)
 
 
-@pytest.mark.long
 async def test_a_rebuild_is_cached_and_transfers_only_the_dockerfile(client: Client, engine: EngineClient) -> None:
     text = (
         "FROM busybox\nARG A\nCOPY . /c\nRUN --mount=type=secret,id=s echo $A $(cat /run/secrets/s) $(wc -c </c/d/big)"

@@ -87,6 +87,7 @@ async def field(engine: EngineClient, target: str, path: str) -> Any:
 CONTAINER, IMAGE, EVENTS = "/containers/web/json", "/images/web/json", "/events?since=1&until=9"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("minor", "target", "path", "before", "after"),
     [
@@ -112,6 +113,7 @@ async def test_a_field_is_added_in_its_version_and_for_unversioned_requests(
     assert [await field(engine, prefix + target, path) for prefix in prefixes] == [before, before, after, after]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("minor", "target", "path", "before", "after"),
     [

@@ -114,6 +114,7 @@ async def test_dockers_clients_see_an_autoscaled_count_and_cannot_change_or_drop
     assert (await cluster.get("/services/web"))["Spec"]["Mode"] == {"Replicated": {"Replicas": 6}}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("template", [{}, {"Networks": [{"Target": "net", "Aliases": ["w"]}]}])
 async def test_an_identical_update_is_shown_as_in_docker_and_restarts_nothing(cluster: Cluster, template: Json) -> None:
     cluster.manager.write(Create(replace(a_network(), version=0)))
@@ -141,6 +142,7 @@ async def updated_to_second_image(cluster: Cluster) -> Json:
     return body
 
 
+@pytest.mark.long
 async def test_a_rollback_undoes_an_identical_update_first_and_says_so(cluster: Cluster) -> None:
     """Shepherd and CI scripts roll back whatever they last sent. That must not bring back an older version."""
     await cluster.update("/services/web", await updated_to_second_image(cluster))
@@ -153,12 +155,14 @@ async def test_a_rollback_undoes_an_identical_update_first_and_says_so(cluster: 
     assert images_in(await cluster.get("/services/web")) == ["web:2", "web:1"]
 
 
+@pytest.mark.long
 async def test_a_real_update_after_an_identical_one_shows_its_previous_spec(cluster: Cluster) -> None:
     await cluster.update("/services/web", await updated_to_second_image(cluster))
     await cluster.update("/services/web", a_body(ContainerSpec={"Image": "web:3"}))
     assert images_in(await cluster.get("/services/web")) == ["web:2", "web:3"]
 
 
+@pytest.mark.long
 async def test_an_identical_update_during_a_rollout_leaves_the_rollback_in_reach(cluster: Cluster) -> None:
     await cluster.create(a_body())
     cluster.runs("web")
@@ -184,6 +188,7 @@ async def test_a_stopped_service_that_is_sent_back_as_shown_stays_stopped_with_i
     assert not cluster.runs("web", 2).is_stopped
 
 
+@pytest.mark.long
 async def test_docker_cli_scales_a_pyswarm_service_without_replacing_its_task(cluster: Cluster) -> None:
     spec = a_service_spec(container=ContainerSpec(readiness=HealthConfig(("TCP", "80")), oom_score_adj=3), priority=4)
     cluster.manager.write(*create_service(cluster.manager.snapshot, spec, new_id=lambda: "s" * 25).changes)
@@ -195,6 +200,7 @@ async def test_docker_cli_scales_a_pyswarm_service_without_replacing_its_task(cl
     assert first in cluster.manager.running("web")
 
 
+@pytest.mark.long
 async def test_an_update_needs_the_present_version_and_can_be_rolled_back(cluster: Cluster) -> None:
     await cluster.create(body := a_body())
     for query, status in (("", 400), ("?version=0", 500), ("?version=1", 500)):
@@ -213,6 +219,7 @@ async def test_tasks_that_no_update_will_replace_are_up_to_date(cluster: Cluster
     assert len(await cluster.get("/tasks", {"service": ["web"], "_up-to-date": ["true"]})) == 1
 
 
+@pytest.mark.long
 async def test_lists_are_filtered_and_include_addresses(cluster: Cluster) -> None:
     cluster.manager.write(Create(replace(a_network(), version=0)))
     await cluster.create(a_body("db", Networks=[{"Target": "net"}]) | {"Labels": {STACK_LABEL: "s"}})
@@ -258,6 +265,7 @@ async def test_a_registry_login_is_stored_kept_and_replaced_without_a_restart(cl
     assert password_login("u", "new").password not in json.dumps(await cluster.get("/services/web"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["secret", "config"])
 async def test_only_labels_of_a_secret_or_config_can_change(cluster: Cluster, kind: str) -> None:
     body = {"Name": "key", "Data": "YWJj"}

@@ -151,6 +151,7 @@ def with_task(setup: Setup) -> Setup:
     return setup
 
 
+@pytest.mark.long
 async def test_a_full_task_id_shows_the_container_and_the_task(with_task: Setup) -> None:
     engine = with_task.engine
     both, container, task = [

@@ -10,7 +10,7 @@ from lib.own_node import IMAGE, StandaloneNode
 
 from pyswarm.common.node.kept_volumes import write_kept_volumes
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 MIB = 1 << 20
 MINE = '{"label":["objects"]}'
@@ -36,7 +36,6 @@ async def inspect(engine: EngineClient, name: str) -> Any:
     return (await engine.ask("GET", f"/containers/{name}/json")).json
 
 
-@pytest.mark.long
 async def test_each_lifecycle_step_has_dockers_status(engine: EngineClient) -> None:
     made = await create(engine, "web", "sleep", "60")
     steps = [

@@ -70,6 +70,7 @@ def _names(message: str, field: Field) -> bool:
     return any(re.sub(r"[^a-z]", "", name.lower()) in re.sub(r"[^a-z]", "", message.lower()) for name in names)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("operation", [each for each in OPERATIONS if not each.refusal], ids=lambda each: each.name)
 async def test_every_field_has_its_listed_outcome(send: Observe, operation: Operation) -> None:
     baselines: dict[str, Observation] = {}

@@ -118,6 +118,7 @@ def test_only_nodes_count_that_the_service_may_run_on() -> None:
     assert "missing on n1, the only node that it may run on" in warnings_of(inquiry, {"n1": {"/a"}})[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("constraint", ["node.hostname==n{}", "node.role==worker", "node.hostname!=n{}"])
 def test_ten_times_the_services_and_nodes_take_ten_times_the_steps(constraint: str) -> None:
     def work(size: int) -> Callable[[], object]:

@@ -14,6 +14,8 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import control_pb2 as pb
 
+pytestmark = pytest.mark.long
+
 WEB = a_service("web", replicas=6_000, version=0)
 
 

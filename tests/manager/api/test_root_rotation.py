@@ -117,6 +117,7 @@ async def test_a_refused_request_changes_nothing(
     assert leader.cluster == before
 
 
+@pytest.mark.long
 async def test_an_external_ca_must_sign_for_the_new_root_before_anything_changes(
     leader: Leader, tmp_path: Path
 ) -> None:

@@ -73,6 +73,7 @@ async def test_what_cannot_be_watched_is_refused(request_fields: dict[str, objec
         await anext(watch(Store(), **request_fields))
 
 
+@pytest.mark.long
 async def test_a_caller_that_does_not_read_is_disconnected() -> None:
     store = Store()
     messages = watch(store, kinds=["node"])

@@ -19,6 +19,7 @@ def moved(member: LabMember) -> Member:
     return replace(member.member, raft_addr=f"127.0.0.1:{free_port()}", api_addr=f"127.0.0.1:{free_port()}")
 
 
+@pytest.mark.long
 async def test_a_moved_follower_is_found_and_its_address_is_logged(tmp_path: Path) -> None:
     async with raft_lab(tmp_path, 3) as lab:
         leader = await lab.leader()
@@ -33,6 +34,7 @@ async def test_a_moved_follower_is_found_and_its_address_is_logged(tmp_path: Pat
         await caught_up(follower, index)
 
 
+@pytest.mark.long
 async def test_a_leader_that_has_moved_is_found_and_can_lead_again(tmp_path: Path) -> None:
     async with raft_lab(tmp_path, 3) as lab:
         leader = await lab.leader()

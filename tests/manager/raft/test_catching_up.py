@@ -30,6 +30,7 @@ class RestoreBlocker:
         monkeypatch.setattr(Ledger, "restore", slowly)
 
 
+@pytest.mark.long
 async def test_writes_go_on_while_a_second_member_restores_the_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -52,6 +53,7 @@ async def test_writes_go_on_while_a_second_member_restores_the_state(
         await founder.engine.propose(b"together")
 
 
+@pytest.mark.long
 async def test_a_caught_up_learner_is_added_while_another_is_still_restoring(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -75,6 +77,7 @@ async def test_a_caught_up_learner_is_added_while_another_is_still_restoring(
         assert len(founder.engine.members()) == 3
 
 
+@pytest.mark.long
 async def test_a_learner_that_does_not_catch_up_is_not_added(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with raft_lab(tmp_path, 1) as lab:
         (founder,) = lab.members

@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 from lib.raft.raft_lab import LabMember, caught_up, raft_lab
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("knows_members", [True, False])
 async def test_a_joining_member_follows_a_leader_that_is_not_in_its_snapshot(

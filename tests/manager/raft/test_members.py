@@ -60,6 +60,7 @@ def test_the_list_of_removed_ids_is_bounded_and_evicts_the_oldest() -> None:
     assert kept[-1] == "new"
 
 
+@pytest.mark.long
 async def test_a_removed_id_is_refused_after_compaction_and_restart_of_everybody(tmp_path: Path) -> None:
     async with raft_lab(tmp_path, 3, COMPACTING) as lab:
         leader = await lab.leader()

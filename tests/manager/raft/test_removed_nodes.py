@@ -12,6 +12,8 @@ from pyswarm.manager.raft.records.codec import Removed, encode_frame
 from pyswarm.manager.raft.tls import raft_ssl_contexts
 from pyswarm.proto.errors import NodeRemoved
 
+pytestmark = pytest.mark.long
+
 
 async def test_removed_members_learn_of_their_removal_and_form_no_second_group(
     tmp_path: Path,

@@ -14,6 +14,8 @@ from pyswarm.common.rpc.tls import ROOT_CA, read_certificates
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.proto.model.states import Role
 
+pytestmark = pytest.mark.long
+
 
 async def replace_links(member: LabMember) -> None:
     await member.engine.replace_links(partial(is_trusted, bundle=read_certificates(member.certificates).root))

@@ -2,11 +2,14 @@
 
 from copy import deepcopy
 
+import pytest
 from lib.nemesis.linearizability import Write
 from lib.sim.host import SimHost, process_of
 from lib.sim.simulation import Simulation, play
 
 from pyswarm.manager.raft.disk.wal import JournalDamaged
+
+pytestmark = pytest.mark.long
 
 
 def test_a_member_that_lost_acknowledged_entries_stops_with_an_error() -> None:

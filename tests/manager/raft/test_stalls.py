@@ -15,6 +15,8 @@ from lib.sim.simulation import Simulation, play
 from pyswarm.manager.raft.records.codec import Message, PreVote, PreVoteRequest
 from pyswarm.proto.errors import NotLeader, Unavailable
 
+pytestmark = pytest.mark.long
+
 _NUMBERS = count(1)
 
 

@@ -235,6 +235,7 @@ print(state_digest(state), hashlib.sha256(b"".join(encode_state_chunks(state))).
 """
 
 
+@pytest.mark.long
 def test_processes_with_different_hash_seeds_agree_on_every_byte() -> None:
     here = Path(__file__).parent
     program = PROGRAM.format(tests=str(here.parents[1]), here=str(here))

@@ -74,6 +74,7 @@ async def test_followers_of_the_same_kinds_share_one_record() -> None:
     assert first is second
 
 
+@pytest.mark.long
 async def test_a_commit_visits_only_the_watchers_that_select_it(monkeypatch: pytest.MonkeyPatch) -> None:
     followers = 5_000
     store = Store()

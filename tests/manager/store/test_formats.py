@@ -102,6 +102,7 @@ def test_only_writes_that_use_new_fields_wait_for_the_last_manager(
         check_writable([change], snapshot)
 
 
+@pytest.mark.long
 def test_steps_of_tasks_cost_next_to_nothing_while_managers_are_upgraded() -> None:
     snapshot = Snapshot.of(a_cluster())
     assert snapshot.cluster is not None
@@ -133,6 +134,7 @@ class Managers:
         await raise_format(leader.engine, store, writer, ping=self.ping)
 
 
+@pytest.mark.long
 async def test_new_fields_are_written_once_the_last_manager_is_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -95,6 +95,7 @@ def test_other_cycles_are_collected():
     assert end() is None
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_set_up")
 def test_little_waits_for_the_collector_while_tasks_only_change():
     store = Store()
@@ -123,6 +124,7 @@ def test_a_map_is_freed_in_small_parts():
     assert max(before - after for before, after in pairwise([TUPLES, *left])) < TUPLES / 100
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("_set_up", "_hasty_threads")
 def test_a_tuple_that_another_thread_is_making_can_grow_meanwhile():
     """The decisions' thread makes them all day. It broke when the collector's callback held a reference to one."""

@@ -55,6 +55,7 @@ def test_many_objects_are_walked_over_in_order_without_one_long_sort(sorts: list
     assert sum(sorts) == count
 
 
+@pytest.mark.long
 @given(st.data())
 @settings(deadline=None, max_examples=examples(100))
 def test_the_order_is_true_whatever_is_written_between_readings(data: st.DataObject) -> None:

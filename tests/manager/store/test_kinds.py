@@ -4,6 +4,8 @@ import subprocess
 import sys
 from typing import get_args
 
+import pytest
+
 from pyswarm.manager.store.kinds import KINDS, Kind
 from pyswarm.proto.model import object_union
 
@@ -84,6 +86,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.long
 def test_one_descriptor_brings_a_kind_into_writes_indexes_watching_fingerprints_and_snapshots() -> None:
     """In a process of its own: everything is made of the descriptors when the store is imported."""
     done = subprocess.run(

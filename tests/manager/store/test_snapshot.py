@@ -183,6 +183,7 @@ def test_events_describe_the_changes_in_order() -> None:
     assert events[1].old == a_node("n1")
 
 
+@pytest.mark.long
 @settings(max_examples=examples(60), deadline=None)
 @given(st.data())
 def test_indexes_always_agree_with_the_objects(data: st.DataObject) -> None:

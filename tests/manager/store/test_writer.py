@@ -191,6 +191,7 @@ async def test_nothing_is_locked_while_a_write_is_in_flight() -> None:
     assert store.view.count("node") == 100
 
 
+@pytest.mark.long
 async def test_what_is_in_flight_is_bounded_and_waiting_has_a_deadline() -> None:
     writer, _, consensus = a_writer()
     consensus.gate = asyncio.Event()

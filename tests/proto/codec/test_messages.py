@@ -154,6 +154,7 @@ def test_only_what_is_listed_stays_in_the_store() -> None:
     assert from_message(sent, Cluster).blacklist == {}
 
 
+@pytest.mark.long
 @pytest.mark.hypothesis
 @pytest.mark.parametrize("cls", [Service, Task, Node, Revision, Cluster])
 def test_a_round_trip_over_the_wire_is_exact(cls: type[Struct]) -> None:

@@ -223,6 +223,7 @@ async def test_a_manager_that_never_finishes_a_handshake_fails_with_the_number_o
     assert not paths.state.exists()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("refusal", [NoLeader("the cluster has no leader"), NotLeader()])
 async def test_a_join_without_a_leader_is_retried(
     manager: CAManager, paths: NodePaths, monkeypatch: pytest.MonkeyPatch, refusal: SwarmError

@@ -12,6 +12,8 @@ from pyswarm.common import atomic_file
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.worker.agent.path_queries import _is_missing
 
+pytestmark = pytest.mark.long
+
 
 def test_the_core_runs_without_what_only_linux_has():
     assert tuple(run_module_on("win32", "lib.portable_agent").split()) == PARTS

@@ -72,6 +72,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         await cluster.pool.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("phase", [ROOTS.trust, ROOTS.reissue, ROOTS.retire], ids=["trust", "reissue", "retire"])
 async def test_a_machine_joins_in_each_phase_and_gets_the_whole_bundle(cluster: Cluster, tmp_path: Path, phase: RootCA):
     await cluster.enter(phase)

@@ -183,6 +183,7 @@ def test_a_reverse_lookup_forgets_a_task_alias_with_its_endpoint() -> None:
     assert resolved("9.0.2.10.in-addr.arpa", "PTR", zone=zone) == ["tool.shop_default."]
 
 
+@pytest.mark.long
 def test_adding_and_removing_a_task_does_not_cost_more_when_many_share_its_hostname() -> None:
     def work(size: int) -> Callable[[], object]:
         addresses = [str(ip_address("10.4.0.2") + n) for n in range(size)]

@@ -65,6 +65,7 @@ def test_tasks_addresses_and_aliases_that_are_gone_never_answer(steps: list[tupl
         reader.close()
 
 
+@pytest.mark.long
 def test_a_change_appends_one_line_and_a_compacted_file_is_not_read_again(tmp_path: Path) -> None:
     path, last = tmp_path / "names.log", 2
     writer, reader = Writer(path, lambda: [NETWORK, service("a", last)]), Reader(path)

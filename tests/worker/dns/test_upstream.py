@@ -209,6 +209,7 @@ def test_a_long_reply_is_truncated_and_passed_on_whole_over_tcp(machine: Machine
     assert len(dns.query.receive_tcp(stream)[0].answer[0]) == 200
 
 
+@pytest.mark.long
 def test_one_containers_pending_queries_leave_capacity_for_anothers(machine: Machine) -> None:
     greedy, question = machine.socket_at((OTHER, 0)), dns.message.make_query("slow.test", "A", id=7).to_wire()
     for _ in range(256):

@@ -38,6 +38,7 @@ def test_a_response_matches_its_query(query: dns.message.Message, addresses: set
     assert {value.to_wire() for records in reply.answer for value in records} == addresses
 
 
+@pytest.mark.long
 @settings(max_examples=examples(200))
 @given(QUERIES, st.lists(st.tuples(st.integers(0, 400), st.integers(0, 255)), max_size=3), st.integers(0, 400))
 def test_a_damaged_question_is_read_as_dnspython_reads_it_or_refused(

@@ -32,7 +32,7 @@ from pyswarm.worker.image_peers.assigned_images import AssignedImages, NotPinned
 from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.image_peers.source import Source
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 BASE, TOP = layer_tar(entry("base", os.urandom(200_000))), layer_tar(entry("top", b"top"))
 IMAGE = make_image(BASE, TOP)

@@ -15,7 +15,7 @@ from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.image_peers.servicer import LayersServicer
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 IMAGE = make_image(layer_tar(entry("file", os.urandom(1000))))
 

@@ -28,7 +28,7 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.image_peers.source import Source
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 BASE = layer_tar(entry("base", random.Random(0).randbytes(200_000)))
 IMAGES = [make_image(BASE, layer_tar(entry("top", b"%d" % number))) for number in range(4)]

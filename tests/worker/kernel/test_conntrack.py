@@ -9,7 +9,7 @@ from lib.network.overlay_nodes import Box
 
 from pyswarm.worker.kernel.conntrack import Conntrack
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])

@@ -75,6 +75,7 @@ def _met(node: Node, names: list[str]) -> set[tuple[str, str, int]]:
     return {met for met in found if met[0] != "over"}
 
 
+@pytest.mark.long
 def test_isolated_containers_reach_no_other_on_the_bridge_or_through_the_gateway(node: Node):
     assert _met(node, list(TASKS)) == NEIGHBOURS
     for verb in ("add", "del"):
@@ -103,6 +104,7 @@ def test_published_ports_work_from_and_to_isolated_containers(machines: Machines
             assert ask(node.programs["apart"].namespace, node.address6, port)[0] == name
 
 
+@pytest.mark.long
 def test_attaching_waits_until_the_ipv6_address_is_active(machines: Machines, monkeypatch: pytest.MonkeyPatch):
     """A busy kernel activates an address late. Duplicate address detection makes it late every time."""
     monkeypatch.setattr("pyswarm.worker.kernel.rtnetlink.addresses._NO_DUPLICATE_DETECTION", 0)
@@ -171,6 +173,7 @@ def test_the_next_owner_of_an_address_is_not_isolated(machines: Machines):
     node.end_task("next")
 
 
+@pytest.mark.long
 def test_tasks_that_share_a_port_get_connections_round_robin(machines: Machines):
     node = machines.nodes[1]
     for count, name in enumerate("abc", start=1):
@@ -209,6 +212,7 @@ def test_detaching_a_task_does_not_wait_for_link_deletion_and_it_can_be_attached
         assert "psw-" not in node.machine.ip("link")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "flushed", ["table ip pyswarm", "chain ip6 pyswarm deal", "chain bridge pyswarm_fence to_gateway"]
 )
@@ -279,6 +283,7 @@ def test_an_invalid_port_is_refused_before_it_gets_into_the_rules(machines: Mach
         node.do(node.network.publish("plain", [port]))
 
 
+@pytest.mark.long
 def test_a_comment_in_another_firewalls_rules_need_not_be_text(machines: Machines):
     node = machines.nodes[1]
     node.machine.nft('table inet firewalld { comment "pyswarm0 \udcff"; }')
@@ -289,6 +294,7 @@ def test_a_comment_in_another_firewalls_rules_need_not_be_text(machines: Machine
         node.machine.nft("delete table inet firewalld")
 
 
+@pytest.mark.long
 def test_isolation_rules_change_atomically_and_match_what_a_start_writes(machines: Machines):
     node = machines.nodes[1]
 

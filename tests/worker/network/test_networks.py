@@ -15,7 +15,7 @@ from pyswarm.worker.network.model.container_links import NetworkAddress, Network
 from pyswarm.worker.network.model.views import NetworkUpdate
 from pyswarm.worker.network.networks import Networks
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 SETTINGS = {
     "a": NetworkSettings("a", "10.0.0.0/20", "10.0.0.1"),

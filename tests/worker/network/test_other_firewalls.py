@@ -15,9 +15,7 @@ from pyswarm.worker.network.host.plan import BRIDGE
 from pyswarm.worker.network.node import host_network
 from pyswarm.worker.network.node.host_network import NodeNetwork
 
-pytestmark = [
-    pytest.mark.kernel,
-]
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
 def _reaches(from_: Path, address: str, port: int) -> bool:

@@ -13,7 +13,7 @@ from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.host.plan import BRIDGE
 from pyswarm.worker.network.node.host_network import AttachOptions, NodeNetwork
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
 def _delete_rule(table: str, chain: str) -> Callable[[Machine], object]:

@@ -14,7 +14,7 @@ from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.worker.network.dns import entries
 from pyswarm.worker.network.model.container_links import NetworkAddress, NetworkRequest
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 PROXY, SHOP, VIP = "10.255.0.2", "10.255.0.3", "10.255.200.1"
 ROUTES = NetworkViewUpdate(

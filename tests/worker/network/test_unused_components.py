@@ -29,7 +29,7 @@ from pyswarm.worker.network.model.container_links import NetworkAddress, Network
 from pyswarm.worker.network.model.updates import NetworkUpdate
 from pyswarm.worker.network.networks import Networks
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 PLACE = LocalNodeInfo(1, 4789, is_entry=True)
 PEERS = (Peer(1, "n1", "10.9.0.1", 1500), Peer(2, "n2", "10.9.0.2", 1500))

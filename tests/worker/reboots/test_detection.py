@@ -30,6 +30,7 @@ def test_only_a_newer_kernel_of_the_same_flavour_counts(running: str, installed:
     assert newer_kernel(running, installed.split()) == expected
 
 
+@pytest.mark.long
 def test_versions_are_ordered_as_by_dpkg() -> None:
     versions = ("6.1", "6.01", "6.1-0", "6.1~rc1", "6.1a", "6.1+b", "6.1.0-9", "6.1.0-10", "6.1-1-2", "6.1-0~1")
     for version, other in permutations(versions, 2):

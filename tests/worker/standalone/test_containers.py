@@ -155,6 +155,7 @@ async def test_link_variables_are_recomputed_at_each_start(own: StandaloneClient
     assert await own.output(id) == [f"/{name}/my-db tcp://{address}:5432 5432 own" for name in ("web", "www")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["stop", "kill", "kill TERM", "stop past the worker"])
 async def test_a_restart_policy_survives_other_signals_and_ends_with_a_stop_or_kill(own: StandaloneClient, how: str):
     id = await own.run(a_spec(restart="always"))
@@ -239,6 +240,7 @@ async def test_shared_volumes_and_namespaces_survive_a_rename_of_their_owner(own
     assert (await ended(own, id), (await own.output(id))[0]) == (0, "kept")
 
 
+@pytest.mark.long
 async def test_health_is_known_from_the_start_and_follows_the_images_check(
     own: StandaloneClient, own_node: StandaloneNode
 ):

@@ -3,7 +3,11 @@
 import subprocess
 import sys
 
+import pytest
+
 from pyswarm.worker.supervisor.daemons import daemon_environment
+
+pytestmark = pytest.mark.long
 
 _START_A_PROGRAM_BESIDE_A_SERVER = """
 import asyncio, grpc, uvloop

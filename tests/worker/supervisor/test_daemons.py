@@ -79,6 +79,7 @@ async def test_a_process_that_was_started_just_before_pyswarmd_was_killed_is_ado
     assert not running.is_running
 
 
+@pytest.mark.long
 async def test_waiting_for_a_crash_looping_daemon_fails_early_with_its_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):

@@ -62,6 +62,7 @@ def identity(paths: NodePaths) -> tuple[int, int]:
     return paths.docker_socket.stat().st_ino, paths.docker_socket.stat().st_mtime_ns
 
 
+@pytest.mark.long
 async def test_the_first_client_starts_the_engine_and_ending_it_removes_its_files(paths: NodePaths) -> None:
     daemon = await reloaded(paths)
     await asyncio.sleep(0)

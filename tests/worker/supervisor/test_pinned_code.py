@@ -85,6 +85,7 @@ def test_a_pull_without_a_build_is_noticed_but_new_bytecode_is_not(node: Node):
     )
 
 
+@pytest.mark.long
 def test_the_copy_has_valid_bytecode_data_files_and_programs(node: Node):
     (node.installation / "worker/init").write_text("data")
     (node.installation / "worker/init").chmod(0o755)

@@ -77,6 +77,7 @@ async def test_a_node_that_leaves_without_its_worker_has_the_tasks_removed(paths
     assert not paths.node_file.exists(), "the node leaves in any case"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damaged", [b"", b"\0\0\0", b"\xff{", b"[]"])
 async def test_a_node_whose_record_is_damaged_can_leave(
     paths: NodePaths, damaged: bytes, monkeypatch: pytest.MonkeyPatch

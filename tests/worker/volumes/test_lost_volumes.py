@@ -21,6 +21,8 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.agent.tasks import resources, wait_reporter
 from pyswarm.worker.volumes.kept import KeptVolumes
 
+pytestmark = pytest.mark.long
+
 OWN, INHERITED = RequiredVolume("db"), RequiredVolume("db", is_inherited=True)
 
 

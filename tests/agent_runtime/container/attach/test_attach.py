@@ -25,6 +25,7 @@ kernel = pytest.mark.kernel
 on_one_loop = pytest.mark.asyncio(loop_scope="module")
 
 
+@pytest.mark.long
 @kernel
 @on_one_loop
 @pytest.mark.parametrize("driver", ["json-file", "none"])
@@ -117,6 +118,7 @@ async def test_ctrl_c_on_a_terminal_reaches_the_program(box: RuntimeHost) -> Non
         assert (await one.wait_for_end()).exit_code == 9
 
 
+@pytest.mark.long
 @kernel
 @on_one_loop
 async def test_the_last_terminal_output_of_a_program_that_exits_at_once_is_logged(box: RuntimeHost) -> None:

@@ -12,6 +12,8 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
+pytestmark = pytest.mark.long
+
 kernel = pytest.mark.kernel
 on_one_loop = pytest.mark.asyncio(loop_scope="module")
 SMALL_LOG = types.LogDriver(name="json-file", options={"max-size": "100k", "max-file": "1"})
@@ -29,7 +31,6 @@ async def test_the_slowest_client_sets_the_pace_until_it_leaves() -> None:
     assert resumed == [True]
 
 
-@pytest.mark.long
 @kernel
 @on_one_loop
 async def test_a_client_that_attaches_before_each_start_gets_that_whole_run(shared_host: RuntimeHost) -> None:
@@ -43,7 +44,6 @@ async def test_a_client_that_attaches_before_each_start_gets_that_whole_run(shar
             assert one.output == {"stdout": b"o%d" % life, "stderr": b"e%d" % life}
 
 
-@pytest.mark.long
 @kernel
 @on_one_loop
 @pytest.mark.parametrize("driver", [SMALL_LOG, types.LogDriver(name="none")], ids=lambda driver: driver.name)
@@ -61,7 +61,6 @@ async def test_what_goes_through_cat_comes_out_exactly(shared_host: RuntimeHost,
 
 @kernel
 @on_one_loop
-@pytest.mark.long
 async def test_a_container_waits_for_a_client_that_does_not_read_until_it_disconnects(shared_host: RuntimeHost) -> None:
     for name, count in (("c", 50), ("unheard", 100)):
         words = "dd", "if=/dev/zero", "bs=1M", f"count={count}"

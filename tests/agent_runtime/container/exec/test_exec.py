@@ -16,7 +16,7 @@ from lib.timeouts import TIMEOUT_SECONDS
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(loop_scope="module")
@@ -138,7 +138,6 @@ async def test_without_input_it_reads_eof_at_once(host: RuntimeHost) -> None:
     assert (await execute(host, "cat")).code == 0
 
 
-@pytest.mark.long
 async def test_large_output_arrives_whole(host: RuntimeHost) -> None:
     result = await execute(host, *sh("head -c 20000000 /dev/zero"))
     assert result.stdout == bytes(20_000_000)
@@ -219,14 +218,12 @@ async def test_an_exec_whose_input_was_complete_continues_without_its_caller(hos
     assert (await execute(host, "ls", "/whole")).code == 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("reader", ["cat", "sh", "vi"])
 async def test_a_terminal_without_a_caller_is_hung_up_once_it_waits_for_input(host: RuntimeHost, reader: str) -> None:
     await host.gone(await abandoned(host, f"echo up; sleep 2.5; touch /before-{reader}; exec {reader}", tty=True))
     assert (await execute(host, "ls", f"/before-{reader}")).code == 0
 
 
-@pytest.mark.long
 async def test_a_caller_that_only_awaits_the_exit_status_gets_that_of_the_hangup(host: RuntimeHost) -> None:
     result = await execute(host, "cat", then=[pb.ExecInput(hang_up=True)], tty=True, stdin=True)
     assert result.code == 128 + signal.SIGHUP

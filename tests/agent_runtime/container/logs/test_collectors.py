@@ -111,6 +111,7 @@ async def test_an_unreachable_required_fluentd_is_named_in_the_error() -> None:
             await relay.open()
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 async def test_a_containers_lines_reach_graylog_with_its_metadata(host: RuntimeHost) -> None:
     async with datagrams_at(("127.0.0.1", 0)) as receiver:

@@ -64,6 +64,7 @@ async def read_lines(log: ContainerLog, **wanted: int) -> list[bytes]:
     return [line.data for lines in lists for several in lines for line in several.split_lines()]
 
 
+@pytest.mark.long
 async def test_a_compressed_log_reads_as_before_and_takes_less_space(tmp_path: Path) -> None:
     async with asyncio.TaskGroup() as compression_tasks:
         log = ContainerLog(tmp_path, max_file_bytes=600_000, max_files=9, compression_tasks=compression_tasks)

@@ -256,6 +256,7 @@ def driver(name: str, **options: str) -> types.LogDriver:
     return types.LogDriver(name=name, options={key.replace("_", "-"): value for key, value in options.items()})
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 async def test_a_containers_lines_reach_a_syslog_to_the_last(host: RuntimeHost) -> None:
     path = host.root / "syslog.sock"
@@ -291,6 +292,7 @@ async def test_a_new_daemon_continues_sending_to_syslog(host: RuntimeHost) -> No
         assert (await receiver.next()).endswith(b"]: after")
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 async def test_a_container_does_not_start_without_its_syslog(host: RuntimeHost) -> None:
     wanted = driver("syslog", syslog_address=f"unix://{host.root}/absent")
@@ -299,6 +301,7 @@ async def test_a_container_does_not_start_without_its_syslog(host: RuntimeHost) 
         await host.start("mute", "true", log_driver=wanted)
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 async def test_an_unknown_driver_is_refused_before_anything_is_made(host: RuntimeHost) -> None:
     for wanted, message in (
@@ -310,6 +313,7 @@ async def test_an_unknown_driver_is_refused_before_anything_is_made(host: Runtim
     assert list((host.paths.runtime / "containers").iterdir()) == []
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 async def test_nothing_is_kept_with_the_driver_none(host: RuntimeHost) -> None:
     await host.start("mute", "sh", "-c", "head -c 5000000 /dev/zero", log_driver=driver("none"))
@@ -352,6 +356,7 @@ async def test_a_non_blocking_container_exits_although_syslog_does_not_read(host
         assert (await host.wait("hasty")).exit_code == 0
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 async def test_a_containers_lines_reach_the_journal_with_its_labels(layer: Path, tmp_path: Path) -> None:
     own_run = (

@@ -341,6 +341,7 @@ async def test_a_new_daemon_appends_to_the_same_file(tmp_path: Path) -> None:
     assert len(list(tmp_path.glob("*.index"))) == 1
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 async def test_a_containers_output_is_kept_by_stream_with_its_time(host: RuntimeHost) -> None:
     before = time.time()
@@ -357,6 +358,7 @@ async def test_a_containers_output_is_kept_by_stream_with_its_time(host: Runtime
     assert await host.records("talks", since=time.time() + 1) == []
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 async def test_following_a_running_container_brings_lines_as_they_come(host: RuntimeHost) -> None:
     await host.start("grows", "sh", "-c", "trap 'echo two; exit' USR1; echo one; while :; do sleep 1000 & wait; done")

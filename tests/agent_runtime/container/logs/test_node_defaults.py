@@ -16,7 +16,7 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import types_pb2 as types
 from pyswarm.proto.version import VERSION
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
 async def test_containers_get_the_nodes_driver_and_their_logs_stay_readable(layer: Path) -> None:
@@ -41,7 +41,6 @@ async def test_containers_get_the_nodes_driver_and_their_logs_stay_readable(laye
             assert TOKEN not in host.log()
 
 
-@pytest.mark.long
 async def test_a_worker_shows_the_version_of_its_runtime(layer: Path) -> None:
     async with runtime_host(layer) as host:
         host.paths.node_file.write_text(json.dumps({"role": "worker"}))
@@ -50,7 +49,6 @@ async def test_a_worker_shows_the_version_of_its_runtime(layer: Path) -> None:
         assert json.loads(output)["Server"] == {"Version": VERSION}
 
 
-@pytest.mark.long
 async def test_containers_and_volumes_survive_a_move_of_the_data_root(layer: Path, tmp_path: Path) -> None:
     async with runtime_host(layer) as host:
         volume = types.Mount(type=types.VOLUME, source="db", target="/data")

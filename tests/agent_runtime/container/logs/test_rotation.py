@@ -14,6 +14,8 @@ from pyswarm.agent_runtime.container.record import ContainerRecord, Created
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
+pytestmark = pytest.mark.long
+
 LINES = [str(number).encode() for number in range(1, 8001)]
 
 

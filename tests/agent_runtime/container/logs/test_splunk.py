@@ -127,6 +127,7 @@ async def test_an_unhealthy_or_absent_collector_fails_the_start(tmp_path: Path) 
         await relay.open()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "error"),
     [

@@ -11,7 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 NETWORK = {"extra_hosts": ["db:10.0.0.1"], "dns_servers": ["10.1.0.1"]}
 SHOW = "cat /etc/hostname; grep db /etc/hosts; grep nameserver /etc/resolv.conf"
@@ -130,7 +130,6 @@ async def test_a_container_of_an_earlier_release_keeps_its_files_until_its_next_
     assert seen_by(await host.start_in("old", **NETWORK), "hosts").read_text().endswith("10.0.0.1\tdb\n")
 
 
-@pytest.mark.long
 async def test_the_nodes_defaults_apply_where_a_container_has_no_value_of_its_own(layer: Path) -> None:
     settings = """
 dns = ["10.2.0.1"]

@@ -21,7 +21,7 @@ from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 TASK = {"pyswarm.task": "t1"}
 
@@ -115,7 +115,6 @@ async def test_a_file_that_is_renamed_over_another_counts_as_written(shared_host
     assert await written(shared_host) == ["/app/a", "/app/b"]
 
 
-@pytest.mark.long
 async def test_a_mount_outlives_the_daemon(shared_host: RuntimeHost, image: str) -> None:
     mount = mounted(image, "/app", "site", writable=True)
     await shared_host.start("c", "sh", "-c", "echo x > /app/x; echo ready; sleep 60", mounts=[mount], labels=TASK)

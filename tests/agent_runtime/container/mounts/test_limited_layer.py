@@ -26,6 +26,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 pytestmark = [
     pytest.mark.kernel,
+    pytest.mark.long,
     pytest.mark.asyncio(loop_scope="module"),
     pytest.mark.skipif(bool(limited_layer.missing_support()), reason="the machine lacks loop devices or mkfs.ext4"),
 ]
@@ -110,7 +111,6 @@ async def test_deleted_files_give_their_space_back_to_the_node(node: RuntimeHost
 
 
 @pytest.mark.parametrize("fill", [FILL.format("/file"), FILL_INODES], ids=["blocks", "inodes"])
-@pytest.mark.long
 async def test_a_full_layer_can_be_read_and_started_again(node: RuntimeHost, fill: str) -> None:
     script = f"if [ -e /note ]; then rm -rf /file /many && echo again > /note; else echo first > /note; {fill}; fi"
     await node.create_standalone("c", "sh", "-c", script, layer_limit_bytes=LIMIT)
@@ -145,7 +145,6 @@ async def test_a_node_without_mkfs_says_what_to_install(monkeypatch: pytest.Monk
         limited_layer.check_config(LIMIT)
 
 
-@pytest.mark.long
 async def test_a_layer_outlives_its_daemon_and_a_shutdown(layer: Path) -> None:
     async with runtime_host(layer) as host:
         script = "echo run >> /runs; wc -l < /runs; exec sleep 1000"
@@ -167,7 +166,6 @@ async def test_a_layer_outlives_its_daemon_and_a_shutdown(layer: Path) -> None:
         assert b"run\nrun\n" in (await host.command("cp", "c:/runs", "-"))[1]
 
 
-@pytest.mark.long
 async def test_a_layer_recovers_from_a_full_disk_at_the_next_start(layer: Path) -> None:
     async with runtime_host(layer) as host:
         await host.kill_daemon()

@@ -11,7 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 
 def volume(target: str, source: str = "", subpath: str = "") -> types.Mount:
@@ -34,7 +34,6 @@ async def host(shared_host: RuntimeHost) -> AsyncIterator[RuntimeHost]:
         await shared_host.stub.RemoveVolume(pb.RemoveVolumeRequest(name=name))
 
 
-@pytest.mark.long
 async def test_an_anonymous_volume_is_there_and_filled_before_the_start_and_outlives_its_container(
     host: RuntimeHost,
 ) -> None:

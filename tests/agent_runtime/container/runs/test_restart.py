@@ -32,6 +32,7 @@ async def test_a_second_run_has_the_files_and_the_log_of_the_first_and_a_new_net
         await host.create_standalone("c", "true")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("program", "code"), [("/missing", 127), ("/etc/passwd", 126)])
 async def test_a_start_that_fails_leaves_it_created_with_the_reason(
     shared_host: RuntimeHost, program: str, code: int

@@ -68,6 +68,7 @@ async def fill_socket(client: SpawnerClient) -> asyncio.Future[list[BaseExceptio
     return asyncio.gather(*dropping, return_exceptions=True)
 
 
+@pytest.mark.long
 async def test_all_senders_waiting_for_a_slow_spawner_resume(spawner: FakeSpawner) -> None:
     sending = await fill_socket(spawner.client)
     async with asyncio.timeout(TIMEOUT_SECONDS):

@@ -11,7 +11,7 @@ from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 MIB = 1024 * 1024
 
@@ -25,7 +25,6 @@ async def stats(host: RuntimeHost, *names: str, pressure: bool = False) -> list[
     return list((await host.stub.GetStats(pb.GetStatsRequest(ids=names, pressure=pressure))).stats)
 
 
-@pytest.mark.long
 async def test_resource_usage_is_counted(host: RuntimeHost) -> None:
     script = """
         i=0; while test $i -lt 100000; do i=$((i+1)); done
@@ -45,7 +44,6 @@ async def test_resource_usage_is_counted(host: RuntimeHost) -> None:
     assert later.read_at >= used.read_at
 
 
-@pytest.mark.long
 async def test_network_traffic_is_counted(host: RuntimeHost) -> None:
     # Both ends of a wire: the question for its neighbour's address goes out at one and comes in at the other.
     wire = "ip link add one type veth peer name two; ip address add 10.9.9.1/24 dev one"

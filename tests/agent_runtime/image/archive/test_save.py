@@ -100,6 +100,7 @@ async def test_the_sizes_of_layers_are_those_of_their_files(store: ImageStore, t
     assert await store.layer_sizes("one:1") == [6000, 3], "also of one that an earlier version has unpacked"
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 async def test_podman_takes_a_saved_image(store: ImageStore, tmp_path: Path) -> None:
     archive = tmp_path / "saved.tar"

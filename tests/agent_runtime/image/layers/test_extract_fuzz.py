@@ -50,6 +50,7 @@ def damaged(archive: bytes, changes: list[Damage], cut: int | None, *, repair: b
     return bytes(data if cut is None else data[:cut])
 
 
+@pytest.mark.long
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     archive=st.sampled_from(SEEDS),

@@ -166,6 +166,7 @@ def _huge_header() -> bytes:
     return info.tobuf(tarfile.GNU_FORMAT) + bytes(1 << 14)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "data",
     [

@@ -3,6 +3,7 @@
 import io
 import tarfile
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from lib.examples import examples
@@ -15,6 +16,7 @@ IDS = st.sampled_from([0, 1000, 8**7 - 1, 8**7])
 LARGE_NUMBERS = st.sampled_from([0, 1_700_000_000, 8**11 - 1, 8**11])
 
 
+@pytest.mark.long
 @settings(max_examples=examples(100), deadline=None, derandomize=True)
 @given(name=NAMES, mode=st.integers(0, 0o7777), uid=IDS, gid=IDS, size=LARGE_NUMBERS, mtime=LARGE_NUMBERS)
 @example(name="\x7f" * 100, mode=0o7777, uid=8**7 - 1, gid=8**7 - 1, size=8**11 - 1, mtime=8**11 - 1)

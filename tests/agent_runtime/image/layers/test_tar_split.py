@@ -54,6 +54,7 @@ def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
 SPARSE = ("--sparse", "--blocking-factor=200")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("form", "options"),
     [("gnu", ()), ("oldgnu", ()), ("pax", ()), ("ustar", ()), ("gnu", SPARSE), ("oldgnu", SPARSE), ("pax", SPARSE)],
@@ -65,6 +66,7 @@ def test_gnu_tar_archives_round_trip(tree: Path, tmp_path: Path, form: str, opti
     assert given_back(tmp_path, made) == made
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("form", [tarfile.PAX_FORMAT, tarfile.GNU_FORMAT])
 def test_python_tarfile_archives_round_trip(tree: Path, tmp_path: Path, form: int) -> None:
     out = io.BytesIO()
@@ -73,6 +75,7 @@ def test_python_tarfile_archives_round_trip(tree: Path, tmp_path: Path, form: in
     assert given_back(tmp_path, out.getvalue()) == out.getvalue()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "tar",
     [
@@ -134,6 +137,7 @@ def test_a_sparse_map_that_does_not_fit_its_entry_is_refused(tmp_path: Path, spa
         given_back(tmp_path, info.tobuf(tarfile.PAX_FORMAT) + b"xy".ljust(512, b"\0") + layer_tar(entry("a", LARGE)))
 
 
+@pytest.mark.long
 def test_a_recipe_is_small_and_knows_the_sizes(tmp_path: Path) -> None:
     tar = layer_tar(entry("a", LARGE), *(entry(f"d/{number}", b"x" * 10) for number in range(1000)))
     assert given_back(tmp_path, tar) == tar
@@ -142,12 +146,14 @@ def test_a_recipe_is_small_and_knows_the_sizes(tmp_path: Path) -> None:
     assert store.recipes.path(digest_of(tar)).stat().st_size < 30_000
 
 
+@pytest.mark.long
 def test_a_file_that_comes_twice_is_not_copied_into_the_recipe(tmp_path: Path) -> None:
     tar = layer_tar(entry("a", LARGE), entry("a", LARGE))
     assert given_back(tmp_path, tar) == tar
     assert LayerStore(tmp_path / "layers").recipes.path(digest_of(tar)).stat().st_size < 1000
 
 
+@pytest.mark.long
 def test_files_that_only_the_archive_has_are_not_kept_in_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

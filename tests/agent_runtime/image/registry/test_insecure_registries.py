@@ -15,6 +15,8 @@ from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.proto.errors import Reason, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
+pytestmark = pytest.mark.long
+
 IMAGE = make_image(*(layer_tar(entry(f"file-{number}")) for number in range(3)))
 
 

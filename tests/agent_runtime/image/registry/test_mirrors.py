@@ -51,6 +51,7 @@ def ignore(_: pb.PullProgress) -> None:
     """Discard progress reports."""
 
 
+@pytest.mark.long
 async def test_a_real_pull_through_cache_stands_in_for_docker_hub(tmp_path: Path, hub: FaultyRegistry) -> None:
     with docker_registry() as upstream, docker_registry(mirror_of=upstream.url) as cache:
         push(upstream.url, "library/web", "1", IMAGE)
@@ -69,6 +70,7 @@ async def test_a_real_pull_through_cache_stands_in_for_docker_hub(tmp_path: Path
         assert hub.seen.total() > 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("fault", "value"),
     [("failures", 1000), ("login", LOGIN), ("corrupt", LAYER), ("busy_seconds", 200), ("tagged", b"<html>")],
@@ -102,6 +104,7 @@ async def test_other_registries_and_logins_do_not_use_a_mirror(
     assert mirror.seen.total() == 0
 
 
+@pytest.mark.long
 async def test_a_push_does_not_use_a_mirror(
     tmp_path: Path, mirror: FaultyRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:

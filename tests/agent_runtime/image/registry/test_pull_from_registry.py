@@ -25,7 +25,7 @@ from pyswarm.deploy.lab import images as lab_images
 from pyswarm.proto.errors import NotFound, PermissionDenied, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+pytestmark = [pytest.mark.kernel, pytest.mark.long]  # only root can give unpacked files their owners
 
 
 @pytest.fixture(scope="module")
@@ -178,7 +178,6 @@ async def test_the_error_names_what_the_registry_lacks(
     assert "manifest unknown" in caught.value.message
 
 
-@pytest.mark.long
 async def test_a_registry_that_is_not_there_is_unavailable(store: ImageStore) -> None:
     with docker_registry() as gone:
         pass

@@ -232,6 +232,7 @@ async def test_a_pull_without_required_credentials_is_denied(registry: FaultyReg
         await store.pull(registry.reference, ignore)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["Pulling from", "Downloading", "Extracting", "Pull complete"])
 async def test_a_cancelled_pull_does_not_affect_a_pull_that_waits_for_it(
     registry: FaultyRegistry, store: ImageStore, step: str

@@ -16,7 +16,7 @@ from pyswarm.common.backoff import Backoff
 from pyswarm.proto.errors import InvalidReference, NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
-pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
+pytestmark = [pytest.mark.kernel, pytest.mark.long]  # only root can give unpacked files their owners
 
 COMMON = layer_tar(entry("common", b"common" * 100_000))
 MADE = make_image(COMMON, layer_tar(entry("made", b"made")), COMMON)
@@ -144,7 +144,6 @@ async def test_a_repository_without_blobs_to_mount_is_skipped(
     assert (await pulled(tmp_path / "other", names[1]))[1][1] == ["made"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("kind", ["503", "cut", "late"])
 async def test_a_push_recovers_from_any_failed_request(registry: LocalRegistry, store: ImageStore, kind: str) -> None:
     async with proxy_to(registry) as proxy:

@@ -47,6 +47,7 @@ async def registry() -> AsyncIterator[FaultyRegistry]:
         yield running
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "challenges",
     [
@@ -78,6 +79,7 @@ def test_challenges_are_parsed(header: str, found: list[Challenge]) -> None:
     assert read_challenges([header]) == found
 
 
+@pytest.mark.long
 async def test_retry_after_is_honored(registry: FaultyRegistry, tmp_path: Path) -> None:
     registry.busy_seconds = 1
     store, waits = ImageStore(tmp_path), asyncio.Event()
@@ -168,6 +170,7 @@ def helper(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return program
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("settings", [{"credsStore": "tests"}, {"credHelpers": {"HOST": "tests"}}], ids=str)
 @pytest.mark.parametrize(("user", "secret"), [("me", "secret"), ("<token>", "who I am")])
 async def test_a_credential_helper_is_asked_for_the_login(
@@ -257,6 +260,7 @@ def on_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
 
 
+@pytest.mark.long
 async def test_a_registry_may_have_certificates_of_its_own(tmp_path: Path, on_loopback: None) -> None:
     made = CertificateMaker().issue(tmp_path / "made", NAME)
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

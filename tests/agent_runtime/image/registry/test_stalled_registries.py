@@ -45,6 +45,7 @@ async def trickle_blobs(request: bytes, writer: asyncio.StreamWriter) -> None:
     writer.write(NO_DIGEST if request.startswith(b"HEAD") else head.encode() + IMAGE.manifest)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("respond", "timeout", "reason"),
     [

@@ -48,6 +48,7 @@ def tried(folder: Path, device: str, flags: int) -> int:
     return int(subprocess.run(command, capture_output=True, check=True).stdout)
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 @pytest.mark.parametrize(("rules", "expected"), [
     pytest.param([DENY_ALL], [errno.EPERM] * 3, id="nothing is allowed"),

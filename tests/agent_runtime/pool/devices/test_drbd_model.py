@@ -55,6 +55,7 @@ def test_an_interrupted_resynchronization_suspends_nothing_and_continues(bed: Mo
     assert (b.state().is_in_sync, b.stored(3)) == (True, 3)
 
 
+@pytest.mark.long
 def test_after_any_calls_and_faults_a_pair_in_sync_has_equal_data():
     compared = 0
     for seed in range(40):

@@ -406,6 +406,7 @@ async def test_a_local_volume_is_not_backed_up_in_place_of_a_missing_cluster_vol
         await node.backups.backup(node.job(is_in_pool=True))
 
 
+@pytest.mark.long
 @pytest.mark.needs("restic")
 async def test_nothing_is_written_where_the_target_is_not_mounted(node: BackupNode) -> None:
     with pytest.raises(FailedPrecondition, match="does not see the backup target"):

@@ -74,6 +74,7 @@ def survives(step: int, action: Callable[[], None]) -> bool:
     return False
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("before", "action", "after"),
     [

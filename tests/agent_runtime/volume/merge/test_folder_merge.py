@@ -223,6 +223,7 @@ def random_tree(generator: random.Random) -> dict[str, str]:
     return tree
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 def test_any_deploy_after_an_interrupted_one_gives_its_own_files(tmp_path, monkeypatch, seed):
     generator, steps_left = random.Random(seed), [-1]

@@ -258,6 +258,7 @@ def test_containers_are_stopped_concurrently(pyswarm: Any, runtime: FakeRuntime)
     assert runtime.calls[0].grace_seconds > 10**8
 
 
+@pytest.mark.long
 def test_stats_all_tolerates_a_concurrently_removed_container(pyswarm: Any, runtime: FakeRuntime) -> None:
     runtime.to_be_removed = ["abcold"]
     assert "abcdefghijkl" in pyswarm.ok("container", "stats", "-a", "--no-stream")

@@ -79,6 +79,7 @@ def node(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
     made.journal.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "words", [("exec", NAME, "true"), ("attach", "--no-stdin", "task1"), ("logs", "-f", "tas"), ("wait", NAME)]
 )

@@ -123,6 +123,7 @@ async def test_a_download_that_fails_between_two_entries_copies_nothing(target: 
     assert os.listdir(target) == []
 
 
+@pytest.mark.long
 async def test_random_and_damaged_archives_stay_inside_the_target(target: Path, outside: Path):
     generator, before = random.Random(7), state_of(outside)
     names = ("a", "b", "a/a", "a/file", "b/file", "a/a/file", ".", "../outside/file", "a/..")

@@ -44,6 +44,7 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Settin
         os.waitpid(pid, 0)
 
 
+@pytest.mark.long
 def test_pyswarmd_is_started_once_in_a_new_session(settings: Settings) -> None:
     asyncio.run(ensure_running(settings))
     asyncio.run(ensure_running(settings))
@@ -52,6 +53,7 @@ def test_pyswarmd_is_started_once_in_a_new_session(settings: Settings) -> None:
     assert (settings.paths.logs / "pyswarmd.log").exists()
 
 
+@pytest.mark.long
 def test_a_pyswarmd_that_is_still_starting_is_waited_for(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
     """`pyswarmd & pyswarm init`: the first one has the node's lock, and answers only after the second has exited."""
     settings.paths.run.mkdir(parents=True)

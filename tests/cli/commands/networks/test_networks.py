@@ -195,6 +195,7 @@ def test_services_and_tasks_are_inspected_with_their_addresses(pyswarm: Any, clu
     )
 
 
+@pytest.mark.long
 def test_update_adds_changes_and_removes_networks_by_name_or_id(pyswarm: Any, cluster: FakeControl) -> None:
     on_back(cluster)
 

@@ -95,6 +95,7 @@ class NoContainers(runtime_pb2_grpc.RuntimeServicer, build_pb2_grpc.BuilderServi
         return pb.TellEventResponse()
 
 
+@pytest.mark.long
 def test_prune_prompts_and_removes_matching_unused_networks(pyswarm: Any, manager: LiveManager) -> None:
     for words in ("used", "--label keep kept", "free", "--config-only settings"):
         pyswarm.ok("network", "create", *words.split())

@@ -13,6 +13,8 @@ from msgspec.structs import replace
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import Scale
 
+pytestmark = pytest.mark.long
+
 CREATE = ("service", "create", "-q", "--name", "web", "--update-monitor", "0s", "--update-parallelism", "0")
 SHOP = """services:
   web:

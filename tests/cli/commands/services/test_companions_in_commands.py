@@ -48,6 +48,7 @@ def registry(pyswarm: Any) -> Iterator[Registry]:
         yield fake
 
 
+@pytest.mark.long
 def test_the_images_of_companions_are_pinned(
     pyswarm: Any, control: FakeControl, registry: Registry, tmp_path: Any
 ) -> None:

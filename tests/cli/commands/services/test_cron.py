@@ -54,6 +54,7 @@ def test_a_time_limit_is_shown_kept_and_removed(pyswarm: Any, manager: LiveManag
     assert backup(manager).spec.time_limit_seconds == 0
 
 
+@pytest.mark.long
 def test_a_forced_update_runs_it_now_and_inspect_shows_the_result(pyswarm: Any, manager: LiveManager):
     create(pyswarm)
     for _ in range(2):
@@ -66,6 +67,7 @@ def test_a_forced_update_runs_it_now_and_inspect_shows_the_result(pyswarm: Any, 
     assert '"JobIteration"' in pyswarm.ok("service", "inspect", "backup")
 
 
+@pytest.mark.long
 def test_a_schedule_is_suspended_changed_and_ended(pyswarm: Any, manager: LiveManager):
     create(pyswarm)
     pyswarm.ok("service", "update", "-q", "--cron-suspend", "backup")

@@ -17,6 +17,8 @@ from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.spec import MoveConfig
 from pyswarm.proto.model.states import UpdateOrder
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def manager(pyswarm: Any) -> Iterator[LiveManager]:

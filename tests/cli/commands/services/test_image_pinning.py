@@ -98,6 +98,7 @@ def test_no_resolve_image_keeps_the_tag(pyswarm: Any, control: FakeControl, regi
     assert image_of(control) == "web:1"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("when", "digest"), [("always", NEW), ("changed", OLD), ("never", OLD)])
 def test_resolve_image_controls_when_a_stacks_tags_are_resolved(
     pyswarm: Any, control: FakeControl, registry: FakeRegistry, tmp_path: Path, when: str, digest: str

@@ -26,6 +26,8 @@ from pyswarm.proto.model.resources import Platform, platform_text
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
 
+pytestmark = pytest.mark.long
+
 INDEXES = {
     "both": ("linux/amd64", "linux/arm64/v8", "unknown/unknown"),
     "arm": ("linux/arm64", "linux/arm/v7"),

@@ -79,6 +79,7 @@ def image_of(pyswarm: Any) -> str:
     return str(pyswarm.ok("service", "inspect", "-f", "{{.Spec.TaskTemplate.ContainerSpec.Image}}", "web").strip())
 
 
+@pytest.mark.long
 def test_a_services_login_resolves_later_tags_and_goes_with_it(pyswarm: Any, manager: LiveManager) -> None:
     log_in(pyswarm)
     assert pyswarm.run(*CREATE, "--with-registry-auth", "r.test/web:1").err == ""
@@ -92,6 +93,7 @@ def test_a_services_login_resolves_later_tags_and_goes_with_it(pyswarm: Any, man
     assert pyswarm.ok(*listing) == ""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flags", [(), ("--rollback",)], ids=["update", "rollback"])
 def test_a_login_is_sent_only_with_the_flag(pyswarm: Any, manager: LiveManager, flags: tuple[str, ...]) -> None:
     log_in(pyswarm)
@@ -115,6 +117,7 @@ def test_a_stack_stores_dockers_login_with_the_services_of_its_registry(
     assert {service.spec_version for service in manager.snapshot.services()} == {1}
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("manager")
 def test_the_clusters_login_is_verified_listed_used_and_removed(pyswarm: Any) -> None:
     assert "rejected" in pyswarm.fails("login", "--cluster", "-u", "me", "-p", "wrong", "r.test")

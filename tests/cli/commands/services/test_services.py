@@ -345,6 +345,7 @@ def test_a_job_runs_all_its_tasks_at_once_by_default(pyswarm: Any, control: Any)
     assert service.spec.mode.replicated_job == ReplicatedJob(5, 5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("words", "status", "message"),
     [

@@ -47,6 +47,7 @@ def file(tmp_path: Path) -> str:
     return str(path)
 
 
+@pytest.mark.long
 def test_a_plan_shows_the_order_and_a_deploy_keeps_it(pyswarm: Any, upgraded: LiveManager, file: str) -> None:
     plan = pyswarm.ok("stack", "plan", "-c", file, "shop")
     assert "    starts once shop_db is healthy and shop_first has completed\n    shop_web.1  -> n" in plan

@@ -40,6 +40,7 @@ def test_network_mode_none_is_not_left_out_for_an_old_node(pyswarm: Any, control
     assert "s_web would have network access" in result.err
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("external", ["false", "true"])
 @pytest.mark.parametrize(
     ("keys", "flag", "lack"),

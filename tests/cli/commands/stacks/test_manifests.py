@@ -133,6 +133,7 @@ def test_a_compose_file_may_hold_a_manifest_in_a_config(pyswarm: Any):
     assert "registry.test/web:1" in pyswarm.ok("stack", "config", "-c", "-", input=text)
 
 
+@pytest.mark.long
 def test_a_regenerated_password_is_refused_until_the_user_chooses(pyswarm: Any):
     def stored() -> bytes:
         (service,) = live.snapshot.services()
@@ -172,6 +173,7 @@ def test_a_compose_file_replaces_a_secret_only_on_request(pyswarm: Any):
         assert replaced == "Updating secret shop_key\nUpdating service shop_web\n"
 
 
+@pytest.mark.long
 def test_a_deploy_without_the_database_does_not_replace_its_password(pyswarm: Any):
     def only_the_client(password: str) -> str:
         secret, workload = yaml.safe_load_all(database(password, has_claim=False))

@@ -208,6 +208,7 @@ class EmptyRuntime(runtime_pb2_grpc.RuntimeServicer):
         return ListContainersResponse()
 
 
+@pytest.mark.long
 def test_container_commands_on_a_manager_reach_other_nodes_only(pyswarm: Any, managers: FakeControl, relay: FakeRelay):
     pyswarm.paths.node_file.parent.mkdir(parents=True)
     pyswarm.paths.node_file.write_text(json.dumps({"node_id": "m1", "cluster_id": "c", "role": "manager"}))

@@ -120,6 +120,7 @@ def test_the_overview_reports_good_health_only_while_it_can_read_the_cluster() -
     assert "Nothing needs attention" not in show(unreadable, "/").text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("url", "shown", "left_out"),
     [
@@ -290,6 +291,7 @@ def test_the_output_of_a_failing_check_has_its_own_card(status: TaskStatus, summ
     assert "failed check" not in show(BROKEN, f"/tasks/{BROKEN.tasks[-1].id}").text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", ["/services/shop_db", "/nodes/m1"])
 def test_charts_belong_to_the_first_tab_so_that_the_others_need_no_scrolling(path: str) -> None:
     sections = list(show(BROKEN, path).fragments)
@@ -328,6 +330,7 @@ def test_usage_that_cannot_be_refreshed_is_not_shown_as_current() -> None:
     assert "%" not in text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cluster", [BROKEN, samples.empty_cluster()], ids=["broken", "empty"])
 def test_every_page_reads_only_what_it_asks_for_and_renders_while_that_loads_or_fails(cluster: SampleCluster) -> None:
     class Strict(dict[Query[Any], Result[Any]]):
@@ -355,6 +358,7 @@ def test_a_page_at_rest_does_not_change_from_second_to_second() -> None:
         assert render(replace(view, now=view.now + 1), request) == render(replace(view, now=view.now + 2), request)
 
 
+@pytest.mark.long
 def test_lists_are_paged_at_200_rows() -> None:
     cluster = samples.large_cluster(230, service_count=1, replicas=230)
     for url in ("/nodes", "/services/team0_app0"):
@@ -365,6 +369,7 @@ def test_lists_are_paged_at_200_rows() -> None:
         assert first.nodes <= DOM_NODES_MAX
 
 
+@pytest.mark.long
 def test_nodes_become_cells_above_100() -> None:
     most = show(samples.large_cluster(100, service_count=20, replicas=node_map.CHIPS_MAX // 20), "/")
     assert (most.count("node"), most.count("chip")) == (100, node_map.CHIPS_MAX)
@@ -385,6 +390,7 @@ def test_no_page_exceeds_the_dom_limit_with_5000_nodes_and_150000_tasks() -> Non
     assert 5000 < sizes["/"] <= max(sizes.values()) <= DOM_NODES_MAX, sizes
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_markup_in_any_field_stays_text(seed: int) -> None:
     """Seed 0 puts markup into every text. The others leave some alone, so that pages still recognize their keywords."""

@@ -59,6 +59,7 @@ def test_a_secret_inside_a_value_stays_out_of_the_spec() -> None:
     assert "hunter2" not in repr(result.task)
 
 
+@pytest.mark.long
 def test_random_environments_match_a_model_of_the_kubelet() -> None:
     randomness = random.Random(1)
     fragments = ["$(A)", "$(B)", "$(C)", "$(D)", "$", "$$", "$(", ")", "{", "{{", "}}", "{{.Task.ID}}", '"', "x", " "]

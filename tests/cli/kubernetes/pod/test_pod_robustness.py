@@ -14,6 +14,8 @@ from lib.kubernetes_pods import config_map, pod_with, secret, translated
 
 from pyswarm.proto.errors import InvalidStackFile
 
+pytestmark = pytest.mark.long
+
 OBJECTS = config_map("c", "{a: A}"), secret("s", "{k: K}")
 POD = """
 hostname: h

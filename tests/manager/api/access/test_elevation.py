@@ -104,6 +104,7 @@ def test_common_settings_are_ordinary() -> None:
     assert [refusal for edit in edits for refusal in elevations(edit(PLAIN))] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("case", ELEVATED)
 async def test_no_write_of_an_operator_reaches_an_elevated_setting(case: str) -> None:
     api, edit = await AccessApi.start(), ELEVATED[case]

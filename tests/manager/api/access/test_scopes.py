@@ -119,6 +119,7 @@ OUTSIDE = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("expected", OUTSIDE)
 async def test_a_service_cannot_use_anything_outside_the_scope(expected: str) -> None:
     api, spec = await as_alice(), OUTSIDE[expected](WEB)

@@ -29,6 +29,8 @@ from pyswarm.proto.v1.audit_pb2_grpc import AuditStub
 from pyswarm.proto.v1.ca_pb2_grpc import BootstrapStub, LocalCAStub
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub
 
+pytestmark = pytest.mark.long
+
 Records = Callable[[], list[dict[str, Any]]]
 
 
@@ -237,7 +239,6 @@ def test_before_all_managers_are_upgraded_no_entry_has_a_record():
         assert warnings == ["changes are not recorded until all managers are upgraded"]
 
 
-@pytest.mark.long
 def test_without_a_quorum_an_administrator_gets_a_certificate_and_the_log():
     with user_cluster(managers=2) as cluster:
         survivor = cluster.follower

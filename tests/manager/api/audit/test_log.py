@@ -63,6 +63,7 @@ def test_an_entry_without_records_and_its_snapshot_keep_their_released_form():
     assert b"audit" not in b"".join(store.snapshot())
 
 
+@pytest.mark.long
 def test_replay_completes_a_file_that_was_cut_at_any_byte(file: Path):
     def replay() -> bytes:
         log = a_log(file)

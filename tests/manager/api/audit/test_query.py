@@ -47,6 +47,7 @@ async def answer(asked: AuditQuery, *sources: LogSource) -> tuple[list[str], lis
     return objects, [warning for each in responses for warning in each.warnings]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("user", ["", "alice"])
 async def test_each_record_is_shown_once_or_reported_missing(user: str):
     source = random.Random(1)

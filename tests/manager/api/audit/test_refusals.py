@@ -68,6 +68,7 @@ def write(channel: Any) -> Awaitable[object]:
     return anext(aiter(ControlStub(channel).Write(iter([pb.WriteRequest(writes=[creation])]))))
 
 
+@pytest.mark.long
 def test_what_a_scope_forbids_is_recorded_with_its_object(cluster: UserCluster):
     alice = cluster.add_user("alice", UserRole.OPERATOR, stacks=("shop",))
     backup = volumes_pb2.BackupVolumeRequest(volume=volumes_pb2.VolumeSelector(name="shop_data"), target="offsite")
@@ -87,6 +88,7 @@ def test_what_a_scope_forbids_is_recorded_with_its_object(cluster: UserCluster):
     ]
 
 
+@pytest.mark.long
 def test_what_a_role_forbids_is_recorded_with_its_object_also_in_a_stream(cluster: UserCluster):
     refuse(cluster, cluster.add_user("victor", UserRole.VIEWER), deploy, execute, write)
     expected = [("stack.deploy", "shop"), ("task.exec", "shop_web.1"), ("service.create", "shop_web")]

@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import GIB, a_service_spec
@@ -115,6 +116,7 @@ specs = st.builds(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=examples(60), deadline=None)
 @given(specs, specs, st.integers(1, 4))
 def test_the_preview_matches_the_real_deploy(first: ServiceSpec, second: ServiceSpec, nodes: int):

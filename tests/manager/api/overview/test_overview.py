@@ -148,6 +148,7 @@ def random_change(api: Api, rng: random.Random, number: int) -> Change:
     return rng.choices(changes, weights=[2, 3, 1, 1, 2, 1, 1, 3, 3, 3, 1])[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("user", [None, SHOP_OPERATOR], ids=["root", "scoped"])
 async def test_following_the_changes_gives_the_same_state_as_reading_everything(api: Api, user: Any):
     rng = random.Random(179)

@@ -49,7 +49,7 @@ from pyswarm.proto.v1 import (
 from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.worker.agent.relay.dialer import RelayDialer
 
-pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module")]
+pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 Channel = grpc.aio.Channel
 
@@ -431,7 +431,6 @@ async def test_an_older_leader_must_be_upgraded(root: Channel, monkeypatch: pyte
         await relay_pb2_grpc.RelayStub(root).ListProcesses(pb.TopTaskRequest(target="shop_db"))
 
 
-@pytest.mark.long
 async def test_a_change_of_leader_leaves_open_streams_alone(worker: RelayWorker) -> None:
     leader = worker.cluster.leader
     async with leader.root_channel() as channel, opened(channel, "shop_db", exec=shell("cat", stdin=True)) as call:

@@ -27,6 +27,8 @@ from pyswarm.proto.v1 import users_pb2 as pb
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub
 from pyswarm.proto.v1.users_pb2_grpc import UserBootstrapStub, UsersStub
 
+pytestmark = pytest.mark.long
+
 _numbers = count()
 
 

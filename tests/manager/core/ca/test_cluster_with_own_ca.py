@@ -82,6 +82,7 @@ async def renew(manager: CAManager, certificates: Path) -> str:
     return str(response.certificate_pem)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["P-256", "P-384", "P-521", "RSA"])
 async def test_an_intermediate_is_the_only_trust_anchor(tmp_path: Path, kind: str) -> None:
     curves = {"P-256": ec.SECP256R1(), "P-384": ec.SECP384R1(), "P-521": ec.SECP521R1()}
@@ -113,6 +114,7 @@ async def test_the_docker_api_trusts_an_intermediate_but_not_its_parent(tmp_path
     assert responses == [b"OK", b""]
 
 
+@pytest.mark.long
 async def test_during_an_outage_only_issuing_fails_and_the_status_says_so(cfssl: Cfssl, tmp_path: Path) -> None:
     async with manager_of(cfssl, tmp_path) as manager:
         status = CAStatusServicer(manager.store, Signer())
@@ -136,6 +138,7 @@ async def test_during_an_outage_only_issuing_fails_and_the_status_says_so(cfssl:
         assert await warnings() == []
 
 
+@pytest.mark.long
 async def test_the_cluster_goes_by_the_dates_that_cfssl_chose(cfssl: Cfssl, tmp_path: Path) -> None:
     async with manager_of(cfssl, tmp_path) as manager:
         with pytest.raises(FailedPrecondition, match="its certificate would not be valid there"):
@@ -150,6 +153,7 @@ async def test_the_cluster_goes_by_the_dates_that_cfssl_chose(cfssl: Cfssl, tmp_
     assert node.agent_certificate_since == issued_at_of(read_certificates(certificates).certificate)
 
 
+@pytest.mark.long
 async def test_host_is_refused_because_its_certificate_would_last_too_long(cfssl: Cfssl, tmp_path: Path) -> None:
     async with manager_of(cfssl, tmp_path) as manager:
         parts = {"store": manager.store, "writer": manager.writer, "clock": SYSTEM_CLOCK, "entropy": SYSTEM_ENTROPY}
@@ -159,6 +163,7 @@ async def test_host_is_refused_because_its_certificate_would_last_too_long(cfssl
     assert cfssl.signed() == 0
 
 
+@pytest.mark.long
 def test_init_stores_no_ca_key_and_writes_nothing_if_the_ca_is_down(cfssl: Cfssl, tmp_path: Path) -> None:
     paths = NodePaths(tmp_path / "m1")
     bootstrap(paths, encode_ca(cfssl.root_ca), SYSTEM_CLOCK, SYSTEM_ENTROPY)
@@ -173,6 +178,7 @@ def test_init_stores_no_ca_key_and_writes_nothing_if_the_ca_is_down(cfssl: Cfssl
     assert not (tmp_path / "m2").exists()
 
 
+@pytest.mark.long
 async def test_a_backup_is_restored_with_either_kind_of_ca(
     cfssl: Cfssl, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

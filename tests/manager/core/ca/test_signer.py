@@ -58,6 +58,7 @@ def names_of(certificate: x509.Certificate) -> set[str]:
     return {str(name.value) for names in extensions for name in names}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "profile",
     [
@@ -75,6 +76,7 @@ async def test_both_kinds_of_ca_issue_every_profile(cfssl: Cfssl, profile: Profi
         assert (certificate.subject, names_of(certificate)) == (profile.subject(), set(profile.hosts))
 
 
+@pytest.mark.long
 async def test_a_request_with_names_never_reaches_cfssl(cfssl: Cfssl) -> None:
     empty, signed = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])), cfssl.signed()
     for builder in (
@@ -88,12 +90,14 @@ async def test_a_request_with_names_never_reaches_cfssl(cfssl: Cfssl) -> None:
     assert cfssl.signed() == signed
 
 
+@pytest.mark.long
 async def test_a_docker_client_certificate_may_not_outlast_its_request(cfssl: Cfssl) -> None:
     profile = docker_api_profile(cluster_id="ours", hosts=[], expiry_seconds=DAY)
     with pytest.raises(FailedPrecondition, match="issues certificates for 90 days"):
         await Signer().sign(cfssl.root_ca, CSR, profile)
 
 
+@pytest.mark.long
 async def test_servers_are_tried_in_order_each_with_a_timeout(cfssl: Cfssl, silent_url: str, tmp_path: Path) -> None:
     stopped = Cfssl(tmp_path, ca=CA)
     failing = (replace(cfssl.external_ca, url=silent_url), stopped.external_ca)
@@ -109,6 +113,7 @@ async def test_servers_are_tried_in_order_each_with_a_timeout(cfssl: Cfssl, sile
     assert (stopped.signed(), cfssl.signed() - signed) == (1, 1)
 
 
+@pytest.mark.long
 async def test_mistakes_in_the_servers_description_are_explained(cfssl: Cfssl) -> None:
     base = cfssl.url.removesuffix("/api/v1/cfssl/sign")
     await Signer().probe(with_server(cfssl, url=base))
@@ -124,6 +129,7 @@ async def test_mistakes_in_the_servers_description_are_explained(cfssl: Cfssl) -
         assert raised.value.remedy
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("profile", "words"),
     [
@@ -147,6 +153,7 @@ async def test_a_misconfigured_cfssl_is_reported_until_it_signs(tmp_path: Path, 
         assert await signer.check(cfssl.root_ca) == [""]
 
 
+@pytest.mark.long
 async def test_managers_authenticate_with_their_own_certificate_or_with_cert(tmp_path: Path) -> None:
     own = certificate_to_pem(await Signer().sign(LOCAL, CSR, NODE))
     client = make_tls_pair(CA)
@@ -158,6 +165,7 @@ async def test_managers_authenticate_with_their_own_certificate_or_with_cert(tmp
         await Signer().probe(with_server(cfssl, certificate_pem=client.certificate_pem, key_pem=client.key_pem))
 
 
+@pytest.mark.long
 async def test_concurrent_requests_each_get_their_own_certificate(cfssl: Cfssl) -> None:
     signer, csrs = Signer(), [make_csr()[1] for _ in range(20)]
     certificates = await asyncio.gather(*(signer.sign(cfssl.root_ca, csr, NODE) for csr in csrs))

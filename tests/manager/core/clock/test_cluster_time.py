@@ -112,6 +112,7 @@ async def a_world(*offsets: float, workers: int = 0) -> AsyncIterator[World]:
         yield world
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 @FAR
 async def test_a_leader_whose_clock_jumps_keeps_the_time_steps_down_and_loses_no_node(seconds: float):
@@ -138,6 +139,7 @@ async def test_leadership_goes_to_a_manager_whose_clock_is_right():
         assert world.leads == world.managers[2].member
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 @pytest.mark.parametrize(("managers", "workers", "leads"), [(2, 0, "m2"), (1, 1, "m1"), (1, 3, "m1")])
 async def test_with_few_managers_the_clock_that_jumped_is_the_wrong_one(managers: int, workers: int, leads: str):
@@ -147,6 +149,7 @@ async def test_with_few_managers_the_clock_that_jumped_is_the_wrong_one(managers
         assert (world.managers[0].error, list(world.skewed()), world.leads.node_id) == (0, ["m1"], leads)
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 @pytest.mark.parametrize(("managers", "workers"), [(3, 1), (2, 0), (1, 2), (1, 0)])
 async def test_clocks_that_are_corrected_together_are_followed_without_alarm(managers: int, workers: int):
@@ -199,6 +202,7 @@ async def test_the_condition_does_not_flap_around_the_tolerance():
             assert list(world.skewed()) == expected
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 @pytest.mark.parametrize(("seconds", "is_excused"), [(100 * DAY, True), (120.0, False), (0.0, False)])
 async def test_a_silent_worker_gets_more_time_only_if_its_clock_can_break_tls(seconds: float, is_excused: bool):
@@ -212,6 +216,7 @@ async def test_a_silent_worker_gets_more_time_only_if_its_clock_can_break_tls(se
         assert world.down() == {"w1"}
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 @pytest.mark.parametrize(("managers", "wrong", "silent"), [(3, 1, "m2"), (1, 0, "w1")], ids=["its own", "the leader's"])
 async def test_a_node_blocked_by_a_managers_clock_skew_is_not_declared_down(managers: int, wrong: int, silent: str):

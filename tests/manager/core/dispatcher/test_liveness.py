@@ -107,6 +107,7 @@ def test_after_a_manager_outage_nodes_get_time_for_their_reconnect_backoff():
     assert table.expired(now=timeout + grace_seconds(0.5)) == ["back"], "what it was excused for is over"
 
 
+@pytest.mark.long
 def test_a_new_leader_of_many_nodes_waits_for_as_long_as_it_needs_to_open_their_sessions():
     table, nodes = Liveness(0.5), [f"n{number:04}" for number in range(5000)]
     table.expect(nodes, now=0.0)

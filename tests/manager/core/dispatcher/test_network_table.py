@@ -404,6 +404,7 @@ def any_other(rng: random.Random, snapshot: Snapshot) -> list[Object]:
     return [rng.choice(others)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(12))
 def test_a_view_plus_its_deltas_equals_the_full_view_however_they_are_split(seed: int, monkeypatch: pytest.MonkeyPatch):
     """Also when objects are deleted in an order that managers never write, and when only woken nodes are

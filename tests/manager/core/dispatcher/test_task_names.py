@@ -178,6 +178,7 @@ def test_a_service_without_these_aliases_is_sent_and_hashed_as_before():
     assert digest_of(update.services[0]) == digest_of({"id": "client", "name": "client"})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_deltas_and_digests_agree_with_those_of_a_new_leader(seed: int):
     rng, client = random.Random(seed), Client()

@@ -134,6 +134,7 @@ async def test_the_tasks_of_a_large_service_are_created_off_the_event_loop(led: 
     assert reckoned == [INLINE_TASKS_MAX + 1]
 
 
+@pytest.mark.long
 async def test_a_small_service_does_not_wait_until_the_decision_about_a_large_one_is_written(led: LeaderHarness):
     leading = led.lead()
     many = 50 * CHANGES_PER_PART
@@ -293,6 +294,7 @@ async def with_running_services(led: LeaderHarness, count: int, *, replicas: int
         await led.write(*(Create(a_task(f"t{number}.{n}", service=service, slot=n, node="n1")) for n in slots))
 
 
+@pytest.mark.long
 async def test_the_event_loop_runs_while_many_small_services_are_decided_between_the_parts_of_a_large_one(
     led: LeaderHarness,
 ):
@@ -341,6 +343,7 @@ async def test_a_service_is_not_decided_on_again_while_its_tasks_only_make_progr
     await _end(leading)
 
 
+@pytest.mark.long
 async def test_a_long_decision_postpones_its_own_service_and_no_other(led: LeaderHarness):
     class SkippingClock:
         skipped = 0.0

@@ -89,6 +89,7 @@ class World:
             self.write(Update(replace(service, spec=replace(service.spec, labels=labels))))
 
 
+@pytest.mark.long
 @given(st.lists(STEPS, min_size=15, max_size=30))
 def test_a_waiting_task_would_not_be_placed_if_it_were_retried(steps: list[tuple[str, Any]]) -> None:
     world = World()

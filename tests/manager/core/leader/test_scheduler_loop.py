@@ -277,6 +277,7 @@ steps = st.one_of(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=examples(200), deadline=None)
 @given(st.lists(steps, max_size=40), st.sampled_from([1, OWN_POOL_NODES_MIN]))
 def test_a_table_that_follows_events_equals_a_rebuilt_one(script: list[tuple[str, int, object, int]], wide: int):

@@ -213,6 +213,7 @@ def test_rejections_by_the_node_neither_use_up_nor_renew_restart_attempts() -> N
     assert not world.running("web")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("history_limit", [0, 1, 5])
 @pytest.mark.parametrize("order", ORDERS)
 def test_rejections_by_every_node_are_retried_with_backoff_and_disturb_no_more_slots(

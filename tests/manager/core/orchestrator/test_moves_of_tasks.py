@@ -295,6 +295,7 @@ events = st.lists(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=examples(150), deadline=None)
 @given(events, st.integers(1, 6), st.integers(0, 3), st.sampled_from([START_FIRST, STOP_FIRST]))
 def test_moves_never_disturb_more_slots_than_the_budget(script, replicas, parallelism, move):

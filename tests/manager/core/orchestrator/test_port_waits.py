@@ -181,6 +181,7 @@ def test_correcting_the_route_releases_the_task() -> None:
     assert running_listeners(world) == [Listeners((80,))]
 
 
+@pytest.mark.long
 @every_order
 @every_endpoint
 @pytest.mark.parametrize("program", [after(45), after(20, LOOPBACK), after(200)], ids=["slow", "initializes", "slower"])
@@ -226,6 +227,7 @@ def test_one_of_several_published_ports_is_a_warning_without_a_long_wait(order: 
     assert seconds < 15
 
 
+@pytest.mark.long
 @every_order
 @pytest.mark.parametrize(
     ("old", "new"),

@@ -1,5 +1,6 @@
 """A table of slots that is changed task by task equals a rebuilt one."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from lib.builders import a_service, a_task
@@ -7,6 +8,8 @@ from lib.builders import a_service, a_task
 from pyswarm.manager.core.orchestrator.slots import SlotTable, slots_of
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
+
+pytestmark = pytest.mark.long
 
 WEB = a_service("web")
 tasks = st.builds(

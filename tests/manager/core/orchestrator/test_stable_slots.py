@@ -230,6 +230,7 @@ def test_a_plan_shows_all_ordered_slots_also_above_one_that_fits_nowhere():
     assert [(start.slot, bool(start.node)) for start in preview.starts] == [(1, True), (2, False), (3, False)]
 
 
+@pytest.mark.long
 @both_modes
 @pytest.mark.parametrize("seed", range(5))
 def test_whatever_happens_the_slots_end_as_one_to_n(mode: StableSlots, seed: int):

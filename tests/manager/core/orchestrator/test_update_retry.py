@@ -65,6 +65,7 @@ def versions(world: World) -> list[int]:
     return sorted(task.spec_version for task in world.running("web"))
 
 
+@pytest.mark.long
 @every_order
 @every_fault
 @pytest.mark.parametrize("is_global", [False, True])

@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
@@ -15,6 +16,8 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Node, Revision, Service, Task
 from pyswarm.proto.model.states import Availability, NodeState, PlacementStrategy, TaskState
+
+pytestmark = pytest.mark.long
 
 NAMES = ("a", "b", "c", "d", "e")
 

@@ -93,6 +93,7 @@ CASES: list[tuple[tuple[str, ...], dict[str, Any], set[str]]] = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", [{"replicas": 4}, {"is_global": True}, {"job": GlobalJob()}], ids=str)
 def test_tasks_go_only_to_nodes_that_can_run_them(mode: dict[str, Any]) -> None:
     for platforms, of_spec, expected in CASES:

@@ -3,6 +3,7 @@
 from collections import Counter
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
@@ -46,6 +47,7 @@ REQUIREMENTS = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.long
 @given(st.lists(REQUIREMENTS, min_size=1, max_size=8), st.integers(1, 3))
 def test_a_task_waits_only_if_every_node_refuses_it_and_gets_each_reason(
     service_options: list[dict[str, Any]], replicas: int

@@ -125,6 +125,7 @@ def lose_and_remove(world: VolumeWorld, node_id: str) -> None:
     world.remove_node(node_id)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("event", "state"),
     [(VolumeWorld.kill, "is down"), (VolumeWorld.drain, "is drained"), (lose_and_remove, "was removed")],

@@ -50,6 +50,7 @@ async def crash_loop(world: AlertWorld, **of_crash: object) -> None:
     await world.run(15)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("task_state", [TaskState.RUNNING, TaskState.SHUTDOWN])
 async def test_a_lost_node_is_one_incident_that_explains_its_tasks_and_volumes(world: AlertWorld, task_state):
     world.put(ManagedVolume("v1", name="local", node_id="w1", backups=(Backup("0badc0de", "offsite"),)))
@@ -151,6 +152,7 @@ def route_to_web(world: AlertWorld, **of_spec: object) -> None:
     world.add_proxy(replace(a_service_spec("web", **of_spec), endpoint_spec=routes), nodes=1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("of_spec", "cause"),
     [

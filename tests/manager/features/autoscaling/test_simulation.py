@@ -2,6 +2,7 @@
 
 import math
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.autoscale_world import AutoscaleWorld
@@ -10,6 +11,8 @@ from lib.examples import examples
 from pyswarm.common.specs.autoscale import TOLERANCE
 from pyswarm.proto.model.spec import Autoscale, UpdateConfig
 from pyswarm.proto.model.states import UpdateOrder
+
+pytestmark = pytest.mark.long
 
 MIB = 1024**2
 TARGET = 0.5

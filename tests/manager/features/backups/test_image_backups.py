@@ -113,6 +113,7 @@ def test_a_layer_expires_with_the_last_backup_that_needs_it() -> None:
     assert expired(backup_of(), backup_of("new")) == ["old", "1"]
 
 
+@pytest.mark.long
 async def test_a_layer_that_expands_greatly_is_passed_on_in_bounded_pieces() -> None:
     tar = bytes(80 << 20)
     sizes = [len(piece) async for piece in verified_tar(LayerCall(zstandard.compress(tar)), digest_of(tar))]

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+import pytest
 from lib.builders import a_node, a_service, a_task
 from lib.complexity.growth import GROWTH_MAX, growth
 from lib.shapes.parts import nodes_for, replicas, snapshot_of
@@ -92,6 +93,7 @@ def test_tasks_are_counted_in_batches():
     assert many == few + 4, "once to count them, and once to assess their service"
 
 
+@pytest.mark.long
 def test_the_work_grows_with_the_cluster():
     def of_size(size: int):
         services, nodes = [a_service(f"s{n}", replicas=10) for n in range(size // 10)], nodes_for(size)

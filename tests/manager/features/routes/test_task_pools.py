@@ -118,6 +118,7 @@ def test_each_section_that_lists_a_service_counts(world: World, monkeypatch: pyt
     assert 0 < size() - without_pools <= 7000
 
 
+@pytest.mark.long
 def test_a_task_in_a_crash_loop_causes_no_reloads_until_it_is_stable(world: World) -> None:
     def crash() -> int:
         world.fail(*world.running("shop_chat"))

@@ -162,6 +162,7 @@ def _with(**fields: Any) -> bytes:
     return sample(web1=TaskRow(1)) + pb.NodeSample(**fields).SerializeToString()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "packed",
     [
@@ -200,6 +201,7 @@ def test_the_largest_sample_of_an_agent_is_accepted():
     assert len(decode_sample(packed).offsets) == SAMPLE_TASKS_MAX
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_the_history_keeps_the_last_hour(monkeypatch):
     monkeypatch.setattr(node_watch, "STALL_CHECK_SECONDS", 5.0)  # an hour of these checks takes seconds

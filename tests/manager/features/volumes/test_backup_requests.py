@@ -20,6 +20,8 @@ from pyswarm.proto.model.volumes import Backup, BackupStatus, BackupTarget, Mana
 from pyswarm.proto.v1 import volumes_pb2
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob, VolumeJobResult
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def world() -> PoolWorld:

@@ -231,6 +231,7 @@ def test_a_move_waits_for_its_task_and_takes_the_whole_set():
     assert not cluster.has_overlapped
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_removed", [False, True], ids=["down", "removed"])
 @pytest.mark.parametrize("steps_before_second", [0, 1, 2])
 def test_the_volumes_of_a_lost_node_are_restored_on_one_node_before_the_task_starts(

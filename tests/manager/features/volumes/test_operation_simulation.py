@@ -198,6 +198,7 @@ class Simulation:
         assert set(self.writes) <= set().union(*lists, *[node.data or () for node in self.nodes.values()])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(30))
 def test_no_write_is_lost_and_everything_finishes_once_the_faults_stop(seed: int) -> None:
     Simulation(seed).run()

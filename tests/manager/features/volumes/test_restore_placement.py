@@ -46,6 +46,7 @@ def test_unrelated_volumes_are_spread(mount) -> None:
     assert destinations(specs, ("shop", "wiki")) == {"shop": "n2", "wiki": "n3"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("names", list(permutations(("pg", "uploads", "wiki"))), ids=" ".join)
 def test_a_tasks_local_and_cluster_volumes_go_to_one_node(names: tuple[str, ...]) -> None:
     nodes = destinations([mounting(cluster("pg"), local("uploads")), mounting(cluster("wiki"), name="wiki")], names)

@@ -94,6 +94,7 @@ async def test_the_log_is_read_past_a_member_that_has_moved(tmp_path: Path):
     assert machine.entries == [*WRITES, b"after the move"]
 
 
+@pytest.mark.long
 async def test_a_snapshot_and_the_log_behind_it_are_read_together(tmp_path: Path):
     lab = await written(tmp_path, RaftSettings(snapshot_entries=10, snapshot_tail_entries=2))
     survivor = lab.members[0]
@@ -108,6 +109,7 @@ def test_an_empty_directory_recovers_no_state(tmp_path: Path):
         replay_state(tmp_path / "raft", sealer=open_sealer(tmp_path / "sealing"), machine=Ledger())
 
 
+@pytest.mark.long
 async def test_recovery_fails_on_corruption(tmp_path: Path):
     lab = await written(tmp_path)
     survivor = lab.members[0]

@@ -111,6 +111,7 @@ def test_a_temporary_file_left_by_a_crash_is_removed(tmp_path: Path) -> None:
     writer.abort()
 
 
+@pytest.mark.long
 @given(st.data())
 def test_no_altered_byte_goes_unnoticed(tmp_path_factory: pytest.TempPathFactory, data: st.DataObject) -> None:
     directory = tmp_path_factory.mktemp("snapshot")

@@ -65,6 +65,7 @@ async def append(thread: DiskThread, wal: Wal, content: bytes, mark: int, *, may
         await done
 
 
+@pytest.mark.long
 @both
 @pytest.mark.parametrize("may_wait", [True, False])
 async def test_frames_and_jobs_are_done_in_the_order_in_which_they_were_given(

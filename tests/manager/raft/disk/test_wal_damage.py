@@ -69,6 +69,7 @@ def outcome(log: WrittenWal) -> tuple[list[bytes], JournalDamaged | None]:
         return [], refusal
 
 
+@pytest.mark.long
 @given(contents, st.data())
 def test_a_flipped_bit_is_refused_or_lies_where_nothing_was_written(sizes: list[bytes], data: st.DataObject) -> None:
     with written(sizes) as log:
@@ -85,6 +86,7 @@ def test_a_flipped_bit_is_refused_or_lies_where_nothing_was_written(sizes: list[
             assert refusal.remedy
 
 
+@pytest.mark.long
 @given(contents, st.data())
 def test_a_truncated_file_gives_a_prefix_or_a_refusal(sizes: list[bytes], data: st.DataObject) -> None:
     with written(sizes) as log:
@@ -95,6 +97,7 @@ def test_a_truncated_file_gives_a_prefix_or_a_refusal(sizes: list[bytes], data: 
         assert found == log.contents[: len(found)]
 
 
+@pytest.mark.long
 @given(contents, st.integers(1, 3000), st.data())
 def test_a_write_that_a_power_cut_tore_is_cut_and_never_refused(
     sizes: list[bytes], torn: int, data: st.DataObject

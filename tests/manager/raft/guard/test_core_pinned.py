@@ -121,6 +121,7 @@ def test_a_pickle_in_a_command_is_refused_not_run() -> None:
             commands.check(command)
 
 
+@pytest.mark.long
 async def test_nothing_on_the_way_from_proposal_to_restart_is_unpickled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -16,6 +16,7 @@ def test_every_rule_is_in_force_unless_it_is_switched_off() -> None:
     assert disabled_rules(replace(ALL_RULES, pre_vote=False, bound_commit=False)) == ("bound_commit", "pre_vote")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", Rules.__struct_fields__)
 async def test_a_manager_does_not_start_without_a_rule(tmp_path: Path, name: str) -> None:
     lab = RaftLab(tmp_path, RaftSettings(rules=replace(ALL_RULES, **{name: False})))

@@ -172,6 +172,7 @@ async def test_a_session_sends_heartbeats_while_they_are_answered(node: Node):
     assert node.pool.moves == 0
 
 
+@pytest.mark.long
 async def test_changed_conditions_are_sent_before_a_heartbeat_is_due_and_again_in_the_next_session(node: Node):
     node.dispatcher.period = 10 * TIMEOUT_SECONDS
     await eventually(lambda: getattr(node.pool, "period", 0) == node.dispatcher.period)

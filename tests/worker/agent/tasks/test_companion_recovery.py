@@ -72,6 +72,7 @@ class Scenario:
         self.node.agent.assign_all(self._assigned)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["agent", "runtime"])
 @on_a_virtual_clock
 async def test_a_death_before_or_after_any_call_repeats_and_leaks_nothing(

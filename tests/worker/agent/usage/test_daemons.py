@@ -5,6 +5,8 @@ import json
 import sys
 from pathlib import Path
 
+import pytest
+
 from pyswarm.worker.agent.usage.sampler import UsageSampler, sample_daemons
 
 LEAKY = """
@@ -16,6 +18,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.long
 async def test_the_processes_that_pyswarmd_names_are_measured_unless_they_have_exited(tmp_path: Path):
     pipe = asyncio.subprocess.PIPE
     leaky = await asyncio.create_subprocess_exec(sys.executable, "-Ic", LEAKY, stdin=pipe, stdout=pipe)

@@ -31,6 +31,7 @@ def cut(data: bytes, rng: random.Random) -> list[bytes]:
     return chunks
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_tty", [False, True])
 def test_a_log_is_the_same_however_it_is_cut_into_chunks(has_tty: bool) -> None:
     log = b"".join(message if has_tty else frame(STDERR, message) for message in MESSAGES)

@@ -79,6 +79,7 @@ def test_of_too_many_routes_the_widest_are_reported():
     assert described[-1] == IPv4Network("10.200.0.0/16")
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 def test_probing_the_kernel_leaves_nothing_behind(node: Node, tmp_path: Path):
     before = node.ip("link"), node.nft("list ruleset")

@@ -17,7 +17,7 @@ from pyswarm.worker.network.datapath.guard import Guard
 from pyswarm.worker.network.model.tunnel_addressing import MESH_VNI, OVERLAY_VNI
 from pyswarm.worker.network.model.views import Views, apply_updates
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 DOCKERS_VNI = 4097
 

@@ -21,7 +21,7 @@ from pyswarm.worker.network.datapath.tunnel import Tunnel, TunnelEnd
 from pyswarm.worker.network.model.tunnel_addressing import MESH_VNI, OVERLAY_VNI
 from pyswarm.worker.network.model.views import NetworkUpdate, Views, apply_updates
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 PEERS = (peer(1), peer(2))
 DROP_ALL = f"type filter hook prerouting priority raw; udp dport {PORT} drop;"

@@ -89,6 +89,7 @@ def test_a_peer_with_a_new_address_starts_without_faults():
     assert rounds.faults == {}
 
 
+@pytest.mark.long
 def test_thousands_of_peers_are_all_probed_and_no_second_has_more_than_its_share():
     tried = play(rounds_of(*range(2, 3002)), range(100), lambda _: set(Kind))
     assert max(Counter(now for now, _ in tried).values()) == ATTEMPTS_PER_SECOND_MAX

@@ -26,7 +26,7 @@ from pyswarm.worker.network.dns.controller import DnsController
 from pyswarm.worker.network.model.views import NetworkUpdate, Views, apply_updates, as_update
 from pyswarm.worker.supervisor.dns_daemon import DnsDaemon
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 RESOLVER = ("127.0.0.11", 53)
 VIEWS, _ = apply_updates(

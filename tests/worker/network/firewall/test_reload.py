@@ -11,7 +11,7 @@ from pyswarm.worker.network.firewall.rules import TABLE
 from pyswarm.worker.network.host.plan import BRIDGE
 from pyswarm.worker.network.node import host_network
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
 def has_tc_filter(node: RoutedNode) -> bool:

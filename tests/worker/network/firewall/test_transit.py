@@ -42,6 +42,7 @@ def does_not_route(node: RoutedNode) -> bool:
     return all(is_closed(node.lan, address, 80, node.private) for address in (PRIVATE, PRIVATE6))
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 def test_a_host_does_not_become_a_router_unless_the_setting_allows_it(node: RoutedNode):
     async def scenario() -> None:
@@ -60,6 +61,7 @@ def test_a_host_does_not_become_a_router_unless_the_setting_allows_it(node: Rout
     node.run(scenario)
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 def test_a_router_stays_one_until_its_administrator_disables_forwarding(node: RoutedNode):
     async def scenario() -> None:
@@ -81,6 +83,7 @@ def test_a_router_stays_one_until_its_administrator_disables_forwarding(node: Ro
     node.run(scenario)
 
 
+@pytest.mark.long
 @pytest.mark.kernel
 def test_guests_of_software_that_starts_later_keep_their_forwarding(node: RoutedNode):
     async def scenario() -> None:

@@ -35,7 +35,7 @@ from pyswarm.worker.network.mesh.rules import ENGINE_TABLE
 from pyswarm.worker.network.model.updates import NetworkUpdate
 from pyswarm.worker.network.model.views import apply_updates
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 ENGINE, MOVED = "10.9.0.3", "10.9.0.33"
 
@@ -131,7 +131,6 @@ def test_a_host_process_on_loopback_keeps_its_port_and_its_clients_address(first
     assert seen == "127.0.0.1"
 
 
-@pytest.mark.long
 def test_tasks_on_all_kinds_of_nodes_get_equal_parts(machines: Machines):
     first, second, _ = machines.nodes
     for node in (first, second):
@@ -147,7 +146,6 @@ def test_tasks_on_all_kinds_of_nodes_get_equal_parts(machines: Machines):
             node.end_task(f"native{node.number}")
 
 
-@pytest.mark.long
 def test_connections_outlast_their_share_and_a_restart_and_then_nothing_is_left(machines: Machines, first: Node):
     kept = [connect(*caller, 80)[0] for caller in ((machines.client, first.address), (first.path, "127.0.0.1"))]
     change(first, on_engine(0))
@@ -164,7 +162,6 @@ def test_connections_outlast_their_share_and_a_restart_and_then_nothing_is_left(
     assert "connmark" not in first.machine.iptables("-S")
 
 
-@pytest.mark.long
 def test_the_rules_follow_a_new_address_and_return_after_a_flush(machines: Machines, first: Node):
     change(first, on_engine(address=MOVED))
     first.machine.nft("delete", "table", *ENGINE_TABLE)
@@ -173,7 +170,6 @@ def test_the_rules_follow_a_new_address_and_return_after_a_flush(machines: Machi
     assert ask(machines.client, first.address, 80) == ("engine", first.address)
 
 
-@pytest.mark.long
 def test_no_request_fails_while_the_only_other_node_gains_and_loses_its_task(machines: Machines, first: Node):
     is_over = threading.Event()
 
@@ -208,7 +204,6 @@ def test_a_probe_is_no_connection_for_the_program(machines: Machines, first: Nod
         first.do(engine_prober.handshake(ENGINE, 82, timeout_seconds=5))
 
 
-@pytest.mark.long
 def test_an_unreachable_node_is_reported_and_skipped_until_it_answers_again(
     machines: Machines, monkeypatch: pytest.MonkeyPatch
 ):

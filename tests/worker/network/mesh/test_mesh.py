@@ -35,7 +35,7 @@ from pyswarm.worker.network.mesh.device import ROUTING_TABLE
 from pyswarm.worker.network.model.views import NetworkUpdate
 from pyswarm.worker.network.node.host_network import AttachOptions
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 TCP, UDP = socket.SOCK_STREAM, socket.SOCK_DGRAM
 ON_NETWORK = AttachOptions(link="eth1", blocks_icc=True, has_ipv6=True)
@@ -126,7 +126,6 @@ def test_one_source_port_through_two_entries_stays_two_connections(mesh: Machine
             assert (seen, echoes(connection)) == (CLIENT, True)
 
 
-@pytest.mark.long
 def test_connections_are_balanced_in_proportion_to_tasks_and_forwarded_only_once(mesh: Machines):
     first, second, third = mesh.nodes
     for node, name in ((first, "a"), (second, "b"), (third, "c"), (third, "d")):
@@ -139,7 +138,6 @@ def test_connections_are_balanced_in_proportion_to_tasks_and_forwarded_only_once
     assert {ask(mesh.client, first.address, 8004)[0] for _ in range(30)} == {"b"}, "the second counts five on the first"
 
 
-@pytest.mark.long
 def test_a_node_that_is_not_an_entry_serves_its_own_tasks_and_forwarded_connections(mesh: Machines):
     first, second, third = mesh.nodes
     second.apply_update(NetworkUpdate(place=LocalNodeInfo(2, 4789)))
@@ -183,7 +181,6 @@ def test_large_responses_arrive_when_an_uplink_has_a_smaller_mtu(mesh: Machines,
             assert client.recv(2000).endswith(b"x" * 1300)
 
 
-@pytest.mark.long
 def test_no_request_fails_and_no_connection_breaks_while_tasks_change_and_workers_restart(mesh: Machines):
     first, second, _ = mesh.nodes
     is_over = threading.Event()
@@ -331,7 +328,6 @@ def test_mesh_traffic_passes_a_firewall_that_drops_forwarded_packets(mesh: Machi
         first.machine.nft("".join(table.format(family, "accept") for family in ("ip", "ip6")))
 
 
-@pytest.mark.long
 def test_other_programs_packet_marks_are_preserved_and_the_mesh_bit_is_configurable(mesh: Machines):
     first, second, _ = mesh.nodes
     only_on(mesh, second, 8015)
@@ -363,7 +359,6 @@ def test_the_mesh_works_with_the_highest_node_numbers(mesh: Machines):
     assert ask(mesh.client, first.address, 8016) == ("only", CLIENT)
 
 
-@pytest.mark.long
 def test_the_mesh_follows_a_nodes_address_change(mesh: Machines):
     first, second, _ = mesh.nodes
     only_on(mesh, second, 8017)
@@ -374,7 +369,6 @@ def test_the_mesh_follows_a_nodes_address_change(mesh: Machines):
     assert (ask(mesh.client, first.address, 8017)[0], first.network.problems()) == ("only", ())
 
 
-@pytest.mark.long
 def test_the_mesh_has_no_kernel_state_without_a_peer_or_after_leaving(mesh: Machines):
     def traces(node: Node) -> list[str]:
         outputs = [
@@ -403,7 +397,6 @@ def test_the_mesh_has_no_kernel_state_without_a_peer_or_after_leaving(mesh: Mach
     first.run_task("web1", (), ON_NETWORK)
 
 
-@pytest.mark.long
 def test_the_mesh_outlasts_its_last_share_only_for_connections_that_are_open(tmp_path):
     made = Machines(tmp_path, (1500, 1500))
     first, second = made.nodes

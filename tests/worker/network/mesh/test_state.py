@@ -3,6 +3,7 @@
 import re
 from collections import Counter
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.examples import examples
@@ -100,6 +101,7 @@ _STEPS = st.tuples(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=examples(100))
 @given(st.lists(st.tuples(_STEPS, st.frozensets(st.integers(2, 4))), max_size=6))
 def test_unreachable_nodes_get_connections_only_for_ports_that_no_reachable_node_serves(steps):
@@ -127,6 +129,7 @@ def test_udp_flows_leave_an_unreachable_node_and_tcp_connections_stay():
     assert not entry.state.is_stale(port, 3, is_connected=False)
 
 
+@pytest.mark.long
 @settings(max_examples=examples(60))
 @given(st.lists(_STEPS, max_size=6))
 def test_after_any_changes_each_task_has_one_slot_and_the_tables_are_as_if_rewritten(steps):
@@ -148,6 +151,7 @@ def test_after_any_changes_each_task_has_one_slot_and_the_tables_are_as_if_rewri
         assert (rewritten.maps, rewritten.chains) == (entry.tables.maps, entry.tables.chains)
 
 
+@pytest.mark.long
 def test_one_task_fewer_costs_the_same_lines_among_thousands_of_ports_and_nodes():
     def lines(size: int) -> int:
         entry, nodes = EntryNode(), range(2, size + 2)

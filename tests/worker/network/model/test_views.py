@@ -96,6 +96,7 @@ UPDATES = st.builds(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=examples(60), derandomize=True)
 @given(st.lists(st.lists(UPDATES, max_size=2), max_size=4))
 def test_changes_add_up_to_the_views_in_any_split(batches: list[list[NetworkUpdate]]):

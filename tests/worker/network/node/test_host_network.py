@@ -18,7 +18,7 @@ from pyswarm.worker.network.host.links import Links
 from pyswarm.worker.network.host.plan import BRIDGE, hardware_address_of
 from pyswarm.worker.network.node.host_network import NodeNetwork
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 GATEWAY = "172.30.0.1"
 

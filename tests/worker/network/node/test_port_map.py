@@ -172,6 +172,7 @@ def test_a_health_probe_is_not_mapped(node: Node) -> None:
         assert_connected(probe, node.connect(stack, probe, (address, 80), ("0.0.0.0", 80)))
 
 
+@pytest.mark.long
 def test_a_restart_of_the_worker_keeps_the_rules_and_the_connections(node: Node) -> None:
     inside = Machine(node.namespaces["server"])
     rules = inside.nft("list", "table", "ip", "pyswarm_port_map_eth0")
@@ -185,5 +186,6 @@ def test_a_restart_of_the_worker_keeps_the_rules_and_the_connections(node: Node)
     assert inside.nft("list", "table", "ip", "pyswarm_port_map_eth0") == rules
 
 
+@pytest.mark.long
 def test_a_task_without_a_port_map_has_no_rules(node: Node) -> None:
     assert Machine(node.namespaces["client"]).nft("list", "ruleset") == ""

@@ -20,7 +20,7 @@ from pyswarm.worker.kernel.conntrack import Conntrack
 from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 UDP = socket.SOCK_DGRAM
 VIP = "10.0.15.1"

@@ -17,7 +17,7 @@ from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.kernel.rtnetlink import Request, RtnetlinkSocket, Watch
 from pyswarm.worker.network.overlay import overlay, rules
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 VIP, TABLE = "10.0.15.1", "pyswarm_overlay"
 CLIENT, FAR = endpoint("10.0.0.2", 1), endpoint("10.0.0.4", 2, "web")
@@ -149,7 +149,6 @@ class SimulatedCrash(BaseException):
     """No handler catches it, so nothing is cleaned up."""
 
 
-@pytest.mark.long
 def test_after_a_crash_at_any_step_the_next_worker_converges(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     client, far = nodes.begin(CLIENT, FAR, vips={"web": VIP})
     node, execute, run, steps_left = nodes[1], RtnetlinkSocket.execute, PacketFilter.run, -1

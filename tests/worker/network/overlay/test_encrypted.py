@@ -30,6 +30,7 @@ def test_the_rules_know_the_encrypting_device_by_its_name() -> None:
     assert wireguard.DEVICE == ENCRYPTION_DEVICE
 
 
+@pytest.mark.long
 def test_an_encrypted_network_is_routed_only_through_the_encrypting_device(nodes: Nodes) -> None:
     client, server, *_ = nodes.begin(CLIENT, SERVER, *PLAIN, vips={"db": "10.0.47.1"})
     nodes[1].machine.ip("link", "set", "uplink", "down")
@@ -62,6 +63,7 @@ def test_packets_of_an_encrypted_network_that_come_in_plain_text_are_dropped(nod
     assert hearing.recv(16) == b"encrypted"
 
 
+@pytest.mark.long
 def test_plain_text_that_claims_an_encrypted_network_is_neither_accepted_nor_answered(nodes: Nodes) -> None:
     *_, client, server = nodes.begin(CLIENT, SERVER, *PLAIN)
     hearing = server.listen(PLAIN[1].address, kind=UDP)

@@ -14,7 +14,7 @@ from pyswarm.worker.network.model.views import as_update
 from pyswarm.worker.network.overlay.layout import ENCRYPTED_TUNNEL, PLAIN_TUNNEL, SINK_LINK
 from pyswarm.worker.network.overlay.remote_path import RemotePath
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 PROXY = replace(endpoint("10.0.16.2", 1, "proxy"), is_proxy=True)
 SHOP, BLOG, WIKI = endpoint("10.0.16.3", 1, "shop"), endpoint("10.0.16.4", 2, "blog"), endpoint("10.0.16.5", 2, "wiki")
@@ -87,7 +87,6 @@ def test_a_restarted_worker_finds_the_rules_in_order(nodes: Nodes) -> None:
     assert observed_source(proxy, blog, BLOG.address) == PROXY.address
 
 
-@pytest.mark.long
 def test_connections_survive_switching_encryption_on_and_off(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     proxy, blog = nodes.begin(PROXY, BLOG, vips=VIPS)
     listener = blog.listen(BLOG.address)

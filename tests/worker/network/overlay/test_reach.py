@@ -223,6 +223,7 @@ def test_an_idle_connection_is_remembered_for_days_and_a_half_closed_one_for_mos
         until(lambda: 3000 < seconds_left(sock, 999) <= 3600)  # once the end is acknowledged
 
 
+@pytest.mark.long
 def test_tunnels_send_from_the_data_address_whatever_source_the_machines_routes_name(topology: Topology) -> None:
     machine = topology.nodes[1].machine
     machine.ip("address", "add", "10.9.0.77/32", "dev", "uplink")
@@ -234,6 +235,7 @@ def test_tunnels_send_from_the_data_address_whatever_source_the_machines_routes_
     assert observed_source(topology.client, topology.far, "10.0.0.4", at="10.0.15.2") == "10.0.0.2"
 
 
+@pytest.mark.long
 def test_tunnels_lead_over_ipv6_too(tmp_path: Path) -> None:
     with closing(Nodes(tmp_path, prefix="fd09::")) as nodes:
         client, server = nodes.begin(endpoint("10.0.0.2", 1), endpoint("10.0.0.3", 2))

@@ -18,7 +18,7 @@ from pyswarm.worker.network.node.sandboxes import SandboxFiles
 from pyswarm.worker.network.standalone.sandbox import Sandbox, SandboxAttachment
 from pyswarm.worker.standalone.networks.attachments import settings_of
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
 async def start_routed(node: RoutedNode, name: str, address: str, port: int) -> Path:

@@ -27,7 +27,7 @@ from pyswarm.worker.network.networks import Networks
 from pyswarm.worker.standalone.networks.endpoints import StandaloneNetworks
 from pyswarm.worker.standalone.networks.provider import NetworkProvider
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 NO_MANAGERS: Any = None
 

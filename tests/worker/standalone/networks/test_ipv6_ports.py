@@ -16,7 +16,7 @@ from lib.network.routed_node import NODE, NODE6, RoutedNode, container_id, publi
 from pyswarm.proto.errors import AlreadyExists
 from pyswarm.worker.network.standalone import port_proxy
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 
 @pytest.fixture(autouse=True)

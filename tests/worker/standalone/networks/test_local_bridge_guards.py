@@ -16,7 +16,7 @@ from pyswarm.worker.network.firewall.firewall import CLOUD_RULES_FILE
 from pyswarm.worker.network.local_bridges import veths
 from pyswarm.worker.standalone.networks.driver_options import NAME_OPTION
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 LLDP = bytes.fromhex("0180c200000e")
 """A bridge passes frames to this address to the host on the port's own interface, not on the bridge's."""

@@ -18,7 +18,7 @@ from pyswarm.worker.dns.names_file import Reader
 from pyswarm.worker.network.node.sandboxes import SandboxFiles
 from pyswarm.worker.standalone.networks import driver_options as options
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 DNS = "127.0.0.11"
 
@@ -77,7 +77,6 @@ def test_containers_share_a_link_and_can_route_through_each_other(node: RoutedNo
     node.run(scenario)
 
 
-@pytest.mark.long
 @with_and_without_br_netfilter
 def test_networks_meet_only_at_published_ports_and_internal_ones_only_reply(node: RoutedNode, bridge_netfilter: int):
     async def scenario() -> None:

@@ -2,8 +2,12 @@
 
 import struct
 
+import pytest
+
 from pyswarm.proto.v1.volume_jobs_pb2 import SnapshotRoot
 from pyswarm.worker.volumes.replication.root_filter import RootFilter
+
+pytestmark = pytest.mark.long
 
 COMMANDS = ((1, b"subvolume"), (3, b"first file"), (3, b"second file"), (21, b""))
 STREAM = b"btrfs-stream\0\1\0\0\0" + b"".join(struct.pack("<IHI", len(body), kind, 0) + body for kind, body in COMMANDS)

@@ -36,6 +36,7 @@ async def is_down_after(leader: Leader, seconds: float) -> bool:
     return leader.store.view.node("n1").status.state is NodeState.DOWN
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 @pytest.mark.parametrize("has_new_leader", [True, False])
 @pytest.mark.parametrize("stored_format", [3, 2])

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
+import pytest
 from lib.builders import a_cluster, a_node
 from lib.entropy import SeededEntropy
 from lib.raft.single_node import SingleNodeConsensus
@@ -80,6 +81,7 @@ async def test_two_of_five_nodes_are_down_after_one_timeout_and_in_one_write():
         assert cluster.store.view.version == version + 1
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_nodes_that_all_fall_silent_are_unknown_and_keep_their_sessions():
     async with cluster_of(20) as cluster:
@@ -100,6 +102,7 @@ async def test_the_first_node_that_returns_from_a_partition_does_not_get_the_oth
         assert cluster.in_state(NodeState.DOWN) == [dead]
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_a_lost_zone_is_down_after_the_hold_at_five_nodes_a_second():
     async with cluster_of(60) as cluster:
@@ -138,6 +141,7 @@ async def test_a_node_gets_longer_while_the_sessions_of_others_wait_to_be_stored
         assert straggler in cluster.in_state(NodeState.UNKNOWN)
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_late_heartbeats_lengthen_the_period_of_a_large_cluster_until_they_are_on_time_again():
     async with cluster_of(120) as cluster:
@@ -149,6 +153,7 @@ async def test_late_heartbeats_lengthen_the_period_of_a_large_cluster_until_they
         assert cluster.watch.period_seconds == 0.5
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_evictions_do_not_pile_up_while_nothing_is_committed():
     async with cluster_of(60) as cluster:

@@ -119,6 +119,7 @@ async def test_a_network_comes_before_the_task_that_needs_it_and_goes_after_it()
         assert not any(message.wants_receipt for message in agent.messages)
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_a_large_view_comes_in_parts_of_one_message():
     many = [replace(T2, id=f"m{n}", addresses=(f"10.0.{1 + n // 250}.{n % 250}",)) for n in range(6_000)]
@@ -359,6 +360,7 @@ def report_problems(agent: Agent, *whats: str) -> None:
     agent.line.send(pb.SessionRequest(troubles=pb.NetworkProblems(troubles=problems)))
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_hundreds_of_nodes_that_open_their_sessions_at_once_each_get_a_number_of_their_own():
     """More than the eight bits that tools for Docker's mesh have for it."""

@@ -338,6 +338,7 @@ async def assert_as_after_a_complete_exchange(leader: Leader, agent: RecordingAg
     assert agent.items == fresh.items
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 @on_a_virtual_clock
 async def test_resumed_state_equals_complete_state_after_cuts_new_leaders_and_restores(seed: int):

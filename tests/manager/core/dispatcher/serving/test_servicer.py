@@ -349,6 +349,7 @@ async def test_a_report_overtaken_by_another_change_of_its_task_is_folded_again(
     assert leader.states() == {TaskState.RUNNING}
 
 
+@pytest.mark.long
 async def test_tasks_placed_one_after_the_other_on_a_node_of_a_large_cluster_travel_together(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ):

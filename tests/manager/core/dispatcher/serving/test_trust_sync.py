@@ -144,6 +144,7 @@ async def test_each_phase_takes_one_step_and_is_reported_once_it_is_in_use():
         assert taken == ["sync install sync", "sync renew reconnect sync", "sync install reconnect sync", ""]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", range(1, 12))
 @on_a_virtual_clock
 async def test_an_agent_that_is_killed_after_any_step_completes_the_rotation(step: int):
@@ -235,6 +236,7 @@ async def test_a_workers_certificate_cannot_report_for_the_nodes_manager():
         assert is_report_due(agent.leader.store.view, "n1", Role.MANAGER)
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_agents_that_ask_all_at_once_renew_in_turns():
     node_ids = [f"n{number}" for number in range(30)]

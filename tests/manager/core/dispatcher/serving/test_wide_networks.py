@@ -22,6 +22,8 @@ from pyswarm.proto.v1 import dispatcher_pb2 as pb
 from pyswarm.worker.agent.dispatcher.assignments import read_assignments
 from pyswarm.worker.network.model.views import Views, apply_updates
 
+pytestmark = pytest.mark.long
+
 NODES = 30
 PER_SECOND = 10
 ROUND_SECONDS = NODES / PER_SECOND

@@ -33,6 +33,7 @@ def test_an_explicit_start_first_update_still_overlaps(mount: Mount):
     assert world.has_overlapped
 
 
+@pytest.mark.long
 @every_storage
 @pytest.mark.parametrize(("before", "after"), [(True, True), (False, True), (True, False)])
 def test_start_first_update_and_rollback_of_an_exclusive_mount_stop_first(mount: Mount, before: bool, after: bool):
@@ -237,6 +238,7 @@ def test_concurrent_tasks_of_a_job_take_turns_on_an_exclusive_mount(mount: Mount
     assert (len(world.completed_on("db")), world.has_overlapped) == (4, False)
 
 
+@pytest.mark.long
 @every_storage
 def test_overlapping_cron_runs_take_turns_on_an_exclusive_mount(mount: Mount, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("lib.world.WORK_SECONDS", 100.0)
@@ -265,6 +267,7 @@ ACTIONS = st.tuples(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=examples(40))
 @given(st.sampled_from([LOCAL, BIND, NFS]), st.lists(ACTIONS, max_size=12))
 def test_an_exclusive_mount_never_has_two_writers_and_gets_one_in_the_end(
@@ -304,6 +307,7 @@ def test_an_exclusive_mount_never_has_two_writers_and_gets_one_in_the_end(
     assert world.running("db") or world.running("other")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shape", ["replicas", "services", "followers"])
 def test_placing_tasks_with_mounts_is_linear(shape: str):
     def prepare(size: int) -> Callable[[], object]:

@@ -132,12 +132,14 @@ def client(request):
     return request.getfixturevalue(request.param)
 
 
+@pytest.mark.long
 @pytest.mark.filterwarnings("ignore:Attribute's length")  # Debian 12's Pebble copies any name into the common name
 @pytest.mark.parametrize("host", [HOST, LONG_HOST], ids=["short", "too long for a common name"])
 def test_an_order_yields_a_certificate(client, host):
     assert names_of(client.obtain(host)) == (host,)
 
 
+@pytest.mark.long
 def test_an_order_is_resumed_from_every_state(client, monkeypatch):
     orders, placed, poll_seconds = client.ca.order_count(), client.place(), acme_client.POLL_SECONDS
     monkeypatch.setattr(acme_client, "POLL_SECONDS", 0.0)
@@ -158,12 +160,14 @@ async def test_a_child_process_gets_the_same_certificate(client):
     assert await job_process.run_in_process(CompleteOrder(client.account, HOST, placed.order)) == issued
 
 
+@pytest.mark.long
 def test_an_order_that_the_ca_has_forgotten_is_given_up(client, clock):
     placed = client.place()
     failure = client.complete(replace(placed, order=replace(placed.order, url=placed.order.url + "x")))
     assert (failure.kind, failure.error) == ("refused", "the order is no longer valid")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("host", "cause", "detail"),
     [
@@ -178,6 +182,7 @@ def test_a_failed_validation_gives_its_cause_and_the_cas_explanation(client, hos
     assert detail in failure.error
 
 
+@pytest.mark.long
 def test_refusals_name_the_setting_at_fault(client, http_port):
     def error(host=HOST, **settings):
         return execute(PlaceOrder(replace(client.account, **settings), host, http_port=http_port)).error
@@ -189,6 +194,7 @@ def test_refusals_name_the_setting_at_fault(client, http_port):
     assert "cannot reach" in error(directory=f"https://127.0.0.1:{free_port()}/dir")
 
 
+@pytest.mark.long
 def test_a_renewal_succeeds_whether_or_not_the_ca_lets_it_replace_the_certificate(client):
     first, foreign = chain_of(client.obtain()), sign_locally(PROXY, HOST, now=time.time())
     for replaced in (first, first, foreign):
@@ -221,6 +227,7 @@ def test_lets_encrypt_gets_no_address_that_it_could_refuse(directory, contact):
     assert replace(account_at(directory), email="ops@example.com").contact == contact
 
 
+@pytest.mark.long
 def test_a_slow_validation_is_requested_once_however_many_jobs_wait_for_it(strict, monkeypatch):
     monkeypatch.setattr(acme_client, "POLL_SECONDS", 4.0)
     strict.ca.validation_seconds, strict.ca.finalization_seconds = 9, 0
@@ -230,6 +237,7 @@ def test_a_slow_validation_is_requested_once_however_many_jobs_wait_for_it(stric
     assert strict.ca.statuses("challenge") == [200]
 
 
+@pytest.mark.long
 def test_a_conflict_on_a_reused_order_means_that_validation_is_under_way(strict):
     lost, placed = strict.place(), strict.place()
     assert placed.order.url == lost.order.url
@@ -237,12 +245,14 @@ def test_a_conflict_on_a_reused_order_means_that_validation_is_under_way(strict)
     assert strict.ca.statuses("challenge") == [200, 409]
 
 
+@pytest.mark.long
 def test_a_challenge_that_was_never_posted_is_posted_once_by_a_later_job(strict):
     strict.ca.faults["challenge"] = [(200, {}, {})]
     assert names_of(strict.complete(strict.place(), may_post_challenge=True)) == (HOST,)
     assert strict.ca.statuses("challenge") == [200, 200]
 
 
+@pytest.mark.long
 def test_a_validation_that_fails_just_before_a_second_post_keeps_its_cause(strict, clock):
     placed = strict.place("closed.example")
     challenge = {"type": "http-01", "token": "A" * 43, "url": placed.order.url.replace("/order/", "/challenge/")}
@@ -254,6 +264,7 @@ def test_a_validation_that_fails_just_before_a_second_post_keeps_its_cause(stric
     assert strict.ca.statuses("challenge") == [200, 400]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("status", "kind", "text"), [("pending", "unavailable", "no route to host"), ("expired", "refused", "no route")]
 )
@@ -268,6 +279,7 @@ def test_the_error_of_a_challenge_that_the_ca_may_retry_is_shown(strict, status,
     assert text in failure.error
 
 
+@pytest.mark.long
 def test_an_abandoned_order_whose_validation_is_stuck_is_not_reused(strict):
     strict.ca.validation_seconds = math.inf
     stuck, strict.ca.validation_seconds = strict.place(), 1
@@ -282,6 +294,7 @@ def test_an_order_with_an_expired_authorization_is_given_up(strict, clock):
     assert (failure.kind, failure.error) == ("refused", "the order is no longer valid")
 
 
+@pytest.mark.long
 def test_a_reused_authorization_needs_no_challenge(strict):
     assert strict.obtain() != strict.obtain()
     assert (strict.ca.order_count(), strict.ca.statuses("challenge")) == (2, [200])
@@ -293,6 +306,7 @@ def test_finalization_is_polled_no_sooner_than_the_ca_asks(strict):
     assert [name for name, _ in strict.ca.requests if name != "newNonce"][-3:] == ["finalize", "order", "certificate"]
 
 
+@pytest.mark.long
 def test_stale_reads_neither_lose_an_order_nor_finalize_it_twice(strict):
     strict.ca.faults = {name: [Problem(404, "malformed", "not here yet").reply] for name in ("order", "authorization")}
     strict.ca.stale_reads = 2
@@ -300,6 +314,7 @@ def test_stale_reads_neither_lose_an_order_nor_finalize_it_twice(strict):
     assert strict.ca.statuses("finalize") == [200]
 
 
+@pytest.mark.long
 def test_a_failure_of_the_ca_after_finalization_is_not_blamed_on_the_user(strict):
     strict.ca.finalization_error = Problem(500, "serverInternal", "no timestamps from the CT logs")
     failure = strict.obtain()
@@ -312,6 +327,7 @@ def test_a_ca_that_refuses_every_nonce_is_unavailable(strict):
     assert strict.place().kind == "unavailable"
 
 
+@pytest.mark.long
 def test_too_many_failed_validations_give_the_time_to_wait(strict):
     strict.ca.validation_seconds = 0
     assert [strict.obtain("closed.example").kind for _ in range(5)] == ["refused"] * 5
@@ -319,6 +335,7 @@ def test_too_many_failed_validations_give_the_time_to_wait(strict):
     assert (failure.kind, failure.retry_after_seconds) == ("rate-limited", 12 * 60)
 
 
+@pytest.mark.long
 def test_a_paused_name_shows_the_whole_link_and_does_not_advise_waiting(strict):
     strict.ca.limits.failures_until_pause.burst = 1
     assert [strict.obtain("closed.example").kind for _ in range(2)] == ["refused"] * 2
@@ -328,6 +345,7 @@ def test_a_paused_name_shows_the_whole_link_and_does_not_advise_waiting(strict):
     assert "open the link" in failure.remedy
 
 
+@pytest.mark.long
 def test_a_renewal_at_the_advised_time_is_exempt_from_rate_limits(strict, clock):
     strict.ca.limits.certificates.burst, strict.ca.limits.certificates.refill_seconds = 1, 365 * DAY
     chain = chain_of(strict.obtain())
@@ -341,6 +359,7 @@ def test_a_renewal_at_the_advised_time_is_exempt_from_rate_limits(strict, clock)
     assert names_of(strict.obtain(replaced_pem=chain)) == (HOST,)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("reply", "kind", "text", "seconds"),
     [
@@ -374,6 +393,7 @@ def test_a_mistyped_directory_url_is_named_as_the_cause(client):
     assert failure.kind == "unavailable", "no order has failed, so the backoff of orders must not grow"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("reply", "text"),
     [

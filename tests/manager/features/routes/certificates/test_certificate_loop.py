@@ -182,6 +182,7 @@ async def test_renewal_is_at_two_thirds_of_the_lifetime(host):
     assert [secret.id for secret in world.store.view.secrets()] == [world.record(host).secret_id]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("advised_day", "renewal_day"), [(-1, 0.25), (10, 10), (70, 70), (100, 60)])
 @on_a_virtual_clock
 async def test_the_cas_advice_is_followed_within_the_lifetime(advised_day, renewal_day):
@@ -191,6 +192,7 @@ async def test_the_cas_advice_is_followed_within_the_lifetime(advised_day, renew
     assert world.order_gaps() == [pytest.approx(renewal_day * DAY, abs=HOUR)]
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_a_failing_self_test_allows_one_order_an_hour_and_a_repair_is_noticed_soon():
     world = await World.routing(HOST)
@@ -271,6 +273,7 @@ async def test_a_new_leader_does_not_post_a_challenge_again_until_its_validation
     assert world.jobs[-1].may_post_challenge
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_an_order_that_never_ends_is_abandoned_after_a_day():
     world = await World.routing(HOST)
@@ -323,6 +326,7 @@ async def test_a_changed_setting_allows_one_attempt_and_does_not_restart_the_bac
     assert len(world.order_times) == 1
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_the_link_for_a_paused_name_stays_visible_while_the_self_test_fails():
     world = await World.routing(HOST)

@@ -37,6 +37,7 @@ LEAF_KEY = new_key()
 KEY, LEAF, INTERMEDIATE = key_to_pem(LEAF_KEY), certificate("*.Shop.example", "ca", LEAF_KEY), certificate("ca", "root")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_encoding_line_ends_order_and_extra_text_make_no_difference(encoding):
     for parts in permutations([KEY, LEAF, INTERMEDIATE, certificate("root", "root") + certificate("other", "root")]):

@@ -100,6 +100,7 @@ async def test_a_deploy_warns_if_clients_must_trust_the_local_ca_again(monkeypat
     assert "pyswarm proxy ca" in warning
 
 
+@pytest.mark.long
 def test_an_extended_local_ca_is_trusted_for_private_names_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     def is_trusted(host: str, *, signer: Proxy, root: Proxy) -> bool:
         (tmp_path / "root").write_text(root.local_ca_pem)

@@ -31,6 +31,7 @@ def changed(task: TaskSpec, **fields: object) -> TaskSpec:
     return TaskSpec(replace(task.container_spec, **fields))
 
 
+@pytest.mark.long
 def test_a_thousand_of_the_longest_hosts_fit_the_limits():
     routes = [Route(str(number).zfill(253), target_port=65535) for number in range(1000)]
     files = render([Backend(route, "100.100.100.100") for route in routes], {r.host: r.host for r in routes}, "t")
@@ -70,6 +71,7 @@ def test_a_file_outside_the_directory_or_another_owner_needs_new_tasks():
     assert with_in_place_files(before, changed(after, secrets=owned)) is before
 
 
+@pytest.mark.long
 def test_no_certificate_that_haproxy_cannot_load_is_accepted(tmp_path: Path):
     proxy, good = LoopbackProxy(tmp_path), self_signed("a.test")
     weak = self_signed("a.test", key=rsa.generate_private_key(65537, 1024))

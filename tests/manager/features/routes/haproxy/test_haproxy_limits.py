@@ -15,7 +15,7 @@ from lib.timeouts import eventually
 from pyswarm.manager.features.routes.haproxy.maps import Backend
 from pyswarm.proto.model.routes import Route
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 OK = b"HTTP/1.1 200 OK\r\nConnection: close\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"

@@ -136,6 +136,7 @@ def expected_outcome(backends: list[Backend], host: str, path: str) -> str | int
     return max(matches)[2] if matches else 404
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 async def test_generated_routes_match_by_host_and_then_by_longest_path(tmp_path: Path, seed: int):
     rng, proxy = random.Random(seed), LoopbackProxy(tmp_path)

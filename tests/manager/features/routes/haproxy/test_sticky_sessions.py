@@ -53,6 +53,7 @@ def visit(proxy: LoopbackProxy, host: str, cookie: str = "") -> tuple[str, str]:
     return response.headers["x-to"], response.headers.get("set-cookie", "").partition(";")[0]
 
 
+@pytest.mark.long
 def test_new_clients_are_spread_over_the_serving_tasks_and_stay_there(proxy: LoopbackProxy):
     cookies = dict(visit(proxy, "shop.test") for _ in range(30))
     assert cookies.keys() == {SHOP["a"], SHOP["b"]}

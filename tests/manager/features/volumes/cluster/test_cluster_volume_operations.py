@@ -16,6 +16,8 @@ from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgum
 from pyswarm.proto.model.volumes import OperationPhase
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 
+pytestmark = pytest.mark.long
+
 DAY = 86_400
 
 

@@ -229,6 +229,7 @@ class Simulation(PoolWorld):
             assert [task.node_id for task in self.running("db")] == [self.volume().node_id]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(6, 60))])
 def test_the_invariants_hold_and_everything_finishes_once_the_faults_stop(seed: int) -> None:
     Simulation(seed).run()

@@ -23,6 +23,8 @@ from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import OperationPhase
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 
+pytestmark = pytest.mark.long
+
 
 def written_on_n1(**options: str) -> PoolWorld:
     world = PoolWorld()

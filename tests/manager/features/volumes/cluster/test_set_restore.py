@@ -34,6 +34,7 @@ def contents(world: PoolWorld) -> list[list[int]]:
     return [world.data(name) for name in NAMES]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("id", "writes"), [("after-1", [1]), ("00000000", [1]), ("", [1, 2])])
 def test_the_set_is_restored_with_one_stop_and_can_return_to_its_retained_copies(
     world: PoolWorld, id: str, writes: list[int]

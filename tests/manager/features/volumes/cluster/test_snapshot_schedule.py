@@ -14,6 +14,8 @@ from pyswarm.manager.store.formats import NotUpgradedYet, check_writable
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 
+pytestmark = pytest.mark.long
+
 HOUR = 3600
 
 

@@ -11,6 +11,8 @@ from pyswarm.proto.model.volumes import OperationKind, OperationPhase, VolumeOpe
 from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest as Request
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 
+pytestmark = pytest.mark.long
+
 KINDS = (Request.START_CONNECTED, Request.CONTINUE_ALONE, Request.RESTART_ALONE, Request.IN_SYNC)
 DISK_ERROR = "its disk has failed"
 

@@ -18,6 +18,8 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.volumes import ManagedVolume, OperationPhase
 from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest, VolumeJob
 
+pytestmark = pytest.mark.long
+
 GIB = 2**30
 
 

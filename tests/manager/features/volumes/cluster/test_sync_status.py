@@ -118,6 +118,7 @@ def test_older_managers_are_refused():
 # -- states
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("fault", "state"),
     [
