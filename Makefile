@@ -23,7 +23,7 @@ RETURN_FILES = [ -O . ] || [ $$(id -u) != 0 ] || chown -hR --from=0 --reference=
 endif
 
 # An ordinary user can run these: deploy/install-prerequisites.sh then names missing packages and continues.
-dev docs-site test-quick: export PREREQUISITES ?= optional
+dev docs-site test-quick $(if $(filter 0,$(shell id -u)),,test): export PREREQUISITES ?= optional
 
 .PHONY: build
 build: $(VENV)/.ready  ## Install what a node needs into .venv
@@ -72,8 +72,14 @@ dev: build $(VENV)/.ready-for-tests  ## Also install what tests and lint need
 	@$(XTERM) --optional
 
 $(VENV)/.ready-for-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
-	@$(PY) deploy/package/locked.py '[dev]' > $(VENV)/dev.lock
+	@$(PY) deploy/package/locked.py '[test]' '[dev]' > $(VENV)/dev.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/dev.lock
+	@touch $@ $(VENV)/.ready-for-quick-tests
+
+$(VENV)/.ready-for-quick-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
+	@[ -w $(VENV) ] || { echo "$(VENV) belongs to another user, as after sudo make lab. Run: sudo make test" >&2; exit 1; }
+	@$(PY) deploy/package/locked.py '[test]' > $(VENV)/test.lock
+	@$(PY) -m pip install --quiet --disable-pip-version-check --no-compile -r $(VENV)/test.lock
 	@touch $@
 
 # What only long tests need: Playwright, and moto and cfn-lint, which replace AWS.
@@ -129,23 +135,27 @@ lab-down: build  ## Stop that cluster and delete its data
 PYTEST = $(PY) tests/run_with_cleanup.py $(PY) -m pytest
 # More workers than the two cores that the times are stated for: many tests wait. tests/conftest.py groups the tests.
 PARALLEL = -n 4 --dist loadgroup
+# Each worker collects and runs only its own files: tests/lib/sharding_plugin.py.
+test test-quick: PARALLEL = -n 4 --dist each --max-worker-restart 0
 
+# For all suites and benchmarks but `test` and `test-quick`.
 .PHONY: test-prerequisites
 test-prerequisites: dev
-	@deploy/install-prerequisites.sh --node --lab --tests
+	@deploy/install-prerequisites.sh --node --lab --tests --long-tests
 
 TESTS ?= tests
 .PHONY: test test-long test-quick lint
-test: test-prerequisites  ## Run the quick tests, as root; TESTS=PATH selects some
-	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "not long"
+test: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests and one journey on a lab; TESTS=PATH selects some
+	@deploy/install-prerequisites.sh --node --lab --tests
+	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "not long"
 
-# Tests that take more than about two seconds, most end-to-end tests, and the property tests with all their examples.
+# Tests that are slow or need large packages, the end-to-end tests, and the property tests with all their examples.
 test-long: long-prerequisites  ## Run the slower tests, which CI runs too
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "(long or hypothesis) and not thorough"
 
 # Skips the tests whose programs are not installed.
-test-quick: dev  ## Run the quick tests that need no root
-	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "not kernel and not e2e and not long"
+test-quick: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests that need no root
+	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "not kernel and not e2e and not long"
 
 # The suites of tests/all_suites.toml. OPTIONS=--help lists the options.
 .PHONY: test-all

@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
-from lib import examples, ownership, prerequisites_plugin, progress_plugin
+from lib import examples, ownership, prerequisites_plugin, progress_plugin, quick_tier_plugin, sharding_plugin
+from lib.declared_programs import declare_group
 from lib.leaks import census, leaks
 
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before any test imports gRPC
 from pyswarm.common.timeouts import repair_timeouts
+from pyswarm.deploy.lab.preflight import missing_requirement
 
 if TYPE_CHECKING:
     from lib.own_node import StandaloneNode
@@ -35,6 +37,9 @@ settings.register_profile("quick", settings.get_profile("any machine"), max_exam
 
 SETTLE_SECONDS = 10.0
 """The kernel tears namespaces down in the background, so only what remains after this time is a leak."""
+
+MISSING_REQUIREMENT = pytest.StashKey[str | None]()
+"""What this machine lacks for a lab. Only the quick tier asks: long tests run pytest on kernels that can run no lab."""
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -64,6 +69,12 @@ def _is_worker(config: pytest.Config) -> bool:
     return hasattr(config, "workerinput")
 
 
+def _is_quick_tier(config: pytest.Config) -> bool:
+    """Whether `-m` excludes all long tests, as in `make test`."""
+    expression = config.option.markexpr
+    return "not long" in expression.split(" and ") and " or " not in expression
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Give each xdist worker its own top-level temporary directory: nested ones make socket paths too long."""
@@ -74,8 +85,13 @@ def pytest_configure(config: pytest.Config) -> None:
             ownership.start_run()
         ownership.claim_this_process()
     config.pluginmanager.register(progress_plugin)
-    if "not long" in config.option.markexpr:
+    config.pluginmanager.register(sharding_plugin)
+    if _is_quick_tier(config):
+        config.pluginmanager.register(quick_tier_plugin)
         settings.load_profile("quick")
+        config.stash[MISSING_REQUIREMENT] = missing_requirement()
+    else:
+        declare_group("--long-tests")
     # Schedule in the order of `_priority`, not by the number of tests.
     config.option.loadscopereorder = False
     # The suites that run apart install what they need by their own targets.
@@ -108,19 +124,29 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Set time limits and xdist groups. Skip tests that need root, except in CI, where they must fail."""
+    """Set time limits and xdist groups. Skip the tests that need privileges which this process lacks."""
     for item in items:
         seconds = _TIMEOUT_SECONDS.get(item.nodeid.removeprefix("tests/").partition("/")[0])
         if seconds and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(seconds))
-    if os.geteuid() != 0 and not os.environ.get("CI"):
-        for item in items:
-            if item.get_closest_marker("kernel") or item.get_closest_marker("e2e"):
-                item.add_marker(pytest.mark.skip(reason="needs root: makes namespaces, mounts and cgroups"))
+    privileged = [item for item in items if item.get_closest_marker("kernel") or item.get_closest_marker("e2e")]
+    if privileged and (reason := _reason_to_skip_privileged_tests(config)):
+        for item in privileged:
+            item.add_marker(pytest.mark.skipif(True, reason=reason), append=False)  # before the test's own conditions
     if _is_worker(config):
         items.sort(key=_priority)
         for item in items:
             item.add_marker(pytest.mark.xdist_group(_group(item)))
+
+
+def _reason_to_skip_privileged_tests(config: pytest.Config) -> str | None:
+    if prerequisites_plugin.IS_CI and not config.pluginmanager.is_registered(prerequisites_plugin):
+        return None  # nothing would turn the skip into a failure
+    if os.geteuid() != 0:
+        return prerequisites_plugin.NEEDS_ROOT
+    if requirement := config.stash.get(MISSING_REQUIREMENT, None):
+        return prerequisites_plugin.NO_CONTAINERS + requirement
+    return None
 
 
 def _priority(item: pytest.Item) -> int:

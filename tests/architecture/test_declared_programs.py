@@ -52,15 +52,23 @@ def test_marked(): pass
 def test_expected_to_be_missing(): pytest.raises(FileNotFoundError, subprocess.run, ["no-such-program"])
 def test_other_failure(): subprocess.run(["false"], check=True)
 """
+SKIP_CASES = """
+import subprocess, pytest
+
+def test_privilege(): pytest.skip("no containers here: CAP_SYS_ADMIN is missing")
+def test_program(): subprocess.run(["no-such-program"])
+def test_kernel(): pytest.skip("the kernel lacks WireGuard")
+"""
 
 all_installed = pytest.mark.skipif(ARE_PROGRAMS_OPTIONAL, reason=NOT_INSTALLED + "the packages of `make test`")
 
 
-def outcomes(cases: str, folder: Path, *, prerequisites: str = "") -> dict[str, str]:
+def outcomes(cases: str, folder: Path, *, prerequisites: str = "", ci: str = "") -> dict[str, str]:
     (folder / "conftest.py").write_text(CONFTEST)
     (folder / "test_cases.py").write_text(cases)
     environment = {name: value for name, value in os.environ.items() if name != LINKS_VARIABLE}
     environment |= {"PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PREREQUISITES": prerequisites}
+    environment["CI"] = ci
     run = subprocess.run(
         [sys.executable, "-m", "pytest", "-v"], cwd=folder, env=environment, capture_output=True, text=True
     )
@@ -69,6 +77,7 @@ def outcomes(cases: str, folder: Path, *, prerequisites: str = "") -> dict[str, 
     return {words[0].partition("::test_")[2]: words[1] for words in lines}
 
 
+@pytest.mark.long
 @pytest.mark.needs("strace", "ip")
 def test_undeclared_programs_and_skips_for_them_fail(tmp_path: Path) -> None:
     assert Path("/usr/bin/strace").exists()
@@ -86,6 +95,7 @@ def test_undeclared_programs_and_skips_for_them_fail(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.long
 def test_where_programs_are_optional_only_the_tests_that_need_a_missing_one_are_skipped(tmp_path: Path) -> None:
     assert outcomes(OPTIONAL_CASES, tmp_path, prerequisites="optional") == {
         "started": "SKIPPED",
@@ -97,9 +107,19 @@ def test_where_programs_are_optional_only_the_tests_that_need_a_missing_one_are_
     }
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("ci", "outcome"), [("", "SKIPPED"), ("true", "FAILED")])
+def test_a_skip_for_a_privilege_or_a_program_fails_only_in_ci(ci: str, outcome: str, tmp_path: Path) -> None:
+    expected = {"privilege": outcome, "program": outcome, "kernel": "SKIPPED"}
+    assert outcomes(SKIP_CASES, tmp_path, prerequisites="optional", ci=ci) == expected
+
+
 @all_installed
-def test_this_run_is_restricted() -> None:
-    assert Path(shutil.which("strace") or "").parent == Path(os.environ[LINKS_VARIABLE])
+def test_this_run_is_restricted(pytestconfig: pytest.Config) -> None:
+    assert Path(shutil.which("git") or "").parent == Path(os.environ[LINKS_VARIABLE])
+    if pytestconfig.option.markexpr == "not long":
+        heavy = ("chromium", "docker", "iptables", "nft", "psql", "redis-server", "sshd")
+        assert list(filter(shutil.which, heavy)) == []
 
 
 @all_installed
@@ -108,8 +128,11 @@ def test_every_declared_package_is_installed() -> None:
     assert packages - installed_with(packages) == set(), "run `make test-prerequisites`"
 
 
+@pytest.mark.long
 @all_installed
-@pytest.mark.parametrize(("package", "program"), [("gcc", "cc"), ("gcc", "ld"), ("iptables", "iptables")])
+@pytest.mark.parametrize(
+    ("package", "program"), [("gcc", "cc"), ("gcc", "ld"), pytest.param("iptables", "iptables", marks=pytest.mark.long)]
+)
 def test_a_package_includes_its_alternatives_and_dependencies(package: str, program: str, tmp_path: Path) -> None:
     link_programs([package], tmp_path)
     assert (tmp_path / program).exists()

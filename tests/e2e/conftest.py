@@ -14,7 +14,7 @@ LAB = pytest.StashKey[ExitStack]()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Only the tests marked `journey` are part of `make test`; all others here are `long`."""
+    """Only the test marked `journey` is part of `make test`; all others here are `long`."""
     for item in items:
         if "/e2e/" in str(item.path):
             item.add_marker(pytest.mark.e2e)

@@ -6,11 +6,9 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import pytest
 from lib.cluster import SERVICE, Cluster, by_host, daemon_pid
 
 
-@pytest.mark.journey
 def test_replicas_of_a_killed_worker_move_and_are_not_duplicated_on_its_return(web: Cluster, record_property):
     victim = max((h for h in by_host(web.running()) if h.startswith("w")), key=by_host(web.running()).__getitem__)
     before = {replica.id for replica in web.running() if replica.host != victim}
@@ -56,7 +54,6 @@ def test_a_clean_shutdown_moves_replicas_before_the_heartbeat_timeout(web: Clust
     )
 
 
-@pytest.mark.journey
 def test_another_manager_acknowledges_a_write_after_the_leaders_death(web: Cluster, record_property):
     leader = web.leader()
     other = next(h.name for h in web.up() if h.plan.is_manager and h.name != leader)
@@ -127,7 +124,6 @@ def _objects(cluster: Cluster) -> dict[str, object]:
     }
 
 
-@pytest.mark.journey
 def test_containers_survive_the_death_of_every_daemon_of_their_host(web: Cluster):
     host = web.lab.host(next(r.host for r in web.running() if r.host.startswith("w")))
     containers = web.containers(host)

@@ -83,7 +83,6 @@ def stacks(lab_cluster: Cluster) -> Iterator[ConnectivityProbe]:
     cluster.until(lambda: not any(cluster.containers(h) for h in cluster.up()), "every container to be gone")
 
 
-@pytest.mark.journey
 def test_a_stack_finds_its_database_on_another_node_by_any_of_its_names(stacks: ConnectivityProbe):
     names = ("db", "DB", "mysql", "blog_db", "tasks.db", "db.blog_default", "blog-db")
     assert stacks.pages(stacks.one_of("blog_wordpress"), *names) == ["blog-db"] * len(names)
@@ -124,7 +123,6 @@ def test_networks_are_isolated_and_an_internal_one_has_no_outside_access(stacks:
 
 
 @pytest.mark.parametrize("kind", ["tcp", "udp"])
-@pytest.mark.journey
 def test_every_node_answers_on_a_published_port_and_the_task_sees_the_client(stacks: ConnectivityProbe, kind: str):
     assert stacks.observed_sources(kind, *stacks.lab.hosts) == [GATEWAY] * 5
     assert stacks.observed_sources(kind, "m1", "m2", own_port=40_000) == [GATEWAY] * 2, "as load balancers use one port"

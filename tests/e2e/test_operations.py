@@ -2,7 +2,6 @@
 
 import json
 
-import pytest
 from lib.cluster import REGISTRY, SERVICE, Cluster
 from lib.timeouts import TIMEOUT_SECONDS
 
@@ -15,7 +14,6 @@ def _status(cluster: Cluster, host: str) -> str:
     return next(node["ManagerStatus"] for node in cluster.nodes() if node["Hostname"] == host)
 
 
-@pytest.mark.journey
 def test_a_worker_is_promoted_and_demoted_and_its_tasks_stay(web: Cluster):
     before = {r.id for r in web.running()}
     web.pyswarm("node", "promote", "w1")
@@ -59,7 +57,6 @@ def test_a_drained_node_is_emptied_and_can_be_reactivated(web: Cluster):
     web.until(lambda: not web.containers(web.lab.host("w2")), "its containers to be gone")
 
 
-@pytest.mark.journey
 def test_logs_come_from_every_node(web: Cluster):
     hosts, lines = {replica.host for replica in web.running()}, []
 
@@ -177,7 +174,6 @@ configs:
 """
 
 
-@pytest.mark.journey
 def test_tasks_see_their_stacks_secrets_and_configs_which_never_reach_a_disk(web: Cluster):
     m1 = web.lab.host("m1")
     m1.run("sh", "-c", f"mkdir -p /tmp/files && cat >/tmp/files/stack.yaml <<'E'\n{STACK_WITH_FILES}\nE")

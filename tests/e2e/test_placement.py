@@ -67,7 +67,6 @@ STACK = """services:
 """
 
 
-@pytest.mark.journey
 def test_a_stack_is_planned_deployed_and_rolled_back(web: Cluster):
     m1 = web.lab.host("m1")
 

@@ -50,7 +50,6 @@ print("refused" if not reply or is_tls_alert else reply)
 """Prints "refused" only if the server accepted the TCP connection and then ended it. Any other failure is a crash."""
 
 
-@pytest.mark.journey
 def test_a_workers_certificate_cannot_call_what_only_managers_may(cluster: Cluster):
     status, text = cluster.list_nodes_with(cluster.certificates("w1"), on="w1", to="m1")
     assert status != 0
@@ -95,7 +94,6 @@ def test_the_raft_port_takes_only_managers_of_this_cluster(cluster: Cluster):
     _handshake_refusal_is_logged(cluster, lines)
 
 
-@pytest.mark.journey
 def test_tracing_handshakes_leaves_nothing_in_the_daemons_logs(cluster: Cluster):
     cluster.pyswarm("ps", on="m1")
     for daemon in ("pyswarm-manager", "pyswarm-worker", "pyswarm-runtime"):

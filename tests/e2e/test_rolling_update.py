@@ -9,7 +9,6 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-import pytest
 from lib import http_load, observe
 from lib.cluster import REGISTRY, SERVICE, Cluster, daemon_pid
 
@@ -20,7 +19,6 @@ REPLICAS = 6
 PARALLELISM = 2
 
 
-@pytest.mark.journey
 def test_a_rolling_update_replaces_every_replica_in_order_and_keeps_enough_running(web: Cluster, record_property):
     image = web.web_image("2")
     load = _load(web)

@@ -101,7 +101,7 @@ def chromium() -> "Iterator[Browser]":
     from playwright.sync_api import expect, sync_playwright
 
     executable = shutil.which("chromium")
-    assert executable, "chromium is missing: run deploy/install-prerequisites.sh --tests"
+    assert executable, "chromium is missing: run deploy/install-prerequisites.sh --long-tests"
     expect.set_options(timeout=_WAIT_MILLISECONDS)
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=executable, args=_OFFLINE)

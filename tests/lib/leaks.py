@@ -18,6 +18,7 @@ from lib import ownership
 
 from pyswarm.common.procfs import MountInfo, read_mountinfo
 from pyswarm.deploy.lab.cgroups import hierarchies
+from pyswarm.worker.kernel import dumps
 
 OURS = ("pyswarm", "docker-registry", "lab/init.py")
 """Words in a command line that make a process one of the product's or its tests'."""
@@ -41,7 +42,7 @@ def census() -> Census:
         "cgroup": cgroups(),
         "network namespace": frozenset(_of_each(own, lambda process: [os.readlink(process / "ns/net")])),
         "link": frozenset(name for _, name in socket.if_nameindex()),
-        "nft table": frozenset(_output("nft", "list", "tables")),
+        "nft table": _nft_tables(),
         "socket": _sockets(own),
         "loop device": loop_devices(),
     }
@@ -95,6 +96,13 @@ def cgroups_of(process: Path) -> set[str]:
 
 def loop_devices() -> frozenset[str]:
     return frozenset(_output("losetup", "--noheadings", "--raw", "--output", "NAME,BACK-FILE"))
+
+
+def _nft_tables() -> frozenset[str]:
+    try:
+        return frozenset(f"table {table}" for table in dumps.tables())
+    except PermissionError:
+        return frozenset()  # root without CAP_NET_ADMIN, as in a container, cannot create one either
 
 
 def _processes() -> tuple[set[int], set[int]]:

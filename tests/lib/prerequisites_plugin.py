@@ -1,7 +1,8 @@
 """A pytest plugin: tests use only declared programs, and skip only for what the kernel lacks.
 
-`make test-quick` installs no programs and sets PREREQUISITES=optional. Then a test is skipped if it fails after it has
-tried to start a missing program, or if a program that its `needs` marker names is missing.
+Outside CI, tests may also skip for a missing privilege. `make test-quick`, and `make test` for an ordinary user,
+install no programs and set PREREQUISITES=optional. Then a test is skipped if it fails after it has tried to start a
+missing program, or if a program that its `needs` marker names is missing.
 """
 
 import os
@@ -21,10 +22,11 @@ from pyswarm.deploy.lab import machine
 
 KERNEL_LACKS = "the kernel lacks "
 NEEDS_ROOT = "needs root"
-"""The two ways in which the reason for a skip may begin; the second only for users other than root."""
+NO_CONTAINERS = "no containers here: "
 NOT_INSTALLED = "not installed: "
-"""A third, where programs are optional."""
+"""The ways in which the reason for a skip may begin."""
 
+IS_CI = bool(os.environ.get("CI"))
 ARE_PROGRAMS_OPTIONAL = os.environ.get("PREREQUISITES") == "optional"
 
 needs_c_extensions = pytest.mark.skipif(
@@ -90,13 +92,21 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
 
 
 def _fail_if_wrongly_skipped(report):
-    if report.skipped and isinstance(report.longrepr, tuple):
-        reason = report.longrepr[2].removeprefix("Skipped: ")
-        allowed = {KERNEL_LACKS: True, NEEDS_ROOT: os.geteuid() != 0, NOT_INSTALLED: ARE_PROGRAMS_OPTIONAL}
-        if not any(is_allowed and reason.startswith(start) for start, is_allowed in allowed.items()):
-            report.outcome = "failed"
-            report.longrepr = (
-                f'skipped because "{reason}". A test may skip only with a reason that begins "{KERNEL_LACKS}…"; '
-                "declare the programs it needs in deploy/install-prerequisites.sh."
-            )
+    if report.skipped and isinstance(report.longrepr, tuple) and not _may_skip(reason := skip_reason(report)):
+        report.outcome = "failed"
+        report.longrepr = (
+            f'skipped because "{reason}". A test may skip only with a reason that begins "{KERNEL_LACKS}…"; '
+            "declare the programs it needs in deploy/install-prerequisites.sh, and run CI as root with all privileges."
+        )
     return report
+
+
+def _may_skip(reason: str) -> bool:
+    allowed = {KERNEL_LACKS: True}
+    if not IS_CI:
+        allowed |= {NEEDS_ROOT: os.geteuid() != 0, NO_CONTAINERS: True, NOT_INSTALLED: ARE_PROGRAMS_OPTIONAL}
+    return any(is_allowed and reason.startswith(start) for start, is_allowed in allowed.items())
+
+
+def skip_reason(report: pytest.TestReport | pytest.CollectReport) -> str:
+    return report.longrepr[2].removeprefix("Skipped: ")

@@ -59,6 +59,7 @@ CASES = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_git", [False, True], ids=["no git", "git"])
 @pytest.mark.parametrize(("mount", "files", "kind", "sent"), CASES)
 def test_what_a_service_may_write_is_a_volume_and_data_is_not_sent(
@@ -104,7 +105,7 @@ def test_a_new_file_that_no_later_deploy_would_delete_gets_a_warning(folder: Fol
     assert not folder.plan().stack.warnings
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: changes an owner")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")  # it changes an owner
 def test_owners_and_modes_are_sent_but_not_the_authors_own_id(folder: Folder) -> None:
     folder.write({"uploads/": "", "open/": "", "src/a.py": "x", "pg/PG_VERSION": "16"})
     for path in ("uploads", "pg", "pg/PG_VERSION"):

@@ -354,7 +354,7 @@ def test_a_damaged_node_record_is_reported(pyswarm: Any, stored: str) -> None:
     assert f"Error: {pyswarm.paths.node_file} is damaged\n" in pyswarm.fails("node", "ls")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="needs root: switches to another user")
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")  # it switches to another user
 @pytest.mark.parametrize("mode", [0o700, 0o755])
 def test_a_user_who_is_not_root_is_pointed_to_sudo(pyswarm: Any, mode: int) -> None:
     with TemporaryDirectory() as folder:
