@@ -121,7 +121,7 @@ async def serve(paths: NodePaths, config: NodeSettings, open_images: Callable[[]
             partial(add_LayerExchangeServicer_to_server, exchange),
             lazy_service(volume_jobs_pb2, "VolumeData", partial(_volume_data_service, parts)),
         ]
-        server = await serve_unix(paths.runtime_socket, services)
+        server = await serve_unix(paths.runtime_socket, services, group_from=paths.docker_socket)
         log.info("serving", socket=paths.runtime_socket, cgroups=cgroups.layout.version, containers=len(inventory))
         # Everything allocated so far is long-lived, so the garbage collector need not scan it again.
         gc.collect()

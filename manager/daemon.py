@@ -384,6 +384,7 @@ class ManagerDaemon:
             services.local,
             auth_interceptor=auth(ListenerKind.LOCAL),
             interceptors=[api_forwarder, audit],
+            group_from=config.paths.docker_socket,
         )
         stack.push_async_callback(local.stop, STOP_SECONDS)
         stack.callback(lambda: socket.unlink(missing_ok=True))

@@ -90,6 +90,11 @@ class NodePaths:
         return self.worker / "volumes.json"
 
     @property
+    def required_volumes_file(self) -> Path:
+        """The volumes that the managers require on this node (node/required_volumes.py)."""
+        return self.worker / "required-volumes.json"
+
+    @property
     def kept_images_file(self) -> Path:
         """Which images the node must keep, and why (node/kept_images.py)."""
         return self.worker / "images.json"

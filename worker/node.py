@@ -43,7 +43,7 @@ async def supervise(paths: NodePaths) -> None:
         asyncio.get_running_loop().add_signal_handler(number, stop_requested.set)
     systemd = Systemd()
     membership = Membership(paths)
-    server = SupervisorServer(paths.supervisor_socket, membership)
+    server = SupervisorServer(paths, membership)
     membership.code.pin(has_systemd=systemd.is_present)
     await membership.daemons.preload()
     await membership.resume()

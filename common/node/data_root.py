@@ -103,7 +103,10 @@ def _source_error(paths: NodePaths, target: Path) -> str:
 
 def has_pool_files(runtime_directory: Path) -> bool:
     """Whether a data root may have cluster volumes, other than on a dedicated disk."""
-    return any(os.access(runtime_directory / name, os.F_OK) for name in (POOL_FILE, DEVICES_DIRECTORY))
+    try:
+        return any(path_exists(runtime_directory / name) for name in (POOL_FILE, DEVICES_DIRECTORY))
+    except OSError:
+        return True  # unknown, as for a user other than root
 
 
 def _has_mounted_disk(directory: Path) -> bool:

@@ -4,19 +4,19 @@
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from pyswarm.common.atomic_file import Sync, atomic_write
 
 
-def read_kept_images(file: Path) -> dict[str, str] | None:
+def read_kept_images(file: Path, read: Callable[[Path], bytes] = Path.read_bytes) -> dict[str, str] | None:
     """Return the reason for each image, keyed by its digest, or by its reference if it has no digest.
 
     Return None if the file is missing or damaged: it is then unknown what the cluster needs.
     """
     try:
-        stored = json.loads(file.read_text())
+        stored = json.loads(read(file))
     except (FileNotFoundError, ValueError):
         return None
     return {str(image): str(reason) for image, reason in stored.items()} if isinstance(stored, dict) else None

@@ -5,7 +5,7 @@ pyswarmd small. docs/reference/internal-interfaces.md describes the fields.
 """
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal, cast, get_args
@@ -132,10 +132,10 @@ def _text(stored: Mapping[str, Any], name: str) -> str:
     return value
 
 
-def read_node_record(path: Path) -> NodeRecord | None:
+def read_node_record(path: Path, read: Callable[[Path], bytes] = Path.read_bytes) -> NodeRecord | None:
     """Return the record, None when this machine belongs to no cluster. Raises FailedPrecondition when it is damaged."""
     try:
-        return from_json(json.loads(path.read_bytes()))
+        return from_json(json.loads(read(path)))
     except FileNotFoundError:
         return None
     except ValueError as error:

@@ -4,7 +4,8 @@ The agent writes which volumes the managers require on this node. The runtime re
 request. Both then call `affected_service`, which needs no manager.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -22,7 +23,7 @@ class RequiredVolumes:
     """The node's required volumes and recent removals. Callers must validate volume names first."""
 
     def __init__(self, paths: NodePaths) -> None:
-        self._file = paths.worker / "required-volumes.json"
+        self._file = paths.required_volumes_file
         self._volumes = paths.volumes
         self._removals = paths.runtime / "removed-volumes"
 
@@ -39,10 +40,10 @@ class RequiredVolumes:
     def exists(self, name: str) -> bool:
         return path_exists(self._volumes / name)
 
-    def read(self) -> dict[str, RequiredVolume]:
+    def read(self, read: Callable[[Path], bytes] = Path.read_bytes) -> dict[str, RequiredVolume]:
         """A damaged or missing file counts as empty: the managers resend it."""
         try:
-            return msgspec.json.decode(self._file.read_bytes(), type=dict[str, RequiredVolume])
+            return msgspec.json.decode(read(self._file), type=dict[str, RequiredVolume])
         except (FileNotFoundError, msgspec.DecodeError):
             return {}
 

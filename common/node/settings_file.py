@@ -8,6 +8,7 @@ not take its containers down (docs/decisions/072-mistakes-in-settings.md).
 import json
 import os
 import sys
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -62,9 +63,9 @@ class EffectiveSettings:
     warnings: tuple[str, ...] = ()
 
 
-def effective_settings(paths: NodePaths) -> EffectiveSettings:
+def effective_settings(paths: NodePaths, read: Callable[[Path], bytes] = Path.read_bytes) -> EffectiveSettings:
     """Return the settings that this node's daemons were last started with."""
-    parsed, saved = _read_config(paths), _read_saved(paths.settings_in_force)
+    parsed, saved = _read_config(paths, read), _read_saved(paths.settings_in_force, read)
     effective = parsed if saved is None else saved
     warnings = [f"{paths.config_file}: {error}" for error in parsed.errors]
     if parsed.errors:
@@ -74,9 +75,9 @@ def effective_settings(paths: NodePaths) -> EffectiveSettings:
     return EffectiveSettings(complete(effective.raw_values), tuple(warnings))
 
 
-def _read_config(paths: NodePaths) -> ParsedConfig:
+def _read_config(paths: NodePaths, read: Callable[[Path], bytes] = Path.read_bytes) -> ParsedConfig:
     """Return the file's settings. A data root that this node cannot switch to is reported as an error in the file."""
-    config = _parse_file(paths.config_file)
+    config = _parse_file(paths.config_file, read)
     # If an invalid file has no data root, that may be a consequence of its errors.
     if config.errors and "data-root" not in config.raw_values:
         return config
@@ -93,9 +94,9 @@ def _with_usable_data_root(paths: NodePaths, config: ParsedConfig) -> ParsedConf
     return ParsedConfig(rest.settings, rest.raw_values, (*config.errors, f"data-root: {error}"))
 
 
-def _parse_file(file: Path) -> ParsedConfig:
+def _parse_file(file: Path, read: Callable[[Path], bytes]) -> ParsedConfig:
     try:
-        return read_text(file.read_bytes())
+        return read_text(read(file))
     except FileNotFoundError:
         return validate_config_values({})
     except OSError as error:
@@ -103,10 +104,10 @@ def _parse_file(file: Path) -> ParsedConfig:
         return ParsedConfig(config.settings, config.raw_values, (f"failed to read the file: {error.strerror}",))
 
 
-def _read_saved(file: Path) -> ParsedConfig | None:
+def _read_saved(file: Path, read: Callable[[Path], bytes] = Path.read_bytes) -> ParsedConfig | None:
     """Return the last effective settings; None if no daemon of this version has run, or the file is damaged."""
     try:
-        return validate_config_values(json.loads(file.read_bytes()))
+        return validate_config_values(json.loads(read(file)))
     except (OSError, ValueError, AttributeError):
         return None
 

@@ -25,6 +25,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.daemon.socket_access import copy_group_access
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.access import CLOSED, Rule, rule_of
 from pyswarm.common.rpc.handlers import ReportedRefusal, wrap
@@ -409,8 +410,9 @@ async def serve_unix(
     cluster_id: str = "",
     interceptors: Sequence[Any] = (),
     auth_interceptor: AuthInterceptor | None = None,
+    group_from: Path | None = None,
 ) -> grpc.aio.Server:
-    """Start a server on a unix socket that only its owner can open, and return it.
+    """Start and return a server on a unix socket for its owner, and for the group that may open `group_from`.
 
     The socket appears under its name only once it answers: its existence means readiness. `auth_interceptor` replaces
     the default auth interceptor, and must also have the listener kind LOCAL.
@@ -432,7 +434,11 @@ async def serve_unix(
         os.umask(old_umask)
     await server.start()
     os.chmod(temporary, 0o600)
+    if group_from is not None:
+        copy_group_access(temporary, source=group_from)
     os.rename(temporary, path)
+    if group_from is not None:
+        copy_group_access(path, source=group_from)  # pyswarmd applies a change only to the final name
     return server
 
 

@@ -136,7 +136,7 @@ async def _supervise(paths: NodePaths) -> None:
     membership = Membership(paths, partial(_remove_names, paths))
     for daemon in (membership.daemons.runtime, membership.daemons.worker):
         vars(daemon)["start"] = lambda: None
-    server = SupervisorServer(paths.supervisor_socket, membership)
+    server = SupervisorServer(paths, membership)
     await membership.resume()
     await server.start()
     print("listening", flush=True)

@@ -15,7 +15,7 @@ from pyswarm.common.rpc.server import serve_unix
 from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.v1 import local_pb2
+from pyswarm.proto.v1 import local_pb2, networks_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1.usage_pb2 import RestartingContainer
 from pyswarm.worker.runtime.client import CREATE_SECONDS, RuntimeClient
@@ -64,7 +64,9 @@ class StandaloneSubsystem:
             [
                 lazy_service(local_pb2, "Local", lambda: self._load().local_servicer),
                 lazy_service(local_pb2, "LocalNetworks", lambda: self._load().networks_servicer),
+                lazy_service(networks_pb2, "Networks", self._load_networks_forwarder),
             ],
+            group_from=self._paths.docker_socket,
         )
         try:
             await self._is_loaded.wait()
@@ -100,6 +102,11 @@ class StandaloneSubsystem:
             self._components.controller.is_ending = self._is_ending
             self._is_loaded.set()
         return self._components
+
+    def _load_networks_forwarder(self) -> object:
+        from pyswarm.worker.standalone.networks.forwarder import NetworksForwarder
+
+        return NetworksForwarder(self._paths)
 
     async def _remove_unrecorded(self) -> None:
         """Remove `auto_remove` containers whose record, which is never synced, was lost in a power failure."""

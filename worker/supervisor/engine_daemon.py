@@ -17,6 +17,7 @@ from pathlib import Path
 
 from pyswarm.common.daemon import engine_sockets
 from pyswarm.common.daemon.engine_sockets import HANDOVER, TCP, UNIX, EngineSettings
+from pyswarm.common.daemon.socket_access import copy_group_access
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
@@ -131,6 +132,7 @@ class EngineDaemon(Daemon):
             listeners.grant_group_access(path, desired.group)
         except SwarmError as error:
             self._record_problem(error)
+        self._update_cli_sockets()
         try:
             if desired.listen and TCP not in self._sockets:
                 self._sockets[TCP] = listeners.tcp_listener(desired.listen)
@@ -154,8 +156,18 @@ class EngineDaemon(Daemon):
         self._close(*self._sockets)
         for file in (self.pid_file, self._paths.engine_handover_socket, self._paths.docker_socket):
             file.unlink(missing_ok=True)
+        self._update_cli_sockets()
         if self._paths.root == Path("/"):
             listeners.unlink(_DEFAULT_SOCKET, self._paths.docker_socket)
+
+    def _update_cli_sockets(self) -> None:
+        """Grant or revoke the group's access to the daemons that are already listening, including adopted ones."""
+        paths = self._paths
+        for path in (paths.runtime_socket, paths.worker_socket, paths.manager_socket, paths.supervisor_socket):
+            try:
+                copy_group_access(path, source=paths.docker_socket)
+            except OSError as error:
+                self._record_problem(error)
 
     def _close(self, *names: str) -> None:
         for name in names:

@@ -108,6 +108,7 @@ class Membership:
             "labels": fields.get("labels", {}),
             "ports": {name: fields[name] for name in ("port", "raft_port", "former_ports") if name in fields},
             "engine_address": fields.get("engine_address", ""),
+            "data_root": str(self._paths.data_root),
             "daemons": daemons,
             "other_pids": {"pyswarmd": os.getpid(), "pyswarm-spawner": self.daemons.watchdog.spawner_pid},
             "docker_api": {"addresses": self.daemons.engine.addresses, "troubles": self.daemons.engine.problems},

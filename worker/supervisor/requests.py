@@ -25,6 +25,13 @@ class Status:
 
 
 @dataclass(frozen=True)
+class ReadFile:
+    """Read a state file for a CLI that does not run as root. `path` is relative to the node's root directory."""
+
+    path: str
+
+
+@dataclass(frozen=True)
 class NewNodeRequest:
     """Base of the operations that make this machine a node. `options` is the raw request, for the one-shot helper."""
 
@@ -147,7 +154,7 @@ class SetRole:
 
 Request = (
     Status | Init | Restore | Join | ForceNewCluster | Readdress | Leave | Unlock | EndTasks | Joined | Session
-    | Left | Names | Floating | Problem | UnlockKeys | Managers | SetRole
+    | Left | Names | Floating | Problem | UnlockKeys | Managers | SetRole | ReadFile
 )  # fmt: skip
 
 
@@ -156,6 +163,8 @@ def read(raw: RawRequest) -> Request:
     match raw.get("op"):
         case "status":
             return Status()
+        case "read-file":
+            return ReadFile(_required_text(raw, "path"))
         case "init":
             return Init(*_addresses(raw), raw, **_new_node_fields(raw))
         case "restore":

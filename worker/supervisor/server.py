@@ -3,10 +3,11 @@
 import asyncio
 import json
 from collections.abc import Awaitable, Callable
-from pathlib import Path
 
+from pyswarm.common.daemon.socket_access import copy_group_access
 from pyswarm.common.log import get_logger
-from pyswarm.proto.errors import Internal, InvalidArgument, SwarmError
+from pyswarm.proto.errors import Internal, InvalidArgument, PermissionDenied, SwarmError
+from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor import requests
 from pyswarm.worker.supervisor.listeners import unix_listener
 from pyswarm.worker.supervisor.membership import Membership, Response
@@ -20,15 +21,18 @@ REQUEST_SECONDS = 30.0
 
 
 class SupervisorServer:
-    def __init__(self, path: Path, membership: Membership) -> None:
-        self._path = path
+    def __init__(self, paths: NodePaths, membership: Membership) -> None:
+        self._paths = paths
+        self._path = paths.supervisor_socket
         self._membership = membership
         self._server: asyncio.Server | None = None
 
     async def start(self) -> None:
-        """Listen; the socket is for root only."""
+        """Listen; the socket is for root and the group of the Docker API's socket."""
         self._path.parent.mkdir(parents=True, exist_ok=True)
-        self._server = await asyncio.start_unix_server(self._handle_connection, sock=unix_listener(self._path))
+        listener = unix_listener(self._path)
+        copy_group_access(self._path, source=self._paths.docker_socket)
+        self._server = await asyncio.start_unix_server(self._handle_connection, sock=listener)
 
     async def restore_socket(self) -> None:
         """Listen again if the socket file was deleted; connections continue. Raises OSError or Unavailable."""
@@ -94,6 +98,8 @@ class SupervisorServer:
         match request:
             case requests.Status():
                 return await membership.status()
+            case requests.ReadFile():
+                return {"content": _read_file(self._paths, request.path)}
             case requests.Init():
                 return await membership.init(request, report)
             case requests.Restore():
@@ -128,6 +134,25 @@ class SupervisorServer:
                 return await membership.managers(request)
             case requests.SetRole():
                 return await membership.role(request)
+
+
+def _read_file(paths: NodePaths, relative_path: str) -> str | None:
+    """Return a file that the CLI needs, or None if it is missing. Files with keys or logins must not be listed here."""
+    readable = (
+        paths.node_file,
+        paths.config_file,
+        paths.settings_in_force,
+        paths.kept_images_file,
+        paths.kept_volumes_file,
+        paths.required_volumes_file,
+        paths.certificates / "root-ca.crt",
+    )
+    if (file := paths.root / relative_path) not in readable:
+        raise PermissionDenied(f"pyswarmd does not serve {file}", remedy="Read it as root.")
+    try:
+        return file.read_bytes().decode(errors="surrogateescape")
+    except FileNotFoundError:
+        return None
 
 
 def _error_response(error: SwarmError) -> Response:

@@ -36,7 +36,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     (tmp_path / "right-key").write_text(RIGHT)
     node_file.write(paths.node_file, MANAGER)
     membership = Membership(paths)
-    server = SupervisorServer(paths.supervisor_socket, membership)
+    server = SupervisorServer(paths, membership)
     await server.start()
     membership.daemons.manager.start()
     async with asyncio.timeout(TIMEOUT_SECONDS):

@@ -44,7 +44,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     paths = NodePaths(tmp_path)
     node_file.write(paths.node_file, WORKER)
     node = Node(paths)
-    server = SupervisorServer(paths.supervisor_socket, node)
+    server = SupervisorServer(paths, node)
     await server.start()
     async with asyncio.timeout(TIMEOUT_SECONDS):
         yield node
