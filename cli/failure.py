@@ -4,6 +4,9 @@ The status is 1 when the cluster or the machine rejects a request, 125 for an un
 Docker), and 130 for Ctrl-C.
 """
 
+import os
+import sys
+
 import click
 
 from pyswarm.common.printable import escape_message, escape_text
@@ -27,6 +30,10 @@ def explain(error: Exception) -> tuple[str, int]:
         return f"Error: {error.format_message()}", error.exit_code
     if isinstance(error, SwarmError):
         return error_text(error), EXIT_FAILURE
+    if isinstance(error, PermissionError) and _is_closed_node_file(str(error.filename)):
+        from pyswarm.common.sudo import sudo_remedy
+
+        return f"Error: {error.filename}: {error.strerror}\n{sudo_remedy()}", EXIT_FAILURE
     if isinstance(error, OSError):
         prefix = f"{error.filename}: " if error.filename else ""
         return f"Error: {prefix}{error.strerror or error}", EXIT_FAILURE
@@ -41,6 +48,12 @@ def error_text(error: SwarmError) -> str:
     # Editors read the `FILE:LINE:` at the start of each line of a stack file's errors.
     cause = escape_text(error.message) if isinstance(error, InvalidStackFile) else escape_message(error.message)
     return f"Error: {cause}\n{escape_text(error.remedy)}" if error.remedy else f"Error: {cause}"
+
+
+def _is_closed_node_file(path: str) -> bool:
+    """Whether a path that could not be opened is one of a node's, and running as root would help."""
+    is_node_file = any(f"/{parent}/pyswarm/" in f"{path}/" for parent in ("etc", "run", "var/lib", "var/log"))
+    return sys.platform == "linux" and is_node_file and os.geteuid() != 0
 
 
 def _is_flag_error(error: click.UsageError) -> bool:

@@ -20,6 +20,11 @@ def sudo_command(*arguments: str) -> str:
     return shlex.join(("sudo", "pyswarm" if is_found else str(program), *arguments))
 
 
+def sudo_remedy() -> str:
+    """Advise to repeat the current command as root. Its arguments are left out, because they may be secret."""
+    return f"Run the command again with sudo: `{sudo_command('...')}`."
+
+
 def _program() -> Path:
     script = Path(sys.argv[0]).absolute()
     if script.name == "pyswarm" and script.parent.name != "libexec":

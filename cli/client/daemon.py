@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import subprocess
 import sys
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.common.node.interpreter import check_interpreter
 from pyswarm.common.node.lock_file import is_locked
 from pyswarm.common.retry import poll
+from pyswarm.common.sudo import sudo_remedy
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
 
 START_TIMEOUT_SECONDS = 60.0
@@ -73,7 +75,7 @@ async def _start_unit() -> None:
     if process.returncode != 0:
         raise FailedPrecondition(
             f"systemctl start {UNIT} failed: {stderr.decode(errors='replace').strip()}",
-            remedy=f"See `journalctl -u {UNIT}`.",
+            remedy=f"See `journalctl -u {UNIT}`." + (f" {sudo_remedy()}" if os.geteuid() else ""),
         )
 
 

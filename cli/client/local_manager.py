@@ -41,8 +41,10 @@ async def check_local_manager(settings: Settings) -> None:
 
 def _stored_role(settings: Settings) -> str:
     """Return this node's role, or "" if it is not in a cluster. Raises FailedPrecondition."""
+    from pyswarm.cli.client.node_files import node_file_reader
+
     try:
-        return str(json.decode(settings.paths.node_file.read_bytes())["role"])
+        return str(json.decode(node_file_reader(settings.paths)(settings.paths.node_file))["role"])
     except FileNotFoundError:
         return ""
     except (ValueError, LookupError, TypeError) as error:

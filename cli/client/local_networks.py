@@ -12,6 +12,7 @@ from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.legacy_imports import serve_old_names
@@ -92,7 +93,7 @@ async def made_here(settings: Settings, names: Sequence[str] = ()) -> NetworkLis
     if is_served(paths.manager_socket):
         return NetworkList()
     require_own_runtime(settings)
-    if not any(paths.local_networks.glob("*.json")):
+    if not list_matching(paths.local_networks, "*.json"):
         return NetworkList()
     async with connect_local_networks(settings) as client:
         return await client.networks(names)

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from pyswarm.cli.labs import lab_command, lab_of
 from pyswarm.cli.settings import Settings
 from pyswarm.common.platforms import require_linux
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.legacy_imports import serve_old_names
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def require_own_runtime(settings: Settings) -> None:
     """Raise FailedPrecondition on a node that uses Docker Engine. Call this when the runtime's socket is missing."""
     try:
         node = own_node_record(settings)
-    except (FailedPrecondition, PermissionError):
+    except (FailedPrecondition, Unavailable):
         return  # the caller goes on to report that the runtime is not running
     if node is not None and node.engine_address:
         raise FailedPrecondition(
@@ -52,10 +52,11 @@ def require_own_runtime(settings: Settings) -> None:
 
 
 def own_node_record(settings: Settings) -> "NodeRecord | None":
-    """Return this node's record, or None outside a cluster. Commands need it only after something has failed."""
+    """Return this node's record, or None outside a cluster. Most commands need it only after a failure."""
+    from pyswarm.cli.client.node_files import node_file_reader
     from pyswarm.common.node.node_record import read_node_record
 
-    return read_node_record(settings.paths.node_file)
+    return read_node_record(settings.paths.node_file, node_file_reader(settings.paths))
 
 
 serve_old_names(__name__)

@@ -2,16 +2,18 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, connect, require_name
-from pyswarm.cli.client.local_socket import for_root_only, is_served
+from pyswarm.cli.client.local_only import own_node_record
+from pyswarm.cli.client.local_socket import access_denied, is_closed_to_user, is_served
 from pyswarm.cli.client.older_managers import none_if_unknown
+from pyswarm.cli.client.worker import worker_channel
 from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.deferred_loop import ensure_event_loop
-from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.network_views import NetworkViewUpdate
@@ -107,13 +109,15 @@ def no_such_network(name: str) -> NotFound:
 
 def is_in_a_cluster(settings: Settings) -> bool:
     """Return whether there are managers to ask. Raises FailedPrecondition when the node's record is damaged."""
-    return _has_direct_manager(settings) or bool(read_node_record(settings.paths.node_file))
+    return _has_direct_manager(settings) or bool(own_node_record(settings))
 
 
 @asynccontextmanager
 async def connect_networks(settings: Settings, *, from_any_node: bool = False) -> AsyncIterator[NetworksClient]:
     """Yield a client of the managers. Raises NotAManager on a worker, unless `from_any_node` is set."""
-    if from_any_node and not _has_direct_manager(settings):
+    if from_any_node and _is_worker_without_key(settings):
+        yield NetworksClient(partial(_call_through_worker, settings))
+    elif from_any_node and not _has_direct_manager(settings):
         async with connect_managers(settings) as managers:
             yield NetworksClient(managers.call)
     else:
@@ -128,7 +132,7 @@ async def connect_managers(settings: Settings) -> AsyncIterator["Managers"]:
     from pyswarm.common.clients.managers import Managers, needs_manager_pool, open_manager_pool
 
     paths = settings.paths
-    record = None if _has_direct_manager(settings) else read_node_record(paths.node_file)
+    record = None if _has_direct_manager(settings) else own_node_record(settings)
     if record is None or not needs_manager_pool(record):
         async with connect(settings) as control:
             yield Managers(control.channel)
@@ -137,11 +141,27 @@ async def connect_managers(settings: Settings) -> AsyncIterator["Managers"]:
     try:
         pool.channel()  # reads the node's certificate
     except PermissionError as error:
-        raise for_root_only(paths.certificates) from error
+        raise access_denied(paths.certificates) from error
     try:
         yield Managers(pool)
     finally:
         await pool.close()
+
+
+def _is_worker_without_key(settings: Settings) -> bool:
+    """Whether this node's worker must forward calls to the managers, because only root can read the node's key."""
+    if _has_direct_manager(settings) or not is_closed_to_user(settings.paths.certificates):
+        return False
+    record = own_node_record(settings)
+    return record is not None and not record.is_manager
+
+
+async def _call_through_worker(settings: Settings, rpc: Callable[[Any], Awaitable[Any]]) -> Any:
+    async with worker_channel(settings) as channel:
+        response = await none_if_unknown(rpc(channel))
+    if response is None:  # a worker of an earlier release
+        raise access_denied(settings.paths.certificates)
+    return response
 
 
 def _has_direct_manager(settings: Settings) -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from pyswarm.cli.client.local_only import require_local_node
-from pyswarm.cli.client.local_socket import for_root_only
+from pyswarm.cli.client.local_socket import access_denied
 from pyswarm.cli.labs import lab_advice
 from pyswarm.cli.settings import Settings
 from pyswarm.common.daemon.supervisor_client import REPLY_BYTES_MAX as REPLY_BYTES_MAX
@@ -47,7 +47,7 @@ async def ask(
         error.remedy = lab_advice(settings.paths) or error.remedy
         raise
     except PermissionError as error:
-        raise for_root_only(settings.paths.supervisor_socket) from error
+        raise access_denied(settings.paths.supervisor_socket) from error
 
 
 async def why_manager_is_down(settings: Settings) -> SwarmError:

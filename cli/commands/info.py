@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.node_files import node_file_reader
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime_summary import runtime_summary
 from pyswarm.cli.client.supervisor import STATUS_TIMEOUT_SECONDS, ask
@@ -48,13 +49,13 @@ async def _info(settings: Settings) -> dict[str, Any]:
     if settings.is_remote:
         return await _query_manager(settings)
     status = await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)
-    effective = effective_settings(settings.paths)
+    effective = effective_settings(settings.paths, node_file_reader(settings.paths))
     details = {**node_info(status), **await runtime_summary(settings), "Warnings": list(effective.warnings)}
     if status.get("engine_address"):
         details.pop("SecurityOptions", None)  # they describe pyswarm's runtime
         details |= engine_node_settings_info(effective.settings)
     else:
-        details |= settings_info(effective.settings, data_root=str(settings.paths.data_root))
+        details |= settings_info(effective.settings, data_root=status.get("data_root") or str(settings.paths.data_root))
     details["Warnings"] += (status.get("docker_api") or {}).get("troubles") or ()
     if (problem := status.get("trouble") or {}).get("message"):
         details["Error"] = "\n".join(filter(None, (problem["message"], problem["remedy"])))

@@ -93,6 +93,7 @@ class Machine(Struct, frozen=True, kw_only=True):
     default_drop_chains: tuple[Chain, ...] | None
     settings_error: Problem | None = None
     starts_at_boot: bool | None = None
+    sudo_remedy: str = "Use sudo."
     offline_reason: str = ""
 
 

@@ -38,7 +38,9 @@ def machine_findings(facts: Facts) -> Iterator[Finding]:
     """Yield at least one finding for each subject."""
     machine = facts.machine
     if not machine.is_root:
-        yield Finding("root", "warning", "not running as root: the node and firewalls were not checked", "Use sudo.")
+        yield Finding(
+            "root", "warning", "not running as root: the node and firewalls were not checked", machine.sudo_remedy
+        )
     free_space = "; ".join(f"{disk.free_bytes / 1024**3:.1f} GiB free at {disk.path}" for disk in machine.disks)
     checks: Iterable[tuple[Finding, Iterable[Finding]]] = (
         (Finding("kernel", "ok", f"Linux {machine.kernel}"), kernel_findings(machine)),

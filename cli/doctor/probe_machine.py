@@ -9,11 +9,13 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+from pyswarm.cli.client.local_socket import is_closed_to_user
 from pyswarm.cli.doctor.facts import Chain, Disk, Machine, Problem
 from pyswarm.common.node.addresses import candidates_of, machine_addresses
 from pyswarm.common.node.offline import offline_reason
 from pyswarm.common.node.settings_file import check_settings, peek_startup_settings
 from pyswarm.common.procfs import MountInfo, read_mountinfo
+from pyswarm.common.sudo import sudo_remedy
 from pyswarm.common.values.resolv_conf import parse_nameservers
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
@@ -40,6 +42,7 @@ def probe_machine(paths: NodePaths) -> Machine:
     ldconfig_output = _run_program("ldconfig", "-p")
     return Machine(
         is_root=os.geteuid() == 0,
+        sudo_remedy=sudo_remedy(),
         hostname=socket.gethostname(),
         kernel=kernel,
         features={**_features(kernel), "seccomp": "\nSeccomp:" in _read("/proc/self/status")},
@@ -151,6 +154,8 @@ def _default_drop_chains(kernel: str) -> tuple[Chain, ...] | None:
 
 
 def _settings_error(paths: NodePaths) -> Problem | None:
+    if is_closed_to_user(paths.config_file):
+        return None  # not a fault of the file, and another finding advises sudo
     try:
         check_settings(paths)
     except SwarmError as error:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from itertools import count, islice
 from pathlib import Path
 
+from pyswarm.common.sudo import sudo_remedy
 from pyswarm.deploy.lab.lab import LABS, Lab, LabNotFound
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import LabPlan
@@ -28,7 +29,7 @@ from pyswarm.proto.errors import Unreachable
 class LabProvider:
     def __init__(self, context: ProviderContext) -> None:
         if os.geteuid() != 0:
-            raise DeployError("a lab needs root to create namespaces", remedy="Run the command again with sudo.")
+            raise DeployError("a lab needs root to create namespaces", remedy=sudo_remedy())
         self._context = context
         self._marker = context.directory / "lab"
         """Distinguishes the deployment's lab from one with the same name that `pyswarm lab up` created."""

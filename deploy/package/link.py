@@ -9,6 +9,7 @@ each upgrade of pyswarm. That restarts the daemons; containers keep running.
 import argparse
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -44,7 +45,8 @@ def link(venv: Path) -> int:
 def _check(venv: Path) -> None:
     check_interpreter()
     if os.geteuid() != 0:
-        raise FailedPrecondition("installing a node needs root", remedy="Run the command again with sudo.")
+        command = shlex.join(("sudo", sys.executable, "-m", "pyswarm.deploy.package.link"))
+        raise FailedPrecondition("installing a node needs root", remedy=f"Run it again with sudo: `{command}`.")
     if (HOME / "share").exists():
         raise FailedPrecondition(
             f"a package of pyswarm is installed in {HOME}, so this virtual environment cannot be installed as the node",

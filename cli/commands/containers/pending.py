@@ -88,11 +88,11 @@ def read_accepted_tasks(paths: NodePaths) -> dict[str, AcceptedTask]:
     """Return the tasks by id; none on a node without an agent. Raises OSError.
 
     Only the fields that show whether a container is still pending are decoded. `worker/agent/tasks/journal.py` writes
-    the journal and describes its format.
+    the journal and describes its format. Only root can read it, so other users do not wait for a task, as in Docker.
     """
     try:
         texts = journal_file(paths).read_bytes().splitlines()
-    except FileNotFoundError:
+    except (FileNotFoundError, PermissionError):
         return {}
     tasks: dict[str, AcceptedTask] = {}
     decoder = json.Decoder(_JournalEntry)

@@ -10,7 +10,7 @@ from pyswarm.cli.client.local_only import own_node_record, require_local_node
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.container_lookup import TaskNotHere, may_name_task
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
 
 T = TypeVar("T")
 
@@ -26,7 +26,7 @@ def on_container_or_task(settings: Settings, name: str, *, local: Callable[[], T
     try:
         return local()
     except NoSuchContainer as error:
-        if not may_name_task(name) and settings.paths.node_file.exists():
+        if not may_name_task(name) and _may_be_in_cluster(settings):
             error.remedy = f"{error.remedy} {_service_hint()} on a manager."
         raise
     except TaskNotHere as error:
@@ -34,6 +34,13 @@ def on_container_or_task(settings: Settings, name: str, *, local: Callable[[], T
             raise
         task_id = error.task_id
     return remote(task_id)
+
+
+def _may_be_in_cluster(settings: Settings) -> bool:
+    try:
+        return own_node_record(settings) is not None
+    except SwarmError:
+        return True  # an unreadable record must not replace the error about the container
 
 
 def _require_task_name(settings: Settings, name: str) -> None:

@@ -18,6 +18,7 @@ from tempfile import TemporaryDirectory
 from typing import IO, Final
 
 from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.common.sudo import sudo_command
 from pyswarm.common.tar_stream import TarReader
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
@@ -35,7 +36,9 @@ async def unpack_untrusted(archive: AsyncIterator[bytes], source: str, directory
     """Unpack the archive of the container's path `source` in `directory`. Raises InvalidArgument, OSError."""
     name = posixpath.basename(source.rstrip("/")) or "."
     if keeps_owners and (sys.platform == "win32" or os.geteuid() != 0):
-        raise FailedPrecondition("only root can preserve the owners of files", remedy="Remove --archive, or use sudo.")
+        raise FailedPrecondition(
+            "only root can preserve the owners of files", remedy=f"Remove --archive, or use `{sudo_command('...')}`."
+        )
     with TemporaryDirectory(dir=directory, prefix=".pyswarm-cp-") as temporary:
         staging = Path(temporary)
         extractor = _Extractor(staging, name, keeps_owners=keeps_owners)

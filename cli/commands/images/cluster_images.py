@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.local_only import own_node_record
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.client.runtime import runtime_channel
 from pyswarm.cli.commands.shared import (
@@ -22,7 +23,6 @@ from pyswarm.cli.view.images.local_images import (
 from pyswarm.common.clients.image_offers import ImageOffers
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
@@ -36,7 +36,7 @@ async def image_offers(settings: Settings, client: ControlClient) -> AsyncIterat
     """Yield a client for pushing this node's images to the cluster, through any manager. Raises Unavailable."""
     # The context is passed on so that `runtime_channel` rejects it: only a node can push an image to its cluster.
     async with runtime_channel(Settings(settings.paths, context=settings.context)) as runtime:
-        node = read_node_record(settings.paths.node_file)
+        node = own_node_record(settings)
         yield ImageOffers(runtime=runtime, manager=client.channel, node_id=node.node_id if node is not None else "")
 
 

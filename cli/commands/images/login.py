@@ -1,7 +1,9 @@
 """`pyswarm login` and `logout`: credentials for private registries, of this node or of the whole cluster."""
 
+import os
 import sys
 from collections.abc import Mapping
+from pathlib import Path
 
 import click
 
@@ -22,9 +24,10 @@ from pyswarm.cli.view.images.logins import (
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.node.login_lookup import load_logins
 from pyswarm.common.node.registry_logins import MACHINE_IDENTITY, read_logins, use_machine_identity, write_logins
+from pyswarm.common.sudo import sudo_remedy
 from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, login_key, normalize_registry
 from pyswarm.common.values.logins import parse_registry, password_login
-from pyswarm.proto.errors import InvalidArgument, NotFound
+from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied
 from pyswarm.proto.model.logins import Login
 
 
@@ -65,6 +68,8 @@ def login(
     if format_ and not is_listing:
         raise InvalidArgument("--format requires --list", remedy="Add that flag, or remove this one.")
     address = DEFAULT_REGISTRY if registry is None else registry
+    if not cluster:
+        _check_access(settings.paths.registry_logins, writes=not is_listing)
     if is_listing:
         _reject_conflicts("--list", {**credentials, "--machine-identity": machine_identity, "a registry": registry})
         _list(settings, cluster=cluster, format_=format_)
@@ -79,6 +84,16 @@ def login(
     else:
         host = normalize_registry(address)
         _log_in_node(settings, host, _prompt_login(username, password, password_stdin=password_stdin))
+
+
+def _check_access(file: Path, *, writes: bool) -> None:
+    """Refuse a user who may not use the node's logins, before asking for a password."""
+    nearest = next(path for path in (file, *file.parents) if os.path.exists(path))
+    if not os.access(nearest, os.W_OK if writes else os.R_OK):
+        raise PermissionDenied(
+            f"this node's registry logins in {file} are for root only",
+            remedy=f"{sudo_remedy()} For the logins of services, use --cluster on a manager.",
+        )
 
 
 def _reject_conflicts(flag: str, others: Mapping[str, object]) -> None:
@@ -153,6 +168,7 @@ def logout(settings: Settings, cluster: bool, registry: str) -> None:
 def _log_out_node(settings: Settings, host: str) -> bool:
     require_local_node(settings)
     file = settings.paths.registry_logins
+    _check_access(file, writes=False)
     logins = read_logins(file)
     stored = logins.get("auths", {}).pop(login_key(host), None)
     identity = logins.get(MACHINE_IDENTITY, {}).pop(host.lower(), None)

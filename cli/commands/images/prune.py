@@ -5,6 +5,7 @@ from collections.abc import Sequence
 import click
 
 from pyswarm.cli.client.containers import connect_containers
+from pyswarm.cli.client.node_files import node_file_reader
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime, report_event
 from pyswarm.cli.command_classes import Command
@@ -47,7 +48,7 @@ async def remove_images(settings: Settings, filters: Filters, *, everything: boo
     failures: list[SwarmError] = []
     async with connect_containers(settings) as containers, connect_runtime(settings) as runtime:
         used_ids, images = await containers.used_images(), await runtime.image_details()
-        held_images = read_kept_images(settings.paths.kept_images_file)
+        held_images = read_kept_images(settings.paths.kept_images_file, node_file_reader(settings.paths))
         filters = filters.with_value("dangling", "false" if everything else "true")
         for image in select_images(images, filters, used_ids=used_ids, kept=held_images, now=SYSTEM_CLOCK.now()):
             try:

@@ -8,10 +8,11 @@ import click
 from click.core import ParameterSource
 
 from pyswarm.cli.client.join import REPLY_TIMEOUT_SECONDS
+from pyswarm.cli.client.local_only import own_node_record
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.addresses import with_port
-from pyswarm.common.node.node_record import NodeRecord, read_node_record
+from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.errors import FailedPrecondition
 
 _MISMATCH_REMEDY = 'Pass the values that the node already has, or use "pyswarm leave" and start again.'
@@ -24,7 +25,7 @@ def is_option_set(option: str) -> bool:
 
 def check_existing_node(settings: Settings, options: Mapping[str, Any]) -> NodeRecord:
     """Return this node's record. Raises FailedPrecondition when it differs from a flag that was given."""
-    node = read_node_record(settings.paths.node_file)
+    node = own_node_record(settings)
     if node is None:
         raise FailedPrecondition("this node has just left its cluster", remedy="Run the command again.")
     flags = {

@@ -14,7 +14,7 @@ from pyswarm.cli.client.join import (
     require_port_support,
     require_recent_supervisor,
 )
-from pyswarm.cli.client.local_only import require_local_node
+from pyswarm.cli.client.local_only import own_node_record, require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import OTHER_OPTIONS, Command, option_group
@@ -30,7 +30,6 @@ from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS
 from pyswarm.common.node.addresses import advertise_address, listen_address, machine_addresses, with_port
 from pyswarm.common.node.data_path_options import data_path_address, network_settings
 from pyswarm.common.node.manager_ports import split_port_flags
-from pyswarm.common.node.node_record import read_node_record
 from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Locked, SwarmError, Unavailable
 from pyswarm.proto.model.networks import DEFAULT_ADDRESS_POOLS, DEFAULT_DATA_PATH_PORT, DEFAULT_SUBNET_SIZE
@@ -154,7 +153,7 @@ def init(
         run(_force_new_cluster(settings, {"advertise_addr": address, **data_path}, changes, new_availability))
         return
     # On a repeated init, do not detect the address again: running containers may have added addresses.
-    is_repeated = if_needed and settings.paths.node_file.exists()
+    is_repeated = if_needed and own_node_record(settings) is not None
     keeps_address = is_repeated and not advertise_addr
     address = "" if keeps_address else advertise_address(advertise_addr, machine_addresses())
     newer_options: dict[str, Any] = {
@@ -249,7 +248,7 @@ async def _check_existing_manager(settings: Settings, options: dict[str, Any]) -
 
 
 def _check_same_listen_address(settings: Settings, address: str) -> None:
-    record = read_node_record(settings.paths.node_file)
+    record = own_node_record(settings)
     if record is not None and record.listen_addr != address:
         raise InvalidArgument(
             f"--listen-addr cannot be changed with --force-new-cluster: this node listens on {record.listen_addr}",
@@ -258,7 +257,7 @@ def _check_same_listen_address(settings: Settings, address: str) -> None:
 
 
 def _check_same_ports(settings: Settings, ports: dict[str, int]) -> None:
-    record = read_node_record(settings.paths.node_file) if ports else None
+    record = own_node_record(settings) if ports else None
     if record is not None and any(getattr(record, name) != port for name, port in ports.items()):
         raise InvalidArgument(
             "the ports cannot be changed with --force-new-cluster: "

@@ -10,7 +10,8 @@ import click
 
 from pyswarm.cli.client.daemon import ensure_running
 from pyswarm.cli.client.join import is_node_already, join_any, require_port_support, require_recent_supervisor
-from pyswarm.cli.client.local_only import require_local_node
+from pyswarm.cli.client.local_only import own_node_record, require_local_node
+from pyswarm.cli.client.node_files import node_file_reader
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.if_needed import check_connected, check_existing_node, is_option_set
@@ -31,7 +32,7 @@ from pyswarm.common.node.addresses import (
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.node.manager_ports import split_port_flags
 from pyswarm.common.pki.join_token import parse_join_token, root_digest
-from pyswarm.common.rpc.tls import read_certificates
+from pyswarm.common.rpc.tls import ROOT_CA, read_certificates
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.states import Availability
 
@@ -98,7 +99,7 @@ def join(
         "token": _read_token(token, token_file),
         # On a repeated join, do not detect the address again: running containers may have added addresses.
         "advertise_addr": ""
-        if runtime == "docker" or (if_needed and not advertise_addr and settings.paths.node_file.exists())
+        if runtime == "docker" or (if_needed and not advertise_addr and own_node_record(settings))
         else advertise_address(advertise_addr, machine_addresses()),
         "listen_addr": listen_address(listen_addr, machine_addresses()),
         "availability": availability.name.lower(),
@@ -178,7 +179,11 @@ async def _join(
 
 def _check_token_matches_cluster(settings: Settings, token: str) -> None:
     """Check that the token is for this node's cluster. Its root CA digest stays the same when the token is rotated."""
-    if parse_join_token(token).digest != root_digest(read_certificates(settings.paths.certificates).root.decode()):
+    try:
+        root = read_certificates(settings.paths.certificates).root
+    except PermissionError:
+        root = node_file_reader(settings.paths)(settings.paths.certificates / ROOT_CA)
+    if parse_join_token(token).digest != root_digest(root.decode()):
         raise FailedPrecondition(
             "This node is already part of a different cluster than the token's.",
             remedy='Use "pyswarm leave" to leave that cluster first. After a root CA rotation, use a new token.',

@@ -1,13 +1,14 @@
 """`pyswarm leave`: leave the cluster and delete its local state, optionally after draining this node."""
 
-import os
 from collections.abc import Sequence
 
 import click
 
 from pyswarm.cli.client.drain import drain, drain_volumes
 from pyswarm.cli.client.join import REPLY_TIMEOUT_SECONDS
-from pyswarm.cli.client.local_socket import is_served
+from pyswarm.cli.client.local_only import own_node_record
+from pyswarm.cli.client.local_socket import is_closed_to_user, is_served
+from pyswarm.cli.client.node_files import node_file_reader
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
@@ -17,8 +18,8 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clients.pool_volumes import active_pool_volumes, check_may_leave
 from pyswarm.common.node.data_root import has_pool_files
 from pyswarm.common.node.kept_volumes import read_kept_volumes
-from pyswarm.common.node.node_record import read_node_record
-from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.common.sudo import sudo_remedy
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError
 from pyswarm.proto.paths import NodePaths
 
 
@@ -49,12 +50,14 @@ def leave(settings: Settings, force: bool, drain: bool, drain_timeout: float | N
 
 
 def _local_volume_warnings(paths: NodePaths) -> list[str]:
-    if not os.access(paths.kept_volumes_file, os.R_OK):
-        return []
+    try:
+        services = read_kept_volumes(paths.kept_volumes_file, node_file_reader(paths))
+    except (OSError, SwarmError) as error:
+        return [f"failed to check which services' local volumes stay on this machine: {error}"]
     return [
         f"the local volume {volume} of service {service} stays on this machine, and its tasks may wait for it. "
         f"On a manager, `pyswarm why {service}` lists the ways to continue."
-        for volume, service in sorted(read_kept_volumes(paths.kept_volumes_file).items())
+        for volume, service in sorted(services.items())
         if service
     ]
 
@@ -69,11 +72,13 @@ async def _prepare(settings: Settings, seconds: float | None, *, drains: bool, f
     try:
         # Do not drain a node that cannot leave.
         await ask(settings, "status", timeout_seconds=REPLY_TIMEOUT_SECONDS)
-        node = read_node_record(settings.paths.node_file)
+        node = own_node_record(settings)
     except FailedPrecondition:
         return  # the node record is damaged or belongs to another machine, which `leave` reports
     if node is None or not node.managers or (node.is_manager and not force):
         return
+    if drains and is_closed_to_user(settings.paths.certificates):
+        raise PermissionDenied("--drain needs this node's key, which only root can read", remedy=sudo_remedy())
     volumes, failure = await _cluster_volumes(settings, force=force), ""
     if drains:
         echo_stderr("moving this node's tasks to other nodes")

@@ -11,12 +11,13 @@ from typing import Any
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.daemon import ensure_running
 from pyswarm.cli.client.join import require_recent_supervisor
+from pyswarm.cli.client.local_only import own_node_record
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.settings import Settings
 from pyswarm.common.node.addresses import with_port
 from pyswarm.common.node.manager_ports import listening_ports
-from pyswarm.common.node.node_record import NodeRecord, read_node_record
+from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from pyswarm.proto.model.states import NodeState
 
@@ -36,7 +37,7 @@ async def readdress(settings: Settings, name: str, address: str, ports: Mapping[
         advertised = with_port(address, ports["port"]) if address else f":{ports['port']}"
     flags = {"--advertise-addr": advertised, "--raft-port": ports.get("raft_port")}
     status = await _own_status(settings, name, " ".join(f"{flag} {value}" for flag, value in flags.items() if value))
-    record = read_node_record(settings.paths.node_file) if ports else None
+    record = own_node_record(settings) if ports else None
     changes_ports = record is not None and any(getattr(record, field) != port for field, port in ports.items())
     if changes_ports:
         await require_recent_supervisor(settings, status_field="ports")

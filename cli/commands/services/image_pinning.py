@@ -11,13 +11,13 @@ from typing import Any, Protocol
 import click
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.local_only import own_node_record
 from pyswarm.cli.client.runtime import runtime_channel
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.image_offers import ResolvedImage
 from pyswarm.common.clients.image_pinning import ALWAYS, CHANGED, NEVER, ImagePinner
-from pyswarm.common.node.node_record import read_node_record
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.spec import ServiceSpec
@@ -94,7 +94,7 @@ async def pin_images(
     """Call `ImagePinner.pin` and print its messages. Raises InvalidReference."""
 
     def node_id() -> str:
-        node = read_node_record(settings.paths.node_file) if settings.context is None else None
+        node = own_node_record(settings) if settings.context is None else None
         return node.node_id if node is not None else ""
 
     pinner = ImagePinner(

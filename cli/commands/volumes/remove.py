@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import click
 
+from pyswarm.cli.client.node_files import node_file_reader
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime, report_event
 from pyswarm.cli.client.volume_lookup import VolumeLookup
@@ -91,7 +92,14 @@ def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: boo
 
 
 def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:
-    if not (service := RequiredVolumes(settings.paths).affected_service(name)):
+    volumes = RequiredVolumes(settings.paths)
+    try:
+        service = volumes.affected_service(name)
+    except PermissionError:
+        # Only root can look into the data root, but this volume is known to have been removed on request.
+        required = volumes.read(node_file_reader(settings.paths)).get(name)
+        service = "" if required is None or required.is_inherited else required.service
+    if not service:
         return []
     return [
         f"volume {name} had data of service {service}, whose next task will wait for it. `pyswarm why {service}` then "
@@ -114,7 +122,7 @@ def _is_run_interactively() -> bool:
 
 def unused_volumes(settings: Settings, filters: Filters) -> list[str]:
     """Return the names of the volumes to prune, and print why other unused volumes are kept."""
-    service_data = read_kept_volumes_for_pruning(settings.paths.kept_volumes_file)
+    service_data = read_kept_volumes_for_pruning(settings.paths.kept_volumes_file, node_file_reader(settings.paths))
 
     async def select() -> VolumeSelection:
         async with connect_runtime(settings) as runtime:
