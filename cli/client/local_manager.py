@@ -3,7 +3,7 @@
 from msgspec import json
 
 from pyswarm.cli.client.local_socket import is_served
-from pyswarm.cli.labs import lab_advice
+from pyswarm.cli.contexts.labs import lab_advice
 from pyswarm.cli.settings import Settings
 from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.platforms import IS_LINUX, system_name

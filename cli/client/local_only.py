@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from pyswarm.cli.labs import lab_command, lab_of
+from pyswarm.cli.contexts.labs import lab_command, lab_of
 from pyswarm.cli.settings import Settings
 from pyswarm.common.platforms import require_linux
 from pyswarm.proto.errors import FailedPrecondition, Unavailable

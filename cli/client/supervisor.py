@@ -6,7 +6,7 @@ from typing import Any
 
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.local_socket import access_denied
-from pyswarm.cli.labs import lab_advice
+from pyswarm.cli.contexts.labs import lab_advice
 from pyswarm.cli.settings import Settings
 from pyswarm.common.daemon.supervisor_client import REPLY_BYTES_MAX as REPLY_BYTES_MAX
 from pyswarm.common.daemon.supervisor_client import call_supervisor, supervisor_not_running

@@ -11,9 +11,9 @@ from pyswarm.cli.contexts.addresses import Address
 from pyswarm.cli.contexts.bootstrap import certify, learn_cluster
 from pyswarm.cli.contexts.certificates import Renewal, renewal_need, validity_of
 from pyswarm.cli.contexts.dialer import Connection, Dialer, NoManagerAnswered, TimedOut
+from pyswarm.cli.contexts.labs import lab_command
 from pyswarm.cli.contexts.ssh import LOGIN_SECONDS, SshLoginFailed
 from pyswarm.cli.contexts.store import Context
-from pyswarm.cli.labs import lab_command
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.contexts import format_date
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -12,7 +12,7 @@ import click
 
 from pyswarm.cli.command_classes import without_separator
 from pyswarm.cli.commands.dashboard import dashboard_options
-from pyswarm.cli.labs import DEFAULT_LAB
+from pyswarm.cli.contexts.labs import DEFAULT_LAB
 from pyswarm.cli.lazy_group import Heading, ListedGroup
 from pyswarm.common.platforms import require_linux
 from pyswarm.common.sudo import sudo_command

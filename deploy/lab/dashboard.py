@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from pyswarm.cli.client.run import run
+from pyswarm.cli.contexts.labs import lab_command
 from pyswarm.cli.dashboard.backend import Options
 from pyswarm.cli.dashboard.launch import run_dashboard
-from pyswarm.cli.labs import lab_command
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import accepts_connections
 from pyswarm.deploy.lab.demo import name_option

@@ -19,8 +19,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from pyswarm.cli.labs import LABS as LABS
-from pyswarm.cli.labs import lab_command
+from pyswarm.cli.contexts.labs import LABS as LABS
+from pyswarm.cli.contexts.labs import lab_command
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.node.interpreter import check_interpreter
 from pyswarm.deploy.lab.fork_server import ForkServer

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.labs import LABS, lab_command, uplink_status
+from pyswarm.cli.contexts.labs import LABS, lab_command, uplink_status
 from pyswarm.common.sudo import sudo_command
 from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.deploy.lab import demo

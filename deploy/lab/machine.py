@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
-from pyswarm.cli.labs import lab_command
+from pyswarm.cli.contexts.labs import lab_command
 from pyswarm.common.node.offline import OFFLINE_VARIABLE
 from pyswarm.deploy.lab import init
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree

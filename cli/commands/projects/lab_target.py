@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.labs import UplinkStatus, lab_of, uplink_status
+from pyswarm.cli.contexts.labs import UplinkStatus, lab_of, uplink_status
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.routes import RouteReport
 from pyswarm.proto.errors import Unavailable

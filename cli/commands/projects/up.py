@@ -41,7 +41,7 @@ from pyswarm.cli.commands.projects.written_files import (
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.contexts.addresses import parse_address
-from pyswarm.cli.labs import lab_of
+from pyswarm.cli.contexts.labs import lab_of
 from pyswarm.cli.progress.convergence import FAILING_STATES, failing_warning
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import Upload

@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.cli.labs import STATUS_SOCKET, lab_command
+from pyswarm.cli.contexts.labs import STATUS_SOCKET, lab_command
 from pyswarm.cli.transport.channel import accepts_connections
 from pyswarm.common.node.offline import OFFLINE_VARIABLE
 from pyswarm.common.values.ports import LOOPBACK

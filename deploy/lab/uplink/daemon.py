@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.labs import STATUS_SOCKET, UplinkStatus
+from pyswarm.cli.contexts.labs import STATUS_SOCKET, UplinkStatus
 from pyswarm.cli.transport.channel import accepts_connections, open_local_channel
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.offline import offline_reason

@@ -1,6 +1,6 @@
 """The files of a lab's uplink, in the lab's folder.
 
-uplink.sock           the daemon's status, for the owner's commands (cli/labs.py)
+uplink.sock           the daemon's status, for the owner's commands (cli/contexts/labs.py)
 uplink/record.json    an `UplinkRecord`; for root only, because a proxy's URL may have a password
 uplink/etc/           files that cover those of the machine's /etc on each host
 uplink/ca-bundle.pem  the machine's CAs, if it has any of its own
