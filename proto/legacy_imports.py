@@ -43,6 +43,7 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "pyswarm.cli.client.local_networks": {"but_built_in": "without_predefined"},
     "pyswarm.cli.client.local_only": {"must_be_here": "require_local_node"},
+    "pyswarm.cli.client.local_socket": {"for_root_only": "access_denied"},
     "pyswarm.cli.client.standalone": {"OwnClient": "StandaloneClient", "connect_own": "connect_standalone"},
     "pyswarm.proto.errors": {
         "CLOCKS": "CLOCK_REMEDY",
