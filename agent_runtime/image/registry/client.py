@@ -362,8 +362,10 @@ class Registry:
         remedy = "Check the address; a registry without TLS must be listed under insecure-registries in config.toml."
         if isinstance(error, ResponseTimeout):
             remedy = "It accepts connections: check the registry itself, and any proxy in front of it."
+        elif _has_reached_nobody(error) and self._web.offline_reason:
+            reason, remedy = f"{reason}. {self._web.offline_reason}", ""  # a task's status has only the message
         elif _has_reached_nobody(error):
-            remedy = self._web.offline_reason or "Check the address, and the node's network, DNS and proxy settings."
+            remedy = "Check the address, and the node's network, DNS and proxy settings."
         return Unavailable(f"cannot reach registry {self._name}: {reason}", remedy=remedy, reason=code)
 
 
