@@ -27,7 +27,7 @@ from pyswarm.common.node.registry_logins import MACHINE_IDENTITY, read_logins, u
 from pyswarm.common.sudo import sudo_remedy
 from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, login_key, normalize_registry
 from pyswarm.common.values.logins import parse_registry, password_login
-from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, PermissionDenied
 from pyswarm.proto.model.logins import Login
 
 
@@ -61,7 +61,7 @@ def login(
     registry: str | None,
 ) -> None:
     if not cluster:
-        require_local_node(settings)
+        _require_node(settings)
     credentials = {"--username": username, "--password": password, "--password-stdin": password_stdin}
     if client_id and not machine_identity:
         raise InvalidArgument("--client-id requires --machine-identity", remedy="Add that flag, or remove this one.")
@@ -84,6 +84,14 @@ def login(
     else:
         host = normalize_registry(address)
         _log_in_node(settings, host, _prompt_login(username, password, password_stdin=password_stdin))
+
+
+def _require_node(settings: Settings) -> None:
+    try:
+        require_local_node(settings)
+    except FailedPrecondition as error:
+        error.remedy = f"Add --cluster for the login that all services use.\nFor one node's own login: {error.remedy}"
+        raise
 
 
 def _check_access(file: Path, *, writes: bool) -> None:
@@ -166,7 +174,7 @@ def logout(settings: Settings, cluster: bool, registry: str) -> None:
 
 
 def _log_out_node(settings: Settings, host: str) -> bool:
-    require_local_node(settings)
+    _require_node(settings)
     file = settings.paths.registry_logins
     _check_access(file, writes=False)
     logins = read_logins(file)
