@@ -118,16 +118,21 @@ UPLINK ?= yes
 UPLINK_FLAG_yes = --uplink
 UPLINK_FLAG_no = --no-uplink
 
+# Unless a number is given, an existing lab keeps its hosts.
+HOSTS = $(if $(filter-out file,$(origin MANAGERS) $(origin WORKERS)),--managers $(MANAGERS) --workers $(WORKERS))
+NEEDS_ROOT = $(if $(filter 0,$(shell id -u)),,$(error A lab needs root. Run: sudo make $(strip $(MAKECMDGOALS) $(MAKEOVERRIDES))))
+$(if $(filter lab lab-down,$(MAKECMDGOALS)),$(NEEDS_ROOT))
+
 .PHONY: lab lab-down
 lab: build  ## Start a cluster of five hosts on this machine
 	@deploy/install-prerequisites.sh --node --lab --tutorial
 	@$(XTERM) --optional
 	@$(RETURN_FILES)
-	@pyswarm lab up --managers $(MANAGERS) --workers $(WORKERS) \
-	  $(or $(UPLINK_FLAG_$(UPLINK)),$(error UPLINK must be yes or no, not "$(UPLINK)"))
+	@pyswarm lab up $(HOSTS) $(or $(UPLINK_FLAG_$(UPLINK)),$(error UPLINK must be yes or no, not "$(UPLINK)"))
 
 lab-down: build  ## Stop that cluster and delete its data
 	@pyswarm lab down --if-exists
+	@$(RETURN_FILES)
 
 # --- tests; docs/testing.md describes each target
 
@@ -148,6 +153,7 @@ TESTS ?= tests
 test: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests and one journey on a lab; TESTS=PATH selects some
 	@deploy/install-prerequisites.sh --node --lab --tests
 	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "not long"
+	@$(RETURN_FILES)
 
 # Tests that are slow or need large packages, the end-to-end tests, and the property tests with all their examples.
 test-long: long-prerequisites  ## Run the slower tests, which CI runs too

@@ -124,18 +124,18 @@ test-package-short: test-prerequisites xterm
 	@$(PYTEST) -q tests/package -k "checksums or copy-deb or data_files"
 
 # HEAD on newly installed Debian 12, 13 and testing, then under QEMU with AppArmor and on arm64. The short form, for CI:
-# `make lab` and some of the tests on Debian 13.
+# the README and a project of one's own on a developer's Debian 13.
 .PHONY: test-platforms test-platforms-short
 PLATFORM_PACKAGES ?= $(CURDIR)/build/platforms/$(shell git rev-parse --short HEAD)
-test-platforms: test-prerequisites xterm
+test-platforms: long-prerequisites
 	@deploy/install-prerequisites.sh slirp4netns $(VM_PACKAGES)
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/platforms/build_packages.py $(PLATFORM_PACKAGES)
 	@PYSWARM_PACKAGES=$(PLATFORM_PACKAGES) $(PYTEST) -v tests/platforms tests/package/test_distribution_upgrade.py \
-	  tests/vm/test_debian_13.py tests/vm/test_isolation.py tests/vm/test_arm_worker.py -k "not short_run" $(OPTIONS)
+	  tests/vm/test_debian_13.py tests/vm/test_isolation.py tests/vm/test_arm_worker.py $(OPTIONS)
 
-test-platforms-short: test-prerequisites
+test-platforms-short: long-prerequisites
 	@deploy/install-prerequisites.sh mmdebstrap slirp4netns
-	@$(PYTEST) -q tests/platforms -k short_run
+	@$(PYTEST) -q -x tests/platforms/test_laptop.py -k "not whole_quick_suite"
 
 # The test suites of crun, runc and podman, run on our runtime, and Docker commands compared with runc.
 SUITES ?= crun runc podman docker

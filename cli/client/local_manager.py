@@ -3,7 +3,6 @@
 from msgspec import json
 
 from pyswarm.cli.client.local_socket import is_served
-from pyswarm.cli.contexts.labs import lab_advice
 from pyswarm.cli.settings import Settings
 from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.platforms import IS_LINUX, system_name
@@ -30,6 +29,8 @@ async def check_local_manager(settings: Settings) -> None:
             "This node is a worker: worker nodes cannot be used to view or change the cluster.",
             remedy="Run this command on a manager, or promote this node there: `pyswarm node promote`.",
         )
+    from pyswarm.cli.contexts.labs import lab_advice
+
     raise NotAManager(
         "This node is not a swarm manager.",
         remedy=lab_advice(settings.paths)

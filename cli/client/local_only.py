@@ -2,7 +2,6 @@
 
 from typing import TYPE_CHECKING
 
-from pyswarm.cli.contexts.labs import lab_command, lab_of
 from pyswarm.cli.settings import Settings
 from pyswarm.common.platforms import require_linux
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
@@ -26,11 +25,13 @@ def require_local_node(settings: Settings) -> None:
             remedy=f"Run it there, as with `ssh {machine} pyswarm …`, or leave out --host and PYSWARM_HOST.",
         )
     if settings.context is not None:
+        from pyswarm.cli.contexts.labs import lab_command, lab_of
+
         on_node = "Run it on a node of that cluster, as with `ssh NODE pyswarm …`. "
         if lab := lab_of(settings):
             on_node = (
-                "That context is a lab: `pyswarm compose ps` and `pyswarm service ls` show what runs there.\n"
-                f"To act on one of its hosts, use `{lab_command('exec', lab.name, 'm1', 'pyswarm')} …`.\n"
+                f"Run it on a host of that lab: `{lab_command('exec', lab.name, 'm1', 'pyswarm')} …`.\n"
+                "`pyswarm compose ps` and `pyswarm service ls` show what runs in the whole lab.\n"
             )
         raise FailedPrecondition(
             f"this command acts on the local machine, not on {settings.context}",

@@ -13,7 +13,6 @@ from msgspec.structs import asdict
 from pyswarm.cli.client.local_only import require_local_node, require_own_runtime
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.worker import have_served
-from pyswarm.cli.contexts.labs import lab_advice
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
@@ -173,6 +172,8 @@ async def runtime_channel(settings: Settings, *, starts: bool = False) -> AsyncI
     if starts:
         await have_served(settings, socket)
     if not is_served(socket):
+        from pyswarm.cli.contexts.labs import lab_advice
+
         require_own_runtime(settings)
         raise Unavailable(
             "this node's runtime is not running",

@@ -6,7 +6,6 @@ from typing import Any
 
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.local_socket import access_denied
-from pyswarm.cli.contexts.labs import lab_advice
 from pyswarm.cli.settings import Settings
 from pyswarm.common.daemon.supervisor_client import REPLY_BYTES_MAX as REPLY_BYTES_MAX
 from pyswarm.common.daemon.supervisor_client import call_supervisor, supervisor_not_running
@@ -44,6 +43,8 @@ async def ask(
         say("Operation continuing in background.\nUse `pyswarm info` to check progress.")
         raise
     except Unavailable as error:
+        from pyswarm.cli.contexts.labs import lab_advice
+
         error.remedy = lab_advice(settings.paths) or error.remedy
         raise
     except PermissionError as error:

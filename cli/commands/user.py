@@ -26,6 +26,7 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
     run_for_each,
 )
+from pyswarm.cli.contexts.labs import lab_addresses
 from pyswarm.cli.flags.types import BYTES, COUNT, CPUS
 from pyswarm.cli.flags.users import USER_ROLE, parse_domains, parse_expiry, parse_list, parse_port_ranges, parse_stacks
 from pyswarm.cli.settings import Settings, pass_settings
@@ -254,7 +255,8 @@ def _enroll(
     """Create an invitation or register a new key, and print how to use it. The private key is never sent."""
     if not credentials:
         response = run_with(connect_users(settings), lambda client: call(client, None))
-        instructions = view.how_to_redeem(response.user.spec.name, response.invitation, response.cluster.manager_addrs)
+        addresses = lab_addresses(settings) or response.cluster.manager_addrs
+        instructions = view.how_to_redeem(response.user.spec.name, response.invitation, addresses)
         click.echo(response.invitation if quiet else instructions)
         return
     from pyswarm.cli.contexts.credentials import new_credentials
@@ -262,6 +264,6 @@ def _enroll(
     def register(csr_pem: str) -> tuple[Sequence[str], str]:
         key = pb.KeyRequest(csr_pem=csr_pem, label="credentials")
         cluster = run_with(connect_users(settings), lambda client: call(client, key)).cluster
-        return cluster.manager_addrs, cluster.root_ca_pem
+        return lab_addresses(settings) or cluster.manager_addrs, cluster.root_ca_pem
 
     click.echo(new_credentials(register))

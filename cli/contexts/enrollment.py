@@ -13,7 +13,7 @@ from pyswarm.cli.contexts.connector import Connector, explain_failure
 from pyswarm.cli.contexts.credentials import Credentials
 from pyswarm.cli.contexts.dialer import NoManagerAnswered, open_dialer
 from pyswarm.cli.contexts.ssh import run_over_ssh
-from pyswarm.cli.contexts.store import Context, ContextConfig, create_context, remove_context
+from pyswarm.cli.contexts.store import Context, ContextConfig, create_context, new_config, remove_context
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.invitation import InvitationToken, parse_invitation
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, SwarmError, Unavailable, Unreachable
@@ -46,7 +46,7 @@ async def create_from_invitation(
         )
         roots_pem = await download_roots(dialer, addresses, invitation.digest, remedy=remedy)
         credentials = Credentials(key_pem=make_csr()[0], roots_pem=roots_pem, addresses=tuple(map(str, addresses)))
-        context = create_context(name, ContextConfig(credentials=credentials, via=str(via or "")))
+        context = create_context(name, new_config(credentials, via))
         try:
             return await certify(dialer, context, invitation=str(invitation))
         except SwarmError as error:
@@ -64,7 +64,7 @@ async def create_from_credentials(
     name: str, credentials: Credentials, via: SshDestination | None, notify: Callable[[str], None]
 ) -> users_pb2.CertifyUserResponse:
     """Store credentials as a context, if the managers accept them. Raises SwarmError, OSError."""
-    context = create_context(name, ContextConfig(credentials=credentials, via=str(via or "")))
+    context = create_context(name, new_config(credentials, via))
     try:
         async with open_dialer(via, notify) as dialer:
             return await certify(dialer, context)
@@ -101,7 +101,9 @@ async def updated_config(
             roots_pem = await download_roots(dialer, addresses or context.addresses, root_digest, remedy=remedy)
     old = context.config.credentials
     credentials = replace(old, roots_pem=roots_pem, addresses=tuple(map(str, addresses)) or old.addresses)
-    return replace(context.config, credentials=credentials, via=str(via or ""))
+    config = ContextConfig(credentials=credentials, via=str(via or ""))
+    # At another address it may no longer be a lab's, and must not be removed with the lab.
+    return config if addresses else replace(config, lab_directory=context.config.lab_directory)
 
 
 async def docker_files(context: Context) -> dict[str, str]:

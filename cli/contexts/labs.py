@@ -6,7 +6,7 @@ import socket
 import sys
 from collections.abc import Collection, Iterator
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -14,6 +14,9 @@ from pyswarm.cli.settings import Settings
 from pyswarm.common.sudo import sudo_command
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.paths import NodePaths
+
+if TYPE_CHECKING:
+    from pyswarm.cli.contexts.store import Context
 
 LABS: Final = Path("/var/lib/pyswarm-lab")
 DEFAULT_LAB: Final = "lab"
@@ -28,26 +31,38 @@ class UplinkStatus(msgspec.Struct, frozen=True):
     `outage` says why the lab's hosts cannot reach the internet, or is "".
     """
 
+    open_ports: tuple[str, ...] = ()
     closed_ports: dict[str, str] = {}
     outage: str = ""
 
-    def port_warnings(self, ports: Collection[str], *, remedy: str = "publish another port") -> Iterator[str]:
+    def port_warnings(self, ports: Collection[str], *, remedy: str = "") -> Iterator[str]:
         for port, reason in self.closed_ports.items():
             if port in ports:
                 yield (
                     f"port {port} of 127.0.0.1 does not lead to the lab: {reason}\n"
-                    f"Stop that program and run this command again, or {remedy}."
+                    f"Stop that program and run this command again{f', or {remedy}' if remedy else ''}."
                 )
 
 
 def lab_of(settings: Settings) -> Path | None:
-    """Return the folder of the lab that the selected context leads to. A context that cannot be read leads to none."""
+    """Return the folder of the lab that the selected context leads to."""
+    return context.lab_directory if (context := _selected_context(settings)) else None
+
+
+def lab_addresses(settings: Settings) -> tuple[str, ...]:
+    """Return where this machine reaches the selected lab's managers; nothing for any other cluster."""
+    context = _selected_context(settings)
+    return context.config.credentials.addresses if context and context.lab_directory else ()
+
+
+def _selected_context(settings: Settings) -> "Context | None":
+    """Return None for a context that cannot be read, too: connecting through it reports why."""
     if settings.context is None:
         return None
     from pyswarm.cli.contexts.store import load_context
 
     try:
-        return load_context(settings.context).lab_directory
+        return load_context(settings.context)
     except (SwarmError, OSError):
         return None
 
@@ -80,7 +95,8 @@ def lab_advice(paths: NodePaths) -> str:
     if (directory / STATUS_SOCKET).exists():
         return (
             "This machine has a lab. The user who started it has its context, which works without sudo: "
-            f"see `pyswarm context ls` and `pyswarm context use NAME`.\n{shell}"
+            "see `pyswarm context ls` and `pyswarm context use NAME`.\n"
+            f"If that context is missing, `{lab_command('up', directory.name)}` creates it again.\n{shell}"
         )
     connect = lab_command("up", directory.name, "--uplink")
     return f"This machine has a sealed lab. `{connect}` gives you a context for it.\n{shell}"

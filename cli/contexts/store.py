@@ -182,6 +182,23 @@ def context_names() -> list[str]:
     return sorted(file.parent.name for file in files if _is_name(file.parent.name))
 
 
+def lab_contexts() -> list[Context]:
+    """Return the contexts that lead to labs on this machine. One that cannot be read may be another cluster's."""
+    contexts = []
+    for name in context_names():
+        with suppress(FailedPrecondition, NotFound, OSError):
+            contexts.append(load_context(SelectedContext(name)))
+    return [context for context in contexts if context.lab_directory]
+
+
+def new_config(credentials: Credentials, via: SshDestination | None) -> ContextConfig:
+    """A context with the same address and roots as a lab's belongs to that lab too, and is removed with it."""
+    for other in (context.config for context in lab_contexts()) if via is None else ():
+        if other.credentials == msgspec.structs.replace(credentials, key_pem=other.credentials.key_pem):
+            return msgspec.structs.replace(other, credentials=credentials)
+    return ContextConfig(credentials=credentials, via=str(via or ""))
+
+
 def check_name_is_free(name: str) -> None:
     if (directory_of(name) / _CONFIG_FILE).exists():
         raise AlreadyExists(

@@ -33,7 +33,9 @@ def _translate_errors(command: Callable[..., Any]) -> Callable[..., Any]:
     def run(*args: Any, **kwargs: Any) -> Any:
         require_linux()
         if os.geteuid() != 0:
-            raise click.ClickException(f"a lab needs root to create namespaces\nRun `{sudo_command(*sys.argv[1:])}`.")
+            raise click.ClickException(
+                f"a lab needs root, because its hosts are namespaces\nRun `{sudo_command(*sys.argv[1:])}`."
+            )
         try:
             return command(*args, **kwargs)
         except (LabNotFound, CommandFailed, RuntimeError, ValueError, TimeoutError) as error:
@@ -52,7 +54,8 @@ lab = ListedGroup(
 
 
 @lab.command(
-    help="Start a lab, or its missing parts. A lab has hosts, a registry, a cluster and the example stack.",
+    help="Start a lab, or its missing parts. A lab has hosts, a registry and a cluster, which gets the example stack "
+    "if it has no service.",
     epilog=_example("up --workers 3"),
 )
 @_name

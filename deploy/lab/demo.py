@@ -71,15 +71,6 @@ def fetch(lab: Lab, address: str, *, port: int = PORT, path: str = "/", timeout_
     return result.stdout
 
 
-def is_replaced(lab: Lab) -> bool:
-    """Whether the user has deployed something else under the example's name, which `show` would overwrite."""
-    services = records(lab.manager_command("service", "ls", "--format", "json"))
-    return any(
-        service["Name"].startswith(f"{STACK}_") and not service["Image"].startswith(f"{REGISTRY}/web:")
-        for service in services
-    )
-
-
 def show(lab: Lab, report: Report, *, port: int) -> None:
     """Deploy the example and print its page and status."""
     report(f"registry: pushing {REGISTRY}/web:1")
@@ -93,7 +84,7 @@ def show(lab: Lab, report: Report, *, port: int) -> None:
         for host in lab.hosts.values()
         if any(task["Node"] == host.name and task["CurrentState"].startswith("Running") for task in _tasks(lab))
     ]
-    report(f"\nThe page at port {port} of {running[0]}, fetched on the lab's network:")
+    report(f"\nThe page at port {port} of {running[0]}, fetched from outside the cluster:")
     report(fetch(lab, running[0], port=port).rstrip())
     for arguments in (["node", "ls"], ["service", "ls"], ["service", "ps", f"{STACK}_web"]):
         report(f"\n$ pyswarm {' '.join(arguments)}")

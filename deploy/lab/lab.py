@@ -71,7 +71,8 @@ class Lab:
             existing_managers = sum(h.is_manager for h in lab.plan.hosts)
             raise ValueError(
                 f"lab {name} exists with {existing_managers} managers and {len(lab.plan.hosts) - existing_managers} "
-                f"workers\nRepeat those numbers to keep it, or delete it with its data: `{lab_command('down', name)}`."
+                f"workers\n`{lab_command('up', name)}` starts it as it is. "
+                f"For other numbers, first delete it with its data: `{lab_command('down', name)}`."
             )
         return lab
 

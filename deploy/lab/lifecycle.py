@@ -11,6 +11,7 @@ import click
 
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.contexts.labs import LABS, lab_command, uplink_status
+from pyswarm.common.node.interpreter import check_interpreter
 from pyswarm.common.sudo import sudo_command
 from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.deploy.lab import demo
@@ -25,6 +26,7 @@ from pyswarm.deploy.lab.uplink.record import UplinkRecord
 def bring_up(name: str, *, managers: int | None, workers: int | None, bare: bool, uplink: bool | None) -> None:
     """For each None, an existing lab stays as it is."""
     started = time.monotonic()
+    check_interpreter()
     check_machine(LABS)
     os.umask(0o022)  # the lab's owner must reach its uplink's socket, and containers their files
     if managers is None and workers is None and name in Lab.names():
@@ -42,7 +44,8 @@ def bring_up(name: str, *, managers: int | None, workers: int | None, bare: bool
     lab.form_cluster(click.echo, address_pool=ADDRESS_POOL)
     demo.prepare_routes(lab, click.echo)
     record = lab.uplink_files.load()
-    has_example = not (bare or demo.is_replaced(lab))
+    # Once there are services, the example could take the name or the port of one, or undo the user's changes.
+    has_example = not (bare or lab.manager_command("service", "ls", "--quiet").strip())
     if has_example:
         demo.show(lab, click.echo, port=demo.PORT if record is None else demo.PORT_WITH_UPLINK)
     command = sudo_command("lab").removeprefix("" if "SUDO_UID" in os.environ else "sudo ")
@@ -88,8 +91,10 @@ def _offer_context(lab: Lab, record: UplinkRecord) -> None:
 
 def _report_uplink(lab: Lab, *, has_example: bool) -> None:
     status = uplink_status(lab.directory)
-    if has_example and f"{demo.PORT_WITH_UPLINK}/tcp" not in status.closed_ports:
+    if has_example and f"{demo.PORT_WITH_UPLINK}/tcp" in status.open_ports:
         click.echo(f"\nThe example is at http://{LOOPBACK}:{demo.PORT_WITH_UPLINK}")
+    elif status.open_ports:
+        click.echo(f"\nPorts on {LOOPBACK}: {', '.join(status.open_ports)}")
     echo_warnings(filter(None, (*status.port_warnings(status.closed_ports), status.outage)))
 
 

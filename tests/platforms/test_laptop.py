@@ -76,23 +76,26 @@ def occupy(laptop: DeveloperLaptop, port: int) -> socket.socket:
 
 def test_a_sealed_lab_says_why_nothing_gets_in_or_out(laptop):
     assert "This lab is sealed" in laptop.type(f"{LAB} exec m1 pyswarm pull {REGISTRY}/shop:1", fails=True)
+    create = f"pyswarm service create --detach --replicas 0 {REGISTRY}/shop:1"
+    assert "This lab is sealed" in laptop.type(f"{LAB} exec m1 {create}")
     assert "This lab is sealed" in laptop.type(f"{LAB} exec m1 pyswarm doctor || true")
     for command in ("cd ~/shop; pyswarm up", "pyswarm ps", "pyswarm info"):
         assert advised_command(laptop.type(command, fails=True)) == f"{LAB} up --uplink"
+    assert "Run: sudo make lab UPLINK=no" in laptop.type("make lab UPLINK=no", fails=True)
     assert "m1" in laptop.type(advised_command(laptop.type("pyswarm lab ls", fails=True)))
     assert (laptop.listeners(), laptop.internet.queries, laptop.internet.packets_received()) == (set(), [], 0)
 
 
 def test_without_tun_and_with_busy_ports_the_lab_comes_up_and_keeps_the_current_context(laptop):
     laptop.type("mkdir -p ~/.config/pyswarm; echo prod > ~/.config/pyswarm/current-context")
-    without_tun = f"sudo unshare --mount sh -c 'mount -t tmpfs empty /dev/net; make lab {SMALL}'"
-    with occupy(laptop, 8077), occupy(laptop, 23770):
+    without_tun = "sudo unshare --mount sh -c 'mount -t tmpfs empty /dev/net; make lab'"
+    with occupy(laptop, 8080), occupy(laptop, 23770):
         output = laptop.type(without_tun)
     assert "/dev/net/tun cannot be opened" in output
-    assert "port 8077/tcp of 127.0.0.1 does not lead to the lab" in output
+    assert "port 8080/tcp of 127.0.0.1 does not lead to the lab" in output
     assert "commands still act on the context prod" in output
-    assert laptop.type("pyswarm --context lab service ls --format '{{.Name}}'") == "web_web\n"
-    assert "127.0.0.1:8077" not in laptop.listeners(), "the other program may only be restarting"
+    assert "web_web" in laptop.type("pyswarm --context lab service ls")
+    assert "127.0.0.1:8080" not in laptop.listeners(), "the other program may only be restarting"
     laptop.type("sudo make lab-down")
     assert laptop.type("pyswarm context show; pyswarm context ls -q") == "prod\ndefault\n"
     laptop.type("pyswarm context use default")
@@ -140,6 +143,11 @@ def test_logs_exec_and_the_dashboard_work_through_the_context(laptop):
         laptop.expect_in_chromium(link, "w2")
 
 
+def test_an_invitation_works_as_printed(laptop):
+    redeem = re.findall("pyswarm context create .*", laptop.type("pyswarm user create alice --role viewer"))[0]
+    assert "alice, viewer" in laptop.type(redeem)
+
+
 def test_the_lab_is_closed_to_the_lan_and_to_other_users_and_cannot_reach_loopback(laptop, before):
     def host_reaches(address: str, port: int) -> bool:
         probe = f"timeout 3 bash -c ': < /dev/tcp/{address}/{port}'"
@@ -167,12 +175,12 @@ def test_ports_routes_and_the_context_survive_the_loss_of_a_host(laptop):
 
 
 def test_after_a_night_the_lab_returns_with_its_data_and_uses_the_users_proxy(laptop):
-    laptop.type("pyswarm service update --detach --image registry:5000/redis:lab --replicas 0 web_web")
+    laptop.type("pyswarm service update --detach --replicas 0 web_web")
     laptop.machine.shell("kill -KILL $(pgrep --full '[u]nshare|[d]ocker-registry|[u]plink.daemon')")
     assert advised_command(laptop.type("pyswarm service ls", fails=True)) == f"{LAB} up"
     output = laptop.type(f"export https_proxy='{PROXY}' http_proxy='{PROXY}'; sudo make lab")
     assert "dev:pa" not in output
-    assert "redis:lab" in laptop.type("pyswarm stack services web"), "the example has replaced the user's own service"
+    assert " 0/0 " in laptop.type("pyswarm stack services web"), "the example was deployed over the user's change"
     assert until("the shop", lambda: get(laptop, f"{SHOP}/rows")) == "7\n"
     laptop.type("cd ~/shop; pyswarm build --no-cache --pull --quiet --tag behind-proxy .")
     assert {tunnel.rpartition(":")[2] for tunnel in laptop.internet.tunnels} == {"443", "5443"}

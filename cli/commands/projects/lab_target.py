@@ -28,7 +28,8 @@ async def wait_for_lab_ports(lab_directory: Path, services: Sequence[Service], r
 
 
 def url_warnings(status: UplinkStatus, services: Sequence[Service], routes: Sequence[RouteReport]) -> Iterator[str]:
-    yield from status.port_warnings({f"{port.published_port}/{port.protocol}" for s in services for port in s.ports})
+    published = {f"{port.published_port}/{port.protocol}" for service in services for port in service.ports}
+    yield from status.port_warnings(published, remedy="publish another port")
     yield from status.port_warnings(
         {f"{report.published_port}/tcp" for report in routes},
         remedy="move the routes: `pyswarm proxy update --http-port 8880 --https-port 8443`",

@@ -6,8 +6,6 @@ This runs as the lab's owner, in a process of its own, so that root writes nothi
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import suppress
 from itertools import chain, count
 
 import msgspec
@@ -15,15 +13,19 @@ from msgspec.structs import replace
 
 from pyswarm.cli.contexts import store
 from pyswarm.cli.contexts.credentials import parse_credentials
-from pyswarm.cli.settings import DEFAULT_CONTEXT, SelectedContext, current_context
+from pyswarm.cli.settings import DEFAULT_CONTEXT, current_context
 from pyswarm.deploy.lab.uplink.record import Owner
-from pyswarm.proto.errors import SwarmError
 
 
 class ContextRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """With `credentials`, create the context. With only `address`, update it if it exists. With neither, remove it."""
+    """Point the lab's contexts at `address`, and with `credentials` create one.
+
+    `name` is the one that was created before. Without it, all contexts for this folder are removed first: the lab is
+    going down, or they are left from an earlier lab.
+    """
 
     lab_directory: str
+    name: str = ""
     address: str = ""
     credentials: str = ""
     may_select: bool = False
@@ -56,9 +58,11 @@ def apply_as(owner: Owner, request: ContextRequest) -> ContextState:
 
 def apply(request: ContextRequest) -> ContextState:
     name = ""
-    for context in list(_contexts_of(request.lab_directory)):
-        if request.address and not request.credentials:
-            name = context.selected.name
+    for context in store.lab_contexts():
+        if context.config.lab_directory != request.lab_directory:
+            continue
+        if request.name:
+            name = request.name if context.selected.name == request.name else name
             credentials = replace(context.config.credentials, addresses=(request.address,))
             store.replace_context(context, replace(context.config, credentials=credentials), context.learned)
         else:
@@ -70,13 +74,6 @@ def apply(request: ContextRequest) -> ContextState:
         if request.may_select and not current_context():
             store.set_current_context(name)
     return ContextState(name, current_context())
-
-
-def _contexts_of(lab_directory: str) -> Iterator[store.Context]:
-    for name in store.context_names():
-        with suppress(SwarmError, OSError):  # a context that cannot be read may be another cluster's
-            if (context := store.load_context(SelectedContext(name))).config.lab_directory == lab_directory:
-                yield context
 
 
 def _free_name(lab: str) -> str:

@@ -54,8 +54,12 @@ def configure(lab: Lab, environment: Mapping[str, str], warn: Report) -> None:
     if missing := missing_for_outbound():
         again = lab_command("up", lab.plan.name, "--uplink")
         variables[OFFLINE_VARIABLE] = f"The lab reaches nothing outside, because {missing}, and run `{again}`."
-    if old is not None:
-        _stop_daemon(old)
+    caller = calling_user(environment)
+    record = old or UplinkRecord(owner=caller)
+    _stop_daemon(record)
+    if caller.uid == record.owner.uid and caller != record.owner:  # their contexts are in another folder now
+        disconnect(lab, warn)
+        record = replace(record, owner=caller)
     if old is None or old.environment != variables or files.ca_bundle.read_bytes() != bundle:
         _power_off(lab, warn)
     files.etc.mkdir(parents=True, exist_ok=True)
@@ -63,7 +67,7 @@ def configure(lab: Lab, environment: Mapping[str, str], warn: Report) -> None:
     (files.etc / "hosts").touch()
     # In place, so that running hosts see it.
     (files.etc / "resolv.conf").write_text(machine_settings.resolv_conf(machines_file("resolv.conf")))
-    files.save(replace(old or UplinkRecord(owner=calling_user(environment)), environment=variables, config=config))
+    files.save(replace(record, environment=variables, config=config))
 
 
 def start(lab: Lab) -> None:
@@ -96,8 +100,9 @@ def start(lab: Lab) -> None:
 
 def ensure_context(lab: Lab, record: UplinkRecord) -> ContextState:
     """Only the owner gets a key: an admin of the lab is root on this machine. Raises OSError, CommandFailed."""
-    request = ContextRequest(lab_directory=str(lab.directory), address=f"{LOOPBACK}:{record.api_port}")
-    if record.has_context and (state := apply_as(record.owner, request)).name:
+    address = f"{LOOPBACK}:{record.api_port}"
+    request = ContextRequest(lab_directory=str(lab.directory), name=record.context_name, address=address)
+    if record.context_name and (state := apply_as(record.owner, request)).name:
         return state
     if any(user["Name"] == USER for user in records(lab.manager_command("user", "ls", "--format", "json"))):
         lab.manager_command("user", "rm", USER)
@@ -105,7 +110,7 @@ def ensure_context(lab: Lab, record: UplinkRecord) -> ContextState:
     paths = NodePaths(Path("/"))
     is_node = any(map(os.path.exists, (paths.node_file, paths.supervisor_socket)))
     state = apply_as(record.owner, replace(request, credentials=credentials, may_select=not is_node))
-    lab.uplink_files.save(replace(record, has_context=True))
+    lab.uplink_files.save(replace(record, context_name=state.name))
     return state
 
 
@@ -161,7 +166,7 @@ def _ca_bundle(environment: Mapping[str, str], warn: Report) -> bytes:
 
 
 def _free_api_port(previous: int) -> int:
-    for number in filter(None, (previous, *_API_PORTS)):
+    for number in [previous or _API_PORTS.start, *_API_PORTS]:
         with suppress(OSError), listen(Port(number)), listen(Port(number + 1)):
             return number
     raise RuntimeError(f"the lab needs two free ports between {_API_PORTS.start} and {_API_PORTS.stop} on {LOOPBACK}")

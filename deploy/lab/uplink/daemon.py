@@ -46,7 +46,7 @@ class PortForwarder:
     """Keeps a relay open for the managers' API and for each published port."""
 
     def __init__(self, lab: Lab, api_port: int, tasks: asyncio.TaskGroup) -> None:
-        self.closed_ports: dict[Port, str] = {}
+        self._closed_ports: dict[Port, str] = {}
         self._lab = lab
         self._tasks = tasks
         self._relays: dict[Port, PortRelay] = {}
@@ -67,6 +67,10 @@ class PortForwarder:
     async def update_now(self) -> None:
         """Also try the busy ports again. Doing that unasked would take a port from a program while it restarts."""
         await self._on_any_manager(lambda client: self._update(client, retries_busy=True))
+
+    def status(self, outage: str) -> UplinkStatus:
+        closed_ports = {str(port): reason for port, reason in sorted(self._closed_ports.items())}
+        return UplinkStatus(tuple(map(str, sorted(self._relays))), closed_ports, outage)
 
     async def _on_any_manager(self, action: Callable[[ControlClient], Awaitable[None]]) -> None:
         """Do nothing if no manager answers: the ports then stay as they are."""
@@ -95,19 +99,19 @@ class PortForwarder:
             tasks = (await client.tasks(service_ids=in_host_mode)).tasks if in_host_mode else ()
             wanted = published_ports(services, tasks, await client.nodes())
             if retries_busy:
-                self.closed_ports.clear()
+                self._closed_ports.clear()
             self._set_ports(wanted)
 
     def _set_ports(self, wanted: Mapping[Port, Sequence[Target]]) -> None:
-        self.closed_ports = {port: reason for port, reason in self.closed_ports.items() if port in wanted}
+        self._closed_ports = {port: reason for port, reason in self._closed_ports.items() if port in wanted}
         for port in self._relays.keys() - wanted.keys():
             self._relays.pop(port).close()
-        for port in wanted.keys() - self._relays.keys() - self.closed_ports.keys():
+        for port in wanted.keys() - self._relays.keys() - self._closed_ports.keys():
             try:
                 self._relays[port] = PortRelay(port, self._dial, self._tasks)
             except OSError as error:
                 is_busy = error.errno == errno.EADDRINUSE
-                self.closed_ports[port] = "another program uses it" if is_busy else str(error.strerror)
+                self._closed_ports[port] = "another program uses it" if is_busy else str(error.strerror)
         for port, relay in self._relays.items():
             relay.set_targets(wanted[port])
 
@@ -132,9 +136,8 @@ async def serve(lab: Lab, record: UplinkRecord, slirp: "subprocess.Popen[bytes] 
     async def send_status(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
             await forwarder.update_now()
-            closed_ports = {str(port): reason for port, reason in sorted(forwarder.closed_ports.items())}
             outage = offline_reason(record.environment) if slirp is None else _outage(lab, slirp)
-            writer.write(msgspec.json.encode(UplinkStatus(closed_ports, outage)))
+            writer.write(msgspec.json.encode(forwarder.status(outage)))
 
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, sys.exit)
     async with asyncio.TaskGroup() as tasks:
@@ -151,9 +154,9 @@ def _outage(lab: Lab, slirp: "subprocess.Popen[bytes]") -> str:
         return f"slirp4netns has exited, so the lab reaches nothing outside. See {lab.uplink_files.log}."
     with socket.socket(type=socket.SOCK_DGRAM) as probe:
         if probe.connect_ex(("192.0.2.1", 53)) != 0:  # chooses a route, and sends nothing
-            return "This machine has no IPv4 route to the internet. Until it has, the lab gets no image from there."
+            return "this machine has no IPv4 route to the internet. Until it has, the lab gets no image from there."
     if not parse_nameservers(machines_file("resolv.conf")):
-        return "This machine's /etc/resolv.conf has no name server, so the lab cannot look up a registry."
+        return "this machine's /etc/resolv.conf has no name server, so the lab cannot look up a registry."
     return ""
 
 

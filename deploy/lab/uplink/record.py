@@ -35,7 +35,7 @@ class UplinkRecord(msgspec.Struct, frozen=True, kw_only=True):
     config: str = ""
     api_port: int = 0
     daemon: ProcessHandle | None = None
-    has_context: bool = False
+    context_name: str = ""
 
 
 class UplinkFiles:

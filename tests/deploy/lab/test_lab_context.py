@@ -15,7 +15,7 @@ from pyswarm.deploy.lab.uplink.context import ContextRequest, ContextState, appl
 CA = make_ca()
 CREDENTIALS = Credentials(key_pem=CA.key_pem, roots_pem=CA.certificate_pem, addresses=("10.77.1.1:2377",))
 REMOVE = ContextRequest(lab_directory="/labs/lab")
-UPDATE = replace(REMOVE, address="127.0.0.1:23772")
+UPDATE = replace(REMOVE, name="lab", address="127.0.0.1:23772")
 CREATE = replace(REMOVE, address="127.0.0.1:23770", credentials=format_credentials(CREDENTIALS), may_select=True)
 
 
@@ -49,6 +49,19 @@ def test_a_restart_updates_the_address_and_keeps_the_users_choice():
     store.load_context(SelectedContext("lab")).learn(managers=CREDENTIALS.addresses)
     assert apply(UPDATE) == ContextState("lab", current="")
     assert list(map(str, store.load_context(SelectedContext("lab")).addresses)) == [UPDATE.address]
+
+
+def test_a_second_users_context_goes_with_the_lab_but_not_another_clusters_at_that_address():
+    apply(CREATE)
+    alice = replace(CREDENTIALS, key_pem=make_ca().key_pem, addresses=(CREATE.address,))
+    store.create_context("alice", store.new_config(alice, None))
+    store.create_context("tunnel", store.new_config(replace(alice, roots_pem=make_ca().certificate_pem), None))
+    store.remove_context("lab")
+    assert apply(UPDATE).name == ""
+    apply(replace(CREATE, name="lab"))
+    assert store.context_names() == ["alice", "lab", "tunnel"]
+    apply(REMOVE)
+    assert store.context_names() == ["tunnel"]
 
 
 def test_other_contexts_still_find_the_roots_that_an_earlier_release_has_learned():
