@@ -77,4 +77,5 @@ def test_keeps_a_cgroup_that_has_a_process() -> None:
 
 
 def _hierarchy() -> Path:
-    return next(each for each in hierarchies() if not (each / "cpuset.mems").exists())
+    """Return any but the cpuset hierarchy of cgroup v1, whose new cgroups accept no process."""
+    return next(each for each in hierarchies() if not (each / "cpuset.effective_mems").exists())

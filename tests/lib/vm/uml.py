@@ -15,6 +15,8 @@ from lib.uml_kernel import MODULES, registers_library
 
 _STATUS = "exit status of the command:"
 _MEMORY = "768M"
+_MODULE_NAMES = ("overlay", "nfnetlink", "nf_tables")
+"""In the order of loading. The check for leaks lists the tables of nftables."""
 
 
 @dataclass(frozen=True)
@@ -25,18 +27,17 @@ class UmlResult:
 
 def _init(command: list[str], directory: Path) -> str:
     """Return the script that is the guest's first process."""
-    (overlay,) = MODULES.rglob("overlay.ko")
+    modules = " ".join(str(file) for name in _MODULE_NAMES for file in MODULES.rglob(f"{name}.ko"))
     tree = shlex.quote(str(directory))
     return f"""#!/bin/sh
-export PATH=/run/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root PYTHONDONTWRITEBYTECODE=1 {LINKS_VARIABLE}=
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root PYTHONDONTWRITEBYTECODE=1 {LINKS_VARIABLE}=
 mount -t proc proc /proc; mount -t sysfs sys /sys
 mkdir -p /dev/shm /dev/pts; mount -t tmpfs tmpfs /dev/shm; mount -t devpts devpts /dev/pts
 mkdir /dev/shm/tree; mount --bind {tree} /dev/shm/tree
 for folder in /tmp /run; do mount -t tmpfs tmpfs $folder; done
-mkdir -p {tree} /run/bin; mount --move /dev/shm/tree {tree} # it may lie in what has just been covered
+mkdir -p {tree}; mount --move /dev/shm/tree {tree} # it may lie in what has just been covered
 mount -t cgroup2 none /sys/fs/cgroup
-/bin/busybox insmod {overlay}
-printf '#!/bin/sh\\n' > /run/bin/nft; chmod 755 /run/bin/nft # this kernel has no tables to look for leaks in
+for module in {modules}; do /bin/busybox insmod $module; done
 ip link set lo up
 cd {tree}
 {shlex.join(command)} < /dev/null 2>&1
