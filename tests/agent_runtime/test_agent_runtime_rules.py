@@ -50,6 +50,7 @@ def test_system_calls_are_made_in_the_kernel_folder_only() -> None:
     assert users == []
 
 
+@pytest.mark.long
 def test_the_spawner_imports_only_a_few_standard_library_modules() -> None:
     script = (
         "import ctypes, sys; sys.modules.pop('threading', None);"  # Python 3.14's ctypes imports it

@@ -33,6 +33,7 @@ WRITE_DESPITE_THEIR_VERB = {"BackupVolume", "ReportPool", "ReportVolumeJob"}
 RULES = rules()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", every_method(), ids=lambda m: m.full_name.removeprefix("pyswarm.v1."))
 def test_a_method_declares_who_may_call_it(method: MethodDescriptor) -> None:
     options = method.GetOptions()
@@ -42,6 +43,7 @@ def test_a_method_declares_who_may_call_it(method: MethodDescriptor) -> None:
     assert set(access.roles) <= {"manager", "worker"}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", every_method(), ids=lambda m: m.full_name.removeprefix("pyswarm.v1."))
 def test_a_read_only_method_is_declared_read_only(method: MethodDescriptor) -> None:
     """A caller that loses its connection during a call must know whether the call may have changed something."""
@@ -59,6 +61,7 @@ def test_a_read_only_method_is_declared_read_only(method: MethodDescriptor) -> N
         assert only_looks == is_verb_that_looks, "`option idempotency_level = NO_SIDE_EFFECTS;` is for these"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", every_method(), ids=lambda m: m.full_name.removeprefix("pyswarm.v1."))
 def test_a_method_declares_which_users_may_call_it(method: MethodDescriptor) -> None:
     access = method.GetOptions().Extensions[options_pb2.access]

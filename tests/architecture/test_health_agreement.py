@@ -172,6 +172,7 @@ async def test_metrics_and_alerts(history: History, state: str, reason: str) -> 
     assert ("PyswarmTasksFailing" in rules) == (reason == "unstable")
 
 
+@pytest.mark.long
 @each_history
 async def test_routes(history: History, state: str, reason: str) -> None:
     world = world_with(history, is_routed=True)

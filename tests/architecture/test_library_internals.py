@@ -62,6 +62,7 @@ def test_uses_of_internals_are_detected(source: str, names: set[str]) -> None:
     assert internals_in(ast.parse(source)) == names
 
 
+@pytest.mark.long
 def test_no_tls_client_relies_on_the_interpreters_default_verification() -> None:
     """`common/pki/client_tls.py` has the reason. The installer cannot import it, and adjusts the default instead."""
     keywords = {"create_default_context": "", "urlopen": "context"}
@@ -76,6 +77,7 @@ def test_no_tls_client_relies_on_the_interpreters_default_verification() -> None
     ] == []
 
 
+@pytest.mark.long
 def test_stored_state_is_not_probed_with_methods_that_hide_errors() -> None:
     """`common/stored_paths.py` has the reason and the replacements."""
     files = [file for file in product_files() if str(file).startswith(STORED_STATE)]

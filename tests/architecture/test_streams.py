@@ -15,6 +15,7 @@ from lib.streaming_methods import streaming_methods
 DAEMONS = [file for file in product_files() if file.parts[0] in ("engine", "manager", "worker", "agent_runtime")]
 
 
+@pytest.mark.long
 def test_channels_are_opened_in_one_place() -> None:
     opening = {
         str(file)

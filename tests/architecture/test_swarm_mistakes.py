@@ -18,6 +18,7 @@ def test_every_mistake_has_a_row() -> None:
     assert list(ROWS) == [(section, number) for section, count in COUNTS.items() for number in range(1, count + 1)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("row", ROWS, ids=str)
 def test_the_tests_of_a_row_exist(row: tuple[str, int]) -> None:
     named = re.findall(r"`([^`:]+)::(test_\w+)`", ROWS[row])

@@ -26,6 +26,7 @@ def leaves(group: click.Group, path: str = "") -> Iterator[tuple[str, click.Comm
             yield words, command
 
 
+@pytest.mark.long
 def test_every_command_has_an_example_and_every_example_a_command() -> None:
     found = dict(leaves(cli))
     assert [words for words in found if not example_of(f"pyswarm {words}")] == []
@@ -42,11 +43,13 @@ def take(line: str) -> str:
     return words
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("words", EXAMPLES)
 def test_each_example_parses(words: str) -> None:
     assert take(EXAMPLES[words]) == words
 
 
+@pytest.mark.long
 def test_the_first_guides_commands_parse() -> None:
     lines = re.findall(r"^(?:openssl .*\| )?pyswarm (?!lab |deploy ).*", TOUR.read_text(), re.MULTILINE)
     assert len(lines) > 20

@@ -81,6 +81,7 @@ def test_completion_shows_whole_summaries(groups: list[Any]) -> None:
     assert [item.value for item in items if not item.help or item.help.endswith("...")] == []
 
 
+@pytest.mark.long
 def test_every_option_of_a_long_command_is_in_a_named_group(commands: list[click.Context]) -> None:
     checked = set()
     for context in commands:

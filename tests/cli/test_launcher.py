@@ -32,6 +32,7 @@ sys.exit(3)
     assert launch(command) == (3, "thread\nhandler\n", "")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["sys.exit('it failed')", "raise ValueError('it failed')"])
 def test_other_exits_are_reported_by_python(command: str) -> None:
     status, _, errors = launch(command)

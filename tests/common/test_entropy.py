@@ -3,10 +3,13 @@
 import re
 from collections import Counter
 
+import pytest
+
 from pyswarm.common.entropy import ID_LENGTH, SYSTEM_ENTROPY
 from pyswarm.common.values.base36 import encode_base36
 
 
+@pytest.mark.long
 def test_an_id_is_25_digits_of_base_36_each_as_likely_as_any_other() -> None:
     ids = [SYSTEM_ENTROPY.new_id() for _ in range(14_400)]
     assert all(re.fullmatch(r"[0-9a-z]{25}", id) for id in ids)

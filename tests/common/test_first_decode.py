@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 PROGRAM = """
 import threading, msgspec
 
@@ -29,5 +31,6 @@ has_decoded.set()
 """
 
 
+@pytest.mark.long
 def test_a_type_can_be_decoded_while_another_thread_still_resolves_it():
     assert subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, check=True).stdout == b"7\n"

@@ -38,9 +38,7 @@ def _is_in_shard(file: Path, config: pytest.Config) -> bool:
     worker = getattr(config, "workerinput", {})
     if "shard" not in worker:
         return True
-    # The architecture tests share the parsed sources.
-    key = file.parent.name if file.parent.name == "architecture" else file.name
-    return zlib.crc32(key.encode()) % worker["workercount"] == worker["shard"]
+    return zlib.crc32(file.name.encode()) % worker["workercount"] == worker["shard"]
 
 
 @dataclass(eq=False)

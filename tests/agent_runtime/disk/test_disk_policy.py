@@ -52,6 +52,7 @@ _ITEMS = st.lists(
 )
 
 
+@pytest.mark.long
 @given(_ITEMS, st.integers(80, 100))
 def test_a_plan_frees_what_it_claims_and_enough_if_that_is_possible(
     drawn: list[tuple[Kind, set[str], bool, int]], used: int

@@ -27,6 +27,7 @@ def cluster(pyswarm: Any) -> Iterator[UserCluster]:
         yield cluster
 
 
+@pytest.mark.long
 def test_a_rotation_is_started_shown_and_aborted(pyswarm: Any, cluster: UserCluster, tmp_path: Path) -> None:
     before, new_ca = cluster.root_ca, make_ca()
     certificate_file, key_file = map(str, new_ca.write(tmp_path))

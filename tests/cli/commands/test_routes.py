@@ -282,6 +282,7 @@ def test_a_deploy_warns_of_a_proxy_on_a_lost_node(pyswarm: Any, routes: Scripted
     assert "node w1 did not answer (the node is down), and may still serve older" in pyswarm.run(*CREATE, IMAGE).err
 
 
+@pytest.mark.long
 def test_a_deploy_waits_for_the_proxy_and_the_certificate(pyswarm: Any, routes: ScriptedRoutes):
     routes.script = [listing("starting"), listing("starting"), listing(), listing(expires_at=YEAR_2100)]
     result = pyswarm.run(*CREATE, IMAGE)

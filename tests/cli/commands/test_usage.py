@@ -3,6 +3,7 @@
 import json
 from typing import Any
 
+import pytest
 from lib.builders import a_service
 from lib.user_cluster import user_cluster
 
@@ -39,6 +40,7 @@ def test_a_node_that_reports_no_daemons_is_named():
     assert [note.partition(":")[0] for note in daemon_notes(response)] == ["No figures for the daemons of old"]
 
 
+@pytest.mark.long
 def test_the_commands_print_once_without_a_terminal_and_refuse_bad_input(pyswarm: Any):
     with user_cluster() as cluster:
         pyswarm.paths = cluster.leader.paths

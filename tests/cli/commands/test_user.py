@@ -49,6 +49,7 @@ def test_create_stores_the_flags_and_prints_an_invitation_that_works(cluster: Us
     assert spec.expires_at == pytest.approx(time.time() + 365 * DAY, abs=60)
 
 
+@pytest.mark.long
 def test_credentials_work_until_their_key_is_revoked(cluster: UserCluster, root: Any):
     first = root.ok("user", "create", "ci", "--role", "admin", "--credentials").strip()
     second = root.ok("user", "invite", "ci", "--credentials").strip()

@@ -208,6 +208,7 @@ def test_a_restore_states_what_happens_to_the_rest_of_the_set_before_it_asks(pys
     assert [each.only for each in volumes.requests] == [True]
 
 
+@pytest.mark.long
 def test_all_lost_continues_past_a_failure_and_names_volumes_without_a_target(pyswarm: Any, volumes: ScriptedVolumes):
     assert "Nothing to restore" in pyswarm.run("volume", "restore", "--all-lost").err
     lost = replace(SHOP_DATA, node_id="gone")

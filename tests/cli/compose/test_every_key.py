@@ -100,6 +100,7 @@ def spec(service: str) -> ServiceSpec:
     return result
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("key", CARRIED_OUT)
 def test_a_supported_key_changes_the_service_without_a_warning(key: str) -> None:
     image = "" if key == "image" else "image: web:1, "

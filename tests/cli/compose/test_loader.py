@@ -125,6 +125,7 @@ def random_value(random: Random, depth: int = 0) -> object:
     return text() if kind else random.choice([1, -2.5, True, None])
 
 
+@pytest.mark.long
 def test_json_is_read_as_pythons_parser_reads_it_and_damage_is_never_a_crash() -> None:
     random = Random(1)
     for _ in range(500):

@@ -223,6 +223,7 @@ def test_a_value_that_asks_for_nothing_changes_nothing(value: str) -> None:
         assert result_of(full_with(path, value)) == expected, path
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("keys", "plain"), EQUIVALENT)
 def test_a_form_means_what_it_means_to_compose(keys: str, plain: str) -> None:
     expected = result_of(file_with(plain))

@@ -30,6 +30,7 @@ def test_each_kind_has_its_own_line() -> None:
     assert ports.startswith("f:1:45: services.a.expose is ignored: ")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "keys",
     [

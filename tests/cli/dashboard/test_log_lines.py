@@ -36,6 +36,7 @@ def test_a_line_with_many_colours_keeps_its_text():
     assert (len(segments), "".join(text for text, _ in segments)) == (SEGMENTS_MAX, "ab" * 100)
 
 
+@pytest.mark.long
 def test_any_bytes_give_printable_text_and_known_classes():
     rng = random.Random(179)
     pieces = [b"\x1b", b"\x1b[", b"\x1b]", b";", b":", b"m", b"38", b"5", b"1", b"9" * 5000, b"\x07", b"\xc2\x9b", b"?"]

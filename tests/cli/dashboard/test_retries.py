@@ -97,6 +97,7 @@ def test_a_query_is_repeated_soon_during_an_election(error: type[SwarmError]):
     assert client.calls.total() >= SECONDS / 2
 
 
+@pytest.mark.long
 def test_the_mirror_backs_off_under_an_older_leader_however_often_the_cluster_changes():
     mirror = mirror_of(client := FailingClient(OLDER_MANAGER))
     run_for_ten_minutes(mirror.run)

@@ -60,6 +60,7 @@ async def test_an_invalid_request_is_explained(text: str):
     assert "invalid terminal request" in (await answer(Viewer(), text))["message"]
 
 
+@pytest.mark.long
 def test_any_text_is_a_usable_message_or_is_refused():
     generator, outcomes = random.Random(1), set()
     valid = [json.loads(OPEN), {"type": "resize", "rows": 1, "columns": 65535}, {"type": "ack", "size": 0}]

@@ -16,6 +16,7 @@ def wanted(control: Any, request: Any) -> LogDriver:
     return from_message(control.last_request(request).spec, ServiceSpec).task_template.log_driver
 
 
+@pytest.mark.long
 def test_a_driver_is_set_updated_and_shown(pyswarm: Any, control: Any):
     pyswarm.ok(*CREATE, "--log-driver", "local", "--log-opt", "max-size=1m", "--log-opt", "max-file=2", "web:1")
     assert wanted(control, pb.CreateServiceRequest) == LogDriver("local", {"max-size": "1m", "max-file": "2"})

@@ -27,6 +27,7 @@ def routes(*objects: Object) -> list[str]:
     return [" ".join((format_address(r), *format_options(r.options))) for r in stack.services[0].endpoint_spec.routes]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("annotations", "options"),
     [
@@ -146,6 +147,7 @@ def test_a_protected_ingress_without_a_host_does_not_bypass_the_proxy() -> None:
     assert routes(*WEB, ingress(ALLOW, host="")) == ["* allow=10.0.0.0/8"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("other", "words"),
     [

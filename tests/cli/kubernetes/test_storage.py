@@ -181,6 +181,7 @@ def test_a_job_that_shares_a_pods_claim_runs_on_its_node() -> None:
     assert services["web"].task_template.placement.affinities == ()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("source", ["env", "envFrom"])
 @pytest.mark.parametrize("role", ["containers", "initContainers"])
 def test_a_charts_password_outside_a_secret_is_warned_of_if_its_workload_has_data(source: str, role: str) -> None:

@@ -134,6 +134,7 @@ def test_only_cluster_volumes_have_an_availability_and_a_standby():
         assert [values(readings, metric, volume=name) for name in names] == expected
 
 
+@pytest.mark.long
 def test_a_missing_figure_has_no_series():
     assert values(full_readings(), "node_cpu_cores", node_id="n2", kind="used") == []
     assert values(full_readings(), "node_disk_bytes", node_id="n2") == []

@@ -122,6 +122,7 @@ def test_random_ignore_rules_match_as_in_git(tmp_path: Path) -> None:
     assert not {rules[int(path.partition("/")[0])] for path in ignored ^ set(output.stdout.split())}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", ["2", "4"])
 def test_a_damaged_git_index_raises_nothing(tmp_path: Path, version: str) -> None:
     for name in ("a", "ab", "abc"):

@@ -65,6 +65,7 @@ def test_a_truncated_file_is_rejected(whole: bytes, tmp_path_factory: pytest.Tem
         read(path)
 
 
+@pytest.mark.long
 @settings(max_examples=examples(150), deadline=None)
 @given(place=st.integers(0, 5100), bit=st.integers(0, 7))
 def test_a_flipped_bit_is_always_detected(whole: bytes, tmp_path_factory: pytest.TempPathFactory, place: int, bit: int):

@@ -51,6 +51,7 @@ def kept_by_earlier_releases(backups: Sequence[ResticSnapshot], keep: Mapping[st
     return kept
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(30))
 def test_no_backup_expires_sooner_than_in_earlier_releases(seed: int) -> None:
     """Two repositories get the same backups, each under its own rule. Manual backups expire nothing in the new one."""

@@ -95,6 +95,7 @@ def test_errors_in_a_stack_file_have_a_position(deploy: str, cause: str) -> None
         from_stack_file(deploy)
 
 
+@pytest.mark.long
 @settings(max_examples=examples(150), derandomize=True)
 @given(st.dictionaries(st.sampled_from(KEYS), st.text("0123456789.%e-msG ²", max_size=6), min_size=1, max_size=2))
 def test_any_text_is_accepted_or_refused_cleanly(values: dict[str, str]) -> None:

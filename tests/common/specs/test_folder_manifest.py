@@ -32,6 +32,7 @@ def check(data: bytes) -> None:
             assert not stat.S_ISLNK(version.mode) or (path and version.digest and b"\0" not in version.digest)
 
 
+@pytest.mark.long
 @given(st.dictionaries(paths, versions, max_size=3), paths)
 def test_only_plain_paths_and_files_are_accepted(files: dict[bytes, FileVersion], top: bytes):
     check(msgpack.encode(Manifest({b"": DIRECTORY, **files}, top)))

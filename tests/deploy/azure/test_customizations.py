@@ -52,6 +52,7 @@ def test_an_added_rule_with_a_reserved_priority_is_refused_beforehand(azure: Fak
         admin.provider(publish="443", publish_from="0.0.0.0/0").check(DESIRED)
 
 
+@pytest.mark.long
 def test_a_network_that_failed_is_deployed_again(azure: FakeAzure, admin: Administrator) -> None:
     admin.provider().apply(DESIRED)
     azure.world.of_type("Microsoft.Network/virtualNetworks")[0]["properties"]["provisioningState"] = "Failed"

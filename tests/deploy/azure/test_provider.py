@@ -241,6 +241,7 @@ def test_invalid_input_is_rejected_before_anything_is_created(
     assert changes(azure) == []
 
 
+@pytest.mark.long
 def test_a_package_for_another_python_is_refused_with_the_image_that_has_it(admin: Administrator) -> None:
     desired = replace(DESIRED, artefact=replace(DESIRED.artefact, name="pyswarm-1-py3.13-x86_64.tar.gz"))
     with pytest.raises(DeployError, match=r"has Python 3\.11.*\nPass --image Debian:debian-13:13-gen2:latest"):

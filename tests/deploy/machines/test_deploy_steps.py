@@ -110,6 +110,7 @@ def test_up_again_asks_before_the_provider_deletes_machines(user: User, monkeypa
     assert user.world.done == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("line", "message"),
     [

@@ -104,6 +104,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
     return host
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_copy_removed", [False, True])
 async def test_neither_back_nor_switch_uses_dockers_data_after_it_was_copied(host: Host, is_copy_removed: bool) -> None:
     group = await host.borrowed("shop")

@@ -29,6 +29,7 @@ def test_a_command_gets_its_arguments_and_variables_of_any_name(tmp_path: Path) 
     assert {"discovery.type=single-node", "A=two words"} <= set(lines)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("version", "remedy"), [("3.9", "Install the tarball"), ("3.99", "install python3.99 again")])
 def test_a_command_without_its_python_names_the_cause_and_a_remedy(tmp_path: Path, version: str, remedy: str) -> None:
     (installation(tmp_path, version) / "bin/python3").unlink()
@@ -55,6 +56,7 @@ def test_apt_may_do_anything_but_remove_the_nodes_python(tmp_path: Path, step: s
     assert (result.returncode, "refusing" in result.stderr) == (int(is_refused), is_refused)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("version", "is_warned"), [("3.9", True), ("3.99", False)])
 def test_apt_ends_with_a_warning_only_if_the_default_python_is_newer(
     tmp_path: Path, version: str, is_warned: bool

@@ -93,6 +93,7 @@ async def cluster(paths: NodePaths) -> AsyncIterator[Cluster]:
             yield Cluster(engine, manager)
 
 
+@pytest.mark.long
 async def test_dockers_clients_see_an_autoscaled_count_and_cannot_change_or_drop_it(cluster: Cluster) -> None:
     autoscale = Autoscale(2, 20, nano_cpus=10**8)
     spec = replace(a_service_spec(replicas=3), autoscale=autoscale)
@@ -177,6 +178,7 @@ async def test_an_identical_update_during_a_rollout_leaves_the_rollback_in_reach
     assert images_in(await cluster.get("/services/web")) == ["web:1", "web:2"]
 
 
+@pytest.mark.long
 async def test_a_stopped_service_that_is_sent_back_as_shown_stays_stopped_with_its_count(cluster: Cluster) -> None:
     await cluster.create(body := a_body() | {"Mode": {"Replicated": {"Replicas": 2}}})
     cluster.manager.write(Update(replace(cluster.runs("web", 2), is_stopped=True)))
@@ -247,6 +249,7 @@ def registry_auth(password: str) -> dict[str, str]:
     return {"X-Registry-Auth": base64.b64encode(json.dumps({"username": "u", "password": password}).encode()).decode()}
 
 
+@pytest.mark.long
 async def test_a_registry_login_is_stored_kept_and_replaced_without_a_restart(cluster: Cluster) -> None:
     made = await cluster.engine.ask("POST", "/services/create", a_body(), registry_auth("old"))
     assert "Warnings" not in made.json

@@ -133,6 +133,7 @@ async def test_a_real_group_reports_its_leader_its_logs_and_its_losses(tmp_path:
         assert not leader.engine.report().has_quorum
 
 
+@pytest.mark.long
 async def test_a_member_that_is_not_added_yet_reports_joining(tmp_path: Path) -> None:
     async with raft_lab(tmp_path, 1) as lab:
         founder = lab.members[0]

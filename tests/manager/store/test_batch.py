@@ -95,6 +95,7 @@ async def test_only_conflicting_parts_are_left_unwritten(writer: Writer, store: 
     assert sum(task.slot == 9 for task in store.view.tasks()) == 250
 
 
+@pytest.mark.long
 async def test_a_failure_of_one_part_is_the_batchs_and_no_more_are_begun(
     writer: Writer, store: Store, consensus: YieldingConsensus
 ) -> None:

@@ -78,6 +78,7 @@ def test_the_state_is_written_with_exactly_the_fields_and_values_that_it_was_rel
     assert {service.spec.name: snapshot.running_of_service(service.id) for service in snapshot.services()} == services
 
 
+@pytest.mark.long
 @each_release
 def test_a_cluster_is_restored_completely_from_the_released_state(
     commit: str, services: dict[str, int], tmp_path: Path

@@ -45,6 +45,7 @@ def service(name: str, last: int) -> records.Service:
     return records.Service("n", name, name, virtual_address=f"10.0.0.{last}")
 
 
+@pytest.mark.long
 @settings(max_examples=examples(50))
 @given(st.lists(st.tuples(UPDATES, st.booleans()), max_size=12))
 def test_tasks_addresses_and_aliases_that_are_gone_never_answer(steps: list[tuple[NetworkUpdate, bool]]) -> None:

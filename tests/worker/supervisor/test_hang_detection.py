@@ -156,6 +156,7 @@ def test_a_deleted_socket_is_a_hang():
     assert first_hang(lambda second: {"heartbeat": second, "socket": SocketState.LOST}) == (4, Hang.SOCKET_LOST)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "behaviour",
     [lambda _: {"state": RunState.POLLING}, computing(1), lambda second: {"voluntary_switches": second}],

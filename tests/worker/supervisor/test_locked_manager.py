@@ -18,6 +18,8 @@ from pyswarm.worker.supervisor.membership import Membership
 from pyswarm.worker.supervisor.requests import ForceNewCluster, Leave, Readdress, Unlock, UnlockKeys
 from pyswarm.worker.supervisor.server import SupervisorServer
 
+pytestmark = pytest.mark.long
+
 TESTS = Path(__file__).parents[2]
 MANAGER = NodeRecord(node_id="n1", cluster_id="c1", role="manager", advertise_addr="a")
 RIGHT, WRONG, NEXT = "SWMKEY-1-right", "SWMKEY-1-wrong", "SWMKEY-1-next"

@@ -17,6 +17,8 @@ from pyswarm.worker.supervisor.membership import Membership
 from pyswarm.worker.supervisor.requests import Managers, SetRole
 from pyswarm.worker.supervisor.server import SupervisorServer
 
+pytestmark = pytest.mark.long
+
 TESTS = Path(__file__).parents[2]
 WORKER = NodeRecord(node_id="n1", cluster_id="c1", role="worker", managers=(ManagerAddress("n2", "other:2377"),))
 

@@ -55,6 +55,7 @@ def line_by_line(data: bytes) -> list[bytes]:
 _SIZES = st.sampled_from([0, 1, 90, LONGEST - 1, LONGEST, LONGEST + 1, 40_000])
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(_SIZES, st.booleans())), st.lists(st.integers(1, 50_000), max_size=4))
 def test_any_output_in_any_chunks_is_split_as_if_byte_by_byte(lines: list[tuple[int, bool]], cuts: list[int]) -> None:
     data = b"".join(b"x" * length + b"\n" * ends for length, ends in lines)

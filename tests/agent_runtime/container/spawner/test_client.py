@@ -76,6 +76,7 @@ async def test_all_senders_waiting_for_a_slow_spawner_resume(spawner: FakeSpawne
         assert set(await sending) == {None}
 
 
+@pytest.mark.long
 async def test_all_waiting_senders_fail_when_the_spawner_disconnects(spawner: FakeSpawner) -> None:
     sending = await fill_socket(spawner.client)
     spawner.connection.close()

@@ -64,6 +64,7 @@ async def test_a_pull_ends_wherever_the_registry_stalls(
             await ImageStore(tmp_path).pull(f"{host}/web:1", lambda _: None)
 
 
+@pytest.mark.long
 async def test_a_pull_ends_when_the_tls_handshake_stalls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "CONNECT_SECONDS", 0.05)
     monkeypatch.setattr(transport, "uses_plain_http", lambda *_: False)

@@ -261,6 +261,7 @@ def test_rm_prints_what_it_removed(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert pyswarm.ok("image", "rm", "-f", "used") == f"Untagged: used\nDeleted: {WEB.id}\n"
 
 
+@pytest.mark.long
 def test_prune_removes_dangling_or_unused_images(pyswarm: Any, runtime: FakeRuntime) -> None:
     nameless = runtime.images[1].id
     assert pyswarm.ok("image", "prune", "-f").endswith("Total reclaimed space: 7B\n")

@@ -436,6 +436,7 @@ def test_this_machine_has_a_loopback_address() -> None:
     assert "127.0.0.1" in [a.address for a in machine_addresses()]
 
 
+@pytest.mark.long
 def test_help_does_not_import_command_dependencies() -> None:
     script = (
         "import sys; from pyswarm.cli.main import cli\n"

@@ -112,6 +112,7 @@ STACK = "services: {web: {image: web:1}, db: {image: db:1, networks: [back]}}\nn
 FROM_INPUT = ("--resolve-image", "never", "-c", "-", "s")
 
 
+@pytest.mark.long
 def test_a_stack_reports_the_networks_that_it_creates_removes_and_keeps(pyswarm: Any, manager: LiveManager) -> None:
     assert "Network s_back: create\nNetwork s_default: create\n" in pyswarm.ok(
         "stack", "plan", *FROM_INPUT, input=STACK

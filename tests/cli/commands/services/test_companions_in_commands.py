@@ -128,6 +128,7 @@ async def test_log_lines_are_ordered_across_containers_and_keep_their_name() -> 
     assert origins == ["web.1/migrate.t1@w1    | "] * 2 + ["web.1/app.t1@w1    | "] * 2
 
 
+@pytest.mark.long
 def test_container_reaches_the_managers(pyswarm: Any) -> None:
     async def script(request: Any, inputs: Any) -> Any:
         yield opened()

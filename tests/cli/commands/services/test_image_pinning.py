@@ -67,6 +67,7 @@ def test_a_tag_that_was_pushed_again_is_an_update(pyswarm: Any, control: FakeCon
     assert image_of(control) == f"web:1@{NEW}"
 
 
+@pytest.mark.long
 def test_a_registry_that_does_not_answer_changes_no_service(
     pyswarm: Any, control: FakeControl, registry: FakeRegistry
 ) -> None:

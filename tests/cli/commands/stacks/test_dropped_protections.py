@@ -60,6 +60,7 @@ def test_an_existing_network_must_be_as_closed_as_the_file_says(
         assert deploy(pyswarm, tmp_path, "", top % "closed").status == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("entry", "address"),
     [
@@ -80,6 +81,7 @@ def test_a_port_for_one_address_is_not_opened(pyswarm: Any, tmp_path: Path, entr
         assert live.snapshot.count("service") == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("port", ["5432:5432", ":5432"])
 def test_a_port_that_an_earlier_release_opened_stays_with_a_warning(pyswarm: Any, tmp_path: Path, port: str) -> None:
     with live_manager(pyswarm.paths.manager_socket) as live:

@@ -156,6 +156,7 @@ def test_a_regenerated_password_is_refused_until_the_user_chooses(pyswarm: Any):
         assert pyswarm.run(*DEPLOY, "-c", "-", "db", input=database("third")).status == 1
 
 
+@pytest.mark.long
 def test_a_secret_that_no_data_depends_on_is_rotated(pyswarm: Any):
     with live_manager(pyswarm.paths.manager_socket) as live:
         live.upgrade()
@@ -190,6 +191,7 @@ def test_a_deploy_without_the_database_does_not_replace_its_password(pyswarm: An
         assert pyswarm.run(*DEPLOY, "-c", "-", "db", input=only_the_client("third")).status == 1
 
 
+@pytest.mark.long
 def test_the_output_of_config_deploys_the_same_specs_with_privileges_that_no_node_allows(pyswarm: Any):
     manifests = f"{WEB}          securityContext: {{privileged: true}}\n---\n{SERVICE}---\n{database('first')}"
     translated = pyswarm.ok("stack", "config", "-c", "-", input=manifests)

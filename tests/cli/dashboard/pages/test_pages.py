@@ -265,6 +265,7 @@ def test_a_failed_task_shows_its_exit_code_and_offers_no_shell() -> None:
     assert not [url for url in page.values("href") if url.startswith("/terminal")]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("field", ["err", "message"])
 def test_a_command_in_the_status_of_a_task_is_shown_as_code(field: str) -> None:
     status = TaskStatus(TaskState.STARTING, **{field: "starting: waiting; run `pyswarm why db`"})

@@ -69,6 +69,7 @@ CALLS: dict[str, Callable[[AccessApi], Awaitable[object]]] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("call", CALLS)
 async def test_an_error_names_another_stack_only_to_an_admin(call: str) -> None:
     api = await with_blog()

@@ -217,6 +217,7 @@ CALLS: dict[str, Callable[[AccessApi], Awaitable[object]]] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("call", CALLS)
 async def test_a_write_gets_the_same_error_whether_or_not_the_other_stack_exists(call: str) -> None:
     errors = []

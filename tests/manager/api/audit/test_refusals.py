@@ -95,6 +95,7 @@ def test_what_a_role_forbids_is_recorded_with_its_object_also_in_a_stream(cluste
     assert refusals_of(cluster, "victor") == expected
 
 
+@pytest.mark.long
 def test_attempts_with_a_removed_users_key_are_found_by_the_name(cluster: UserCluster):
     bob = cluster.add_user("bob", UserRole.OPERATOR)
     cluster.as_root(lambda c: UsersStub(c).RemoveUser(users_pb2.RemoveUserRequest(user="bob")))

@@ -87,6 +87,7 @@ def test_a_service_that_is_taken_out_stops():
     assert not forecasts["shop_web"].starts
 
 
+@pytest.mark.long
 def test_a_large_update_is_previewed_in_time():
     world = World(nodes=5)
     plan, _ = foreseen(world, of_shop("web", replicas=60))

@@ -136,6 +136,7 @@ SUBNETS = st.builds(
 )
 
 
+@pytest.mark.long
 @given(st.lists(SUBNETS, max_size=4), st.lists(st.none() | SUBNETS, max_size=8))
 def test_subnets_never_overlap_and_allocated_ones_avoid_routes(routed: list[str], requests: list[str | None]):
     cluster = Cluster(routed=tuple(routed))

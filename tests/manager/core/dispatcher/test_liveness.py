@@ -142,6 +142,7 @@ def test_a_node_that_disconnected_gracefully_does_not_expire():
     assert table.next_deadline() is None
 
 
+@pytest.mark.long
 @given(
     steps=st.lists(
         st.tuples(

@@ -68,6 +68,7 @@ def test_one_crash_is_a_problem_only_until_the_replacement_runs(replicas: int, s
     assert verdict(world) == ("serving", "ready", replicas, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("history_limit", [1, 5, -1])
 def test_a_crash_loop_lasts_until_a_task_has_run_for_a_minute(history_limit: int) -> None:
     world = World()

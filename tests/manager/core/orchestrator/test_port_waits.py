@@ -75,6 +75,7 @@ def running_listeners(world: PortWorld) -> list[Listeners | None]:
     return [task.status.listeners for task in world.running("web")]
 
 
+@pytest.mark.long
 @every_endpoint
 @pytest.mark.parametrize("action", [FailureAction.PAUSE, FailureAction.RETRY])
 def test_the_old_tasks_keep_serving_when_the_new_one_listens_on_loopback(endpoint, action) -> None:
@@ -198,6 +199,7 @@ def test_a_short_progress_deadline_does_not_cut_the_wait_short(endpoint: Endpoin
     assert (progress.outcome, progress.warning) == (Convergence.CONVERGED, "")
 
 
+@pytest.mark.long
 def test_a_route_is_served_throughout_the_update_of_a_slow_program() -> None:
     world = updating(web(replicas=2), after(200))
     world.after_round.append(lambda _: assert_all_serve(world, at_least=2))

@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from lib.builders import a_service, a_task
@@ -13,6 +14,7 @@ from pyswarm.proto.model.states import TaskState
 TASKS = st.tuples(st.sampled_from(["", "n1", "n2", "n3"]), st.sampled_from([TaskState.PENDING, TaskState.RUNNING]))
 
 
+@pytest.mark.long
 @given(st.lists(st.lists(TASKS, min_size=1, max_size=2), min_size=1, max_size=12), st.integers(0, 12))
 def test_each_choice_is_the_best_of_all_that_are_left(tasks: list[list[tuple[str, TaskState]]], count: int) -> None:
     service = a_service(replicas=1)

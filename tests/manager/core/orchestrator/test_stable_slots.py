@@ -175,6 +175,7 @@ def test_after_a_power_failure_no_ordered_slot_waits_for_another():
     assert sorted(task.slot for task in cluster.tasks("db") if task.state is TaskState.STARTING) == [1, 2, 3]
 
 
+@pytest.mark.long
 @both_modes
 @pytest.mark.parametrize("fault", ["broken", "missing", "unwell"])
 def test_a_bad_first_spec_can_be_corrected(mode: StableSlots, fault: str):

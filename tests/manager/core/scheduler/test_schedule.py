@@ -158,6 +158,7 @@ def test_the_same_plan_comes_out_of_the_same_snapshot():
     assert place(*objects) == place(*reversed(objects))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(10))
 def test_the_fast_path_for_services_of_one_task_changes_no_choice(seed: int, monkeypatch: pytest.MonkeyPatch):
     dice = random.Random(seed)

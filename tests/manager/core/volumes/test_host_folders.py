@@ -166,6 +166,7 @@ def test_the_remedies_work():
     assert world.starts[-1] == ("n3", MISSING)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [2, 3, 8])
 @pytest.mark.parametrize("mount", [BIND, read_only(BIND)])
 def test_a_drain_does_not_start_a_service_where_its_folder_is_empty(nodes: int, mount: Mount):
@@ -252,6 +253,7 @@ def test_a_drain_warns_that_the_service_will_wait():
     assert warning.startswith(f"service db waits for its host folder {PATH} because")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit", [0, 1, 2])
 def test_a_short_task_history_does_not_make_a_task_try_nodes_for_ever(limit: int):
     world = FolderWorld(8, n1=FILLED)

@@ -95,6 +95,7 @@ async def test_interruptions_and_single_failures_are_no_incident(world: AlertWor
         assert await world.run(30) == set()
 
 
+@pytest.mark.long
 async def test_a_slow_rolling_update_is_no_incident_until_it_is_stuck(world: AlertWorld):
     world.put(replace(a_service("web", replicas=30), update_status=UpdateStatus(UpdateState.UPDATING)))
     for slot in range(2, 12):
@@ -115,6 +116,7 @@ async def test_a_planned_reboot_neither_raises_nor_resolves_an_alert(world: Aler
     assert "NodeDown" in await world.run(15)
 
 
+@pytest.mark.long
 async def test_a_crash_loop_is_one_incident_through_back_off_and_elections_until_it_is_fixed(world: AlertWorld):
     await crash_loop(world)
     (incident,) = world.incidents
@@ -212,6 +214,7 @@ async def test_a_route_stays_down_while_its_only_task_is_in_a_crash_loop(world: 
     assert "RouteDown" not in world.firing
 
 
+@pytest.mark.long
 async def test_a_route_is_down_if_nothing_listens_on_its_port(world: AlertWorld):
     route_to_web(world)
     world.change("t0", status=replace(world.objects["t0"].status, listeners=Listeners((80,))))
@@ -276,6 +279,7 @@ async def test_a_node_condition_is_an_alert_with_its_remedy(world: AlertWorld):
     assert (world.incidents[0].cause, world.incidents[0].remedy) == (condition.summary, "Check the disk.")
 
 
+@pytest.mark.long
 async def test_what_a_new_leader_cannot_know_yet_is_not_resolved(world: AlertWorld):
     world.disk_percent["w1"] = 95
     for _ in range(3):
@@ -328,6 +332,7 @@ def test_a_name_in_a_command_is_one_word():
     assert shlex.split(alert.command) == ["pyswarm", "why", "a; rm 'b' $(c)\\n"]
 
 
+@pytest.mark.long
 async def test_few_proxies_are_asked_at_a_time_and_an_outdated_one_is_still_found(world: AlertWorld):
     world.add_proxy(routed("shop_web", "shop.test", protocol="http"), nodes=50)
     generation = proxy_files(world.view)["generation"].decode().strip()

@@ -125,6 +125,7 @@ async def test_a_delivery_that_cannot_be_stored_at_once_is_not_repeated() -> Non
         assert cluster.labels("web") == ["WARNING"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_new_leader", [False, True])
 @pytest.mark.parametrize("recovery_seconds", [200, 500])
 @on_a_virtual_clock

@@ -84,6 +84,7 @@ class RebootingSyncWorld(SyncWorld):
                 self.kill(node_id)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("mount", "cause"), [(LOCAL, "`local` volumes"), (HOST_PATH, "host paths"), (cluster(), "cluster volumes")]
 )
@@ -160,6 +161,7 @@ def test_a_synchronous_standby_is_waited_for_until_it_is_in_sync():
     assert stale_standbys(world) == ("pg",)
 
 
+@pytest.mark.long
 def test_a_rolling_reboot_swaps_the_nodes_of_a_device_and_keeps_the_pair():
     world = RebootingSyncWorld()
     world.create(database(cluster(standby="sync", limit_bytes="1G")))

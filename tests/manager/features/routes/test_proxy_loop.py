@@ -3,6 +3,7 @@
 import asyncio
 from contextvars import Context
 
+import pytest
 from lib.builders import FakeClock
 from lib.route_api import RouteApi, routed
 from lib.sim.elapse import elapse
@@ -16,6 +17,7 @@ from pyswarm.manager.store.changes import Delete
 from pyswarm.proto.model.routes import PROXY_NAME
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_the_proxy_follows_the_routes_at_a_limited_rate() -> None:
     api = await RouteApi.start()

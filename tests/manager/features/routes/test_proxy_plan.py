@@ -74,6 +74,7 @@ def test_the_replicas_follow_the_nodes() -> None:
     assert proxy_nodes(world) == ["p1", "p2"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
 def test_a_new_image_never_lowers_capacity_and_ends_on_different_nodes(nodes: int) -> None:
     world, replicas = routed_world(nodes), min(nodes, 3)
@@ -92,6 +93,7 @@ def test_new_constraints_move_the_proxy_without_a_gap() -> None:
     assert (proxy_nodes(world), min(serving)) == ([free], 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("node_id", ["p1", "p2", "p3"])
 @pytest.mark.parametrize("take_away", [World.kill, World.drain])
 def test_losing_a_node_leaves_the_other_replicas_alone(take_away: Callable[[World, str], None], node_id: str) -> None:
@@ -191,6 +193,7 @@ def test_a_proxy_without_a_node_says_why() -> None:
     assert not proxy_problem(routed_world(1).snapshot, now=0)
 
 
+@pytest.mark.long
 def test_an_update_for_a_thousand_hosts_fits_one_entry() -> None:
     world, hosts = routed_world(1), [f"h{n}.test" for n in range(1000)]
     world.update(routed("shop_web", *hosts))

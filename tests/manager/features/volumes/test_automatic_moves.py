@@ -107,6 +107,7 @@ def test_new_constraints_stop_the_task_only_when_its_volume_can_follow(world: Cl
     assert world.operations()[-1].reason == "placement"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("failing", "nodes"), [(set(), ["n1", "n2", "n3"]), ({"n2", "n3"}, ["n1"] * 3)])
 def test_volumes_are_rebalanced_only_on_request_and_once(failing: set[str], nodes: list[str]) -> None:
     world = crowded()

@@ -134,6 +134,7 @@ async def test_only_the_first_report_of_a_jobs_own_node_advances_a_move():
             assert (leader.phase("pg"), leader.store.view.version) == (phase, version + 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_in_write", [False, True], ids=["decision", "write"])
 async def test_an_error_about_one_volume_ends_neither_the_loop_nor_other_operations(
     monkeypatch: pytest.MonkeyPatch, is_in_write: bool

@@ -152,6 +152,7 @@ def test_large_entries_are_not_kept_for_slow_followers_beyond_a_size() -> None:
     assert (log.first_index, log.bytes) == (18, 13 * 300)
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.sampled_from(["add", "cut", "reset", "take"]), st.integers(1, 9)), max_size=40))
 def test_the_frames_on_disk_always_make_the_log_in_memory(steps: list[tuple[str, int]]) -> None:
     log = Journal()

@@ -542,6 +542,7 @@ SCRIPTS: dict[str, Callable[..., None]] = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_a_script_fails_without_its_rule(member: Make, name: str) -> None:
     with pytest.raises((AssertionError, ValueError)):

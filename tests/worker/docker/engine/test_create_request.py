@@ -163,6 +163,7 @@ def test_every_field_has_an_example() -> None:
         assert {field.name for field in fields(kind)} == {*examples, *ELSEWHERE.get(kind, ())}, kind
 
 
+@pytest.mark.long
 @on_both
 def test_a_setting_is_scheduled_exactly_if_it_is_translated_and_is_never_ignored(engine: EngineInfo) -> None:
     for kind, examples in EXAMPLES.items():

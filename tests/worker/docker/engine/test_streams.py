@@ -53,6 +53,7 @@ def test_the_engines_error_inside_a_log_is_raised() -> None:
             LogDecoder(has_tty=has_tty).feed(data)
 
 
+@pytest.mark.long
 def test_endless_messages_are_refused() -> None:
     for feed in (JsonLines().feed, LogDecoder(has_tty=True).feed, LogDecoder(has_tty=False).feed):
         with pytest.raises(EngineFailure, match="larger than"):

@@ -109,6 +109,7 @@ def test_a_restarted_worker_removes_stale_and_duplicate_backends_and_keeps_other
     assert [a for (name, _), a in found.items() if name == "backends"] == [f"10.0.0.{n}" for n in (5, 3, 4, 2)]
 
 
+@pytest.mark.long
 def test_one_backends_change_is_one_small_transaction_however_many_services_and_backends_there_are() -> None:
     def change(backends: int, services: int) -> Callable[[], None]:
         views, endpoints = service_of(backends, services=services)

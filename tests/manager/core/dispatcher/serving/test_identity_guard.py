@@ -150,6 +150,7 @@ async def test_a_copy_that_reaches_a_new_leader_first_does_not_win(stored_format
         assert (original.has_session, copy.session_id, copy.is_duplicate) == (True, "", True)
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_a_refused_copy_neither_keeps_a_dead_node_ready_nor_replaces_one_that_may_be_rebooting():
     async with running() as (leader, original):

@@ -34,6 +34,7 @@ def running(*specs: ServiceSpec) -> OperationWorld:
     return world
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "spec",
     [
@@ -122,6 +123,7 @@ def test_a_restore_in_place_stops_a_global_service_on_that_node_only():
     assert world.nodes_of("db") == ["n1", "n2", "n3"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("last", ["n1", "n3"])
 @pytest.mark.parametrize(
     "stop",

@@ -152,6 +152,7 @@ def test_a_node_that_comes_back_stops_its_old_task_before_the_new_one_starts(mou
     assert (world.nodes_of("db"), world.has_overlapped) == (["n1"], False)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mount", [BIND, NFS, PLUGIN], ids=["bind", "nfs", "plugin"])
 @pytest.mark.parametrize("end", [VolumeWorld.reconnect, VolumeWorld.remove_node])
 def test_exclusive_shared_storage_waits_until_a_lost_node_is_back_or_removed(
@@ -208,6 +209,7 @@ def test_a_global_service_writes_an_exclusive_network_volume_on_one_node_at_a_ti
     assert ([node != first for node in world.nodes_of("db")], world.has_overlapped) == ([True], False)
 
 
+@pytest.mark.long
 @every_storage
 def test_another_writer_waits_and_does_not_take_the_volume_during_a_restart_or_update(mount: Mount):
     world = VolumeWorld(1)

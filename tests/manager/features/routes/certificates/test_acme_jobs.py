@@ -286,6 +286,7 @@ def test_an_abandoned_order_whose_validation_is_stuck_is_not_reused(strict):
     assert names_of(strict.obtain(abandoned_order_url=stuck.order.url)) == (HOST,)
 
 
+@pytest.mark.long
 def test_an_order_with_an_expired_authorization_is_given_up(strict, clock):
     strict.ca.validation_seconds = math.inf
     placed = strict.place()
@@ -300,6 +301,7 @@ def test_a_reused_authorization_needs_no_challenge(strict):
     assert (strict.ca.order_count(), strict.ca.statuses("challenge")) == (2, [200])
 
 
+@pytest.mark.long
 def test_finalization_is_polled_no_sooner_than_the_ca_asks(strict):
     strict.ca.validation_seconds, strict.ca.finalization_seconds = 0, 30
     strict.obtain()

@@ -392,6 +392,7 @@ async def test_a_private_name_gets_its_certificate_from_the_local_ca(host):
     assert not names_outside_local_ca(world.proxy, [host])
 
 
+@pytest.mark.long
 @on_a_virtual_clock
 async def test_a_private_acme_server_gets_the_orders_for_private_names():
     world = await World.routing("app.lan", "*.app.lan", "shop.test")

@@ -105,6 +105,7 @@ def test_a_deploy_before_the_first_reports_gets_the_earlier_volume_with_its_new_
     assert (world.data(), world.cluster.options) == ([1], {"limit-bytes": "1G"})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_a_refusal_holds_the_creation_until_that_node_reports_or_is_removed(is_removed: bool):
     world = restored_before_the_deploy()

@@ -106,6 +106,7 @@ def test_a_user_who_is_limited_to_a_stack_sees_neither_other_pools_nor_other_vol
     assert "bank" not in str(response)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("old", "new"), [("", "11M"), ("50M", "0"), ("50M", ""), ("5M", "8M"), ("5M", "5M")])
 def test_a_limit_that_leaves_room_or_is_not_lowered_is_accepted(old: str, new: str):
     world = running(limit_bytes=old)
