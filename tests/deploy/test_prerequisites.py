@@ -10,7 +10,7 @@ import pytest
 from lib.installation.machine_copy import on_copy
 from lib.installation.stand_ins import DOCKER_CE, StandIn, build_script
 
-from pyswarm.deploy.lab.images import UNPACKED
+from pyswarm.deploy.lab.images import UNPACKED, web_image
 
 pytestmark = pytest.mark.kernel
 
@@ -226,3 +226,10 @@ def test_the_command_that_an_ordinary_user_is_advised_works_from_any_folder(tmp_
         """
     done = with_packages(script, tmp_path, installed=[StandIn("mine")], offered=[TOOL])
     assert done.stdout.splitlines()[-1] == TOOL.name
+
+
+@pytest.mark.long
+def test_the_labs_image_runs_with_a_dynamically_linked_busybox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("pyswarm.deploy.lab.images.BUSYBOX", Path("/bin/echo"))
+    subprocess.run(["tar", "-xz", "-C", tmp_path], input=web_image("1").layer, check=True)
+    assert subprocess.check_output(["chroot", tmp_path, "/bin/busybox", "runs"]) == b"runs\n"
