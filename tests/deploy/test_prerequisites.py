@@ -32,6 +32,7 @@ def bring(command: str) -> str:
 STATE = f"systemctl is-enabled {UNIT} || true\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("before", "state", "message"),
     [
@@ -61,6 +62,7 @@ def test_a_registry_that_an_earlier_release_left_on_a_node_is_turned_off(
     assert bool(done.stderr) == bool(message)
 
 
+@pytest.mark.long
 def test_without_systemd_a_stopped_service_is_disabled_for_both_init_systems(tmp_path: Path):
     script = f"""
         {REGISTRY}
@@ -81,6 +83,7 @@ chmod +x /usr/bin/python3
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("system", "cause"),
     [
