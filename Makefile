@@ -77,7 +77,7 @@ $(VENV)/.ready-for-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
 	@touch $@ $(VENV)/.ready-for-quick-tests
 
 $(VENV)/.ready-for-quick-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
-	@[ -w $(VENV) ] || { echo "$(VENV) belongs to another user, as after sudo make lab. Run: sudo make test" >&2; exit 1; }
+	@[ -w $(VENV) ] || { echo "$(VENV) belongs to another user. Run: sudo make test" >&2; exit 1; }
 	@$(PY) deploy/package/locked.py '[test]' > $(VENV)/test.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-compile -r $(VENV)/test.lock
 	@touch $@
@@ -152,8 +152,7 @@ TESTS ?= tests
 .PHONY: test test-long test-quick lint
 test: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests and one journey on a lab; TESTS=PATH selects some
 	@deploy/install-prerequisites.sh --node --lab --tests
-	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "not long"
-	@$(RETURN_FILES)
+	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "not long"; status=$$?; $(or $(RETURN_FILES),true); exit $$status
 
 # Tests that are slow or need large packages, the end-to-end tests, and the property tests with all their examples.
 test-long: long-prerequisites  ## Run the slower tests, which CI runs too

@@ -55,7 +55,7 @@ def before(new_laptop) -> Before:
 def laptop(new_laptop, before) -> DeveloperLaptop:
     """With a small sealed lab."""
     new_laptop.type(f"sudo make lab UPLINK=no {SMALL}", has_path=False)
-    new_laptop.type(f"sudo make test TESTS='{' '.join(VERSION_DEPENDENT_TESTS)}'", has_path=False)
+    new_laptop.type("sudo make test PARALLEL= TESTS=tests/deploy/lab", has_path=False)
     new_laptop.move_to_own_internet()
     new_laptop.write_shop()
     before.network = new_laptop.network_state()
@@ -72,6 +72,12 @@ def advised_command(output: str) -> str:
 
 def occupy(laptop: DeveloperLaptop, port: int) -> socket.socket:
     return namespaces.within(laptop.namespace, lambda: socket.create_server(("127.0.0.1", port)))
+
+
+def test_code_that_depends_on_the_version_of_python_works(laptop):
+    assert " passed" in laptop.type(
+        f"sudo CI=true .venv/bin/pytest -q -m 'not thorough' {' '.join(VERSION_DEPENDENT_TESTS)}"
+    )
 
 
 def test_a_sealed_lab_says_why_nothing_gets_in_or_out(laptop):
@@ -186,6 +192,13 @@ def test_after_a_night_the_lab_returns_with_its_data_and_uses_the_users_proxy(la
     assert {tunnel.rpartition(":")[2] for tunnel in laptop.internet.tunnels} == {"443", "5443"}
 
 
+@pytest.mark.parametrize("command", ["sudo make test", "make test"])
+def test_the_whole_quick_suite_passes_beside_the_lab(laptop, before, command):
+    laptop.type(command, has_path=False)
+    assert before.packages <= laptop.packages()
+    assert laptop.network_state() == before.network
+
+
 def test_afterwards_the_machine_is_as_before(laptop, before):
     laptop.type("sudo make lab-down")
     assert json.loads(laptop.type("pyswarm context ls --format json"))["Current"]
@@ -195,10 +208,3 @@ def test_afterwards_the_machine_is_as_before(laptop, before):
     assert laptop.machine.run("pgrep", "--list-full", "python|slirp|registry").output == ""
     assert not (laptop.machine.root / "var/lib/pyswarm-lab").exists()
     assert laptop.type("find ~ -type d ! -user dev") == ""
-
-
-@pytest.mark.parametrize("command", ["sudo make test", "make test"])
-def test_the_whole_quick_suite_passes(laptop, before, command):
-    laptop.type(command, has_path=False)
-    assert before.packages <= laptop.packages()
-    assert laptop.network_state() == before.network

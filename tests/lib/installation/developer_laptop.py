@@ -13,7 +13,6 @@ from pathlib import Path
 import yaml
 from lib import awkward_app
 from lib.dashboard import chromium
-from lib.declared_programs import declare_group
 from lib.images.debian_image import debian_image
 from lib.installation.fresh_machine import FreshMachine, System, fresh_machine
 from lib.installation.internet import INDEX, STUB_RESOLVER, Internet, internet_for
@@ -75,7 +74,6 @@ class DeveloperLaptop:
 
     def write_shop(self) -> None:
         """Write the awkward application to ~/shop. Its images and a Python package come from the internet."""
-        declare_group("--long-tests")
         packages = (*awkward_app.IMAGE.packages, "python3-pip-whl")
         recipe = replace(awkward_app.IMAGE, packages=packages, exclude=POSTGRES.exclude)
         base = self.internet.push(debian_image(recipe), "shop:1")
