@@ -75,7 +75,8 @@ async def _start_unit() -> None:
     if process.returncode != 0:
         raise FailedPrecondition(
             f"systemctl start {UNIT} failed: {stderr.decode(errors='replace').strip()}",
-            remedy=f"See `journalctl -u {UNIT}`." + (f" {sudo_remedy()}" if os.geteuid() else ""),
+            remedy=f"See `journalctl -u {UNIT}`."
+            + (f" {sudo_remedy()}" if sys.platform == "linux" and os.geteuid() else ""),
         )
 
 

@@ -2,6 +2,7 @@
 
 import os
 import stat
+import sys
 from pathlib import Path
 
 from pyswarm.common.platforms import IS_LINUX
@@ -47,6 +48,8 @@ def access_denied(path: Path) -> PermissionDenied:
 
 
 def _admitted_group_name(path: Path) -> str:
+    if sys.platform == "win32":
+        return ""
     try:
         return path.group() if path.is_socket() and path.stat().st_mode & stat.S_IWGRP else ""
     except (OSError, KeyError):  # its directory is closed too, or the group has been deleted

@@ -1,12 +1,12 @@
 """Read this node's state files: directly as root, or else through pyswarmd, which serves a few that hold no keys."""
 
 import json
-import socket
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from pyswarm.cli.client.local_socket import access_denied
+from pyswarm.cli.transport.channel import unix_socket
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.paths import NodePaths
 
@@ -29,7 +29,7 @@ def _read_through_supervisor(paths: NodePaths, file: Path) -> bytes:
     """This blocks, unlike supervisor.py, because most callers have no event loop."""
     request = {"op": "read-file", "path": str(file.relative_to(paths.root))}
     try:
-        with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as lines:
+        with unix_socket() as connection, connection.makefile("rb") as lines:
             connection.settimeout(_TIMEOUT_SECONDS)
             connection.connect(str(paths.supervisor_socket))
             connection.sendall(json.dumps(request).encode() + b"\n")

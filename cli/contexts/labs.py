@@ -2,8 +2,6 @@
 
 import glob
 import os
-import socket
-import sys
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -11,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from pyswarm.cli.settings import Settings
+from pyswarm.cli.transport.channel import unix_socket
 from pyswarm.common.sudo import sudo_command
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.paths import NodePaths
@@ -69,9 +68,8 @@ def _selected_context(settings: Settings) -> "Context | None":
 
 def uplink_status(lab_directory: Path) -> UplinkStatus:
     """Blocking. Raises Unavailable."""
-    assert sys.platform != "win32", "only Linux runs labs"
     try:
-        with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as reply:
+        with unix_socket() as connection, connection.makefile("rb") as reply:
             connection.settimeout(_STATUS_SECONDS)
             connection.connect(str(lab_directory / STATUS_SOCKET))
             return msgspec.json.decode(reply.read(), type=UplinkStatus)

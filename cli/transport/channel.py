@@ -33,7 +33,7 @@ def open_local_channel(path: Path) -> Any:
 
 def accepts_connections(path: Path) -> bool:
     """Return whether a process listens on the unix socket: a killed daemon leaves its socket file behind."""
-    with closing(_unix_socket()) as connection:
+    with closing(unix_socket()) as connection:
         connection.setblocking(False)
         try:
             connection.connect(str(path))
@@ -77,7 +77,7 @@ class _BlockingChannel:
         return call
 
 
-def _unix_socket() -> socket.socket:
+def unix_socket() -> socket.socket:
     if sys.platform == "win32":
         raise AssertionError("only a Linux node has daemons")
     return socket.socket(socket.AF_UNIX)
@@ -93,7 +93,7 @@ def _try_call(path: Path, method: str, request: bytes, *, deadline: float) -> Re
     """Make the call on a new connection. Return None if it got no reply that could be decoded."""
     decoder = ReplyDecoder()
     try:
-        with closing(_unix_socket()) as connection:
+        with closing(unix_socket()) as connection:
             connection.settimeout(min(HANDSHAKE_SECONDS, _seconds_until(deadline)))
             connection.connect(str(path))
             connection.sendall(encode_call(method, request, timeout_seconds=_seconds_until(deadline)))

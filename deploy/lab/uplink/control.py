@@ -31,7 +31,7 @@ from pyswarm.deploy.lab.uplink.relay import listen
 from pyswarm.proto.paths import NodePaths
 
 USER: Final = "lab-owner"
-_API_PORTS: Final[range] = range(23770, 23970, 2)
+_API_PORTS: Final = range(23770, 23970, 2)
 """Not 2377, which a real node or Docker may need later."""
 _LOCAL_CAS: Final = (Path("/usr/local/share/ca-certificates"), Path("/etc/pki/ca-trust/source/anchors"))
 _CA_VARIABLES: Final = ("SSL_CERT_FILE", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
@@ -166,7 +166,8 @@ def _ca_bundle(environment: Mapping[str, str], warn: Report) -> bytes:
 
 
 def _free_api_port(previous: int) -> int:
-    for number in [previous or _API_PORTS.start, *_API_PORTS]:
+    candidates: list[int] = [previous, *_API_PORTS] if previous else list(_API_PORTS)
+    for number in candidates:
         with suppress(OSError), listen(Port(number)), listen(Port(number + 1)):
             return number
     raise RuntimeError(f"the lab needs two free ports between {_API_PORTS.start} and {_API_PORTS.stop} on {LOOPBACK}")
