@@ -21,6 +21,7 @@ from lib.vm_image import ACCEPT_LAGGING_MIRROR
 from lib.vm_node import until
 
 from pyswarm.deploy.lab.cgroups import hierarchies, remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree
+from pyswarm.deploy.lab.images import BUSYBOX
 
 ADDRESS = "10.0.2.100"
 """slirp4netns assigns this address, and forwards DNS queries to `_RESOLVER`."""
@@ -53,7 +54,7 @@ if {has_systemd}; then mount --bind -o ro proc/sys proc/sys; fi
 hostname fresh
 pivot_root . mnt
 cd /
-/mnt/usr/bin/busybox umount -l /mnt
+/mnt{busybox} umount -l /mnt
 echo
 read -r
 exec env -i container=pyswarm-tests {init}
@@ -159,7 +160,9 @@ def booted(system: System, root: Path) -> Iterator[FreshMachine]:
 
 def _boot_script(system: System, root: Path) -> str:
     init = _SYSTEMD if system.has_systemd else _NO_INIT
-    return _BOOT.format(root=shlex.quote(str(root)), has_systemd=str(system.has_systemd).lower(), init=init)
+    return _BOOT.format(
+        root=shlex.quote(str(root)), has_systemd=str(system.has_systemd).lower(), init=init, busybox=BUSYBOX.resolve()
+    )
 
 
 def _wait_for_systemd(machine: FreshMachine) -> None:
