@@ -120,17 +120,18 @@ UPLINK_FLAG_no = --no-uplink
 
 # Unless a number is given, an existing lab keeps its hosts.
 HOSTS = $(if $(filter-out file,$(origin MANAGERS) $(origin WORKERS)),--managers $(MANAGERS) --workers $(WORKERS))
-NEEDS_ROOT = $(if $(filter 0,$(shell id -u)),,$(error A lab needs root. Run: sudo make $(strip $(MAKECMDGOALS) $(MAKEOVERRIDES))))
-$(if $(filter lab lab-down,$(MAKECMDGOALS)),$(NEEDS_ROOT))
 
-.PHONY: lab lab-down
-lab: build  ## Start a cluster of five hosts on this machine
+.PHONY: root-check lab lab-down
+root-check:
+	@[ $$(id -u) = 0 ] || { echo "A lab needs root. Run: sudo make $(strip $(MAKECMDGOALS) $(MAKEOVERRIDES))" >&2; exit 1; }
+
+lab: root-check build  ## Start a cluster of five hosts on this machine
 	@deploy/install-prerequisites.sh --node --lab --tutorial
 	@$(XTERM) --optional
 	@$(RETURN_FILES)
 	@pyswarm lab up $(HOSTS) $(or $(UPLINK_FLAG_$(UPLINK)),$(error UPLINK must be yes or no, not "$(UPLINK)"))
 
-lab-down: build  ## Stop that cluster and delete its data
+lab-down: root-check build  ## Stop that cluster and delete its data
 	@pyswarm lab down --if-exists
 	@$(RETURN_FILES)
 

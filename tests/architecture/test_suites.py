@@ -28,7 +28,7 @@ def make(*arguments: str) -> str:
 
 def test_every_test_target_is_in_a_suite():
     rules = re.findall(r"^([a-z][a-z0-9-]*):(?!=).*\n((?:[#\t].*\n)*)", make("--print-data-base", "help"), re.MULTILINE)
-    targets = {name for name, recipe in rules if "test" in name or re.search(r"\t.*(PYTEST|MAKE|tests/)", recipe)}
+    targets = {name for name, recipe in rules if "test" in name or re.search(r"\t.*(PYTEST|MAKE\b|tests/)", recipe)}
     assert {"kills", "lint", "vm-test"} <= targets
     listed = {target for suite in _SUITES for target in (suite.target or suite.name, *suite.contains)}
     assert targets - listed - _NOT_SUITES - {"help"} == set()
