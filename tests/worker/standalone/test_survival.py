@@ -64,7 +64,9 @@ def test_a_node_without_a_cluster_and_without_containers_sets_up_nothing(node: S
     ] == ["lo", "eth0"]
     assert node.host.run("nft", "list", "ruleset").stdout == ""
     assert node.host.run("ss", "-Hlntu").stdout == ""
-    assert node.socket("worker.sock").stat().st_mode & 0o777 == 0o600
+    worker, docker = (node.socket(name).stat() for name in ("worker.sock", "docker.sock"))
+    assert worker.st_mode & 0o777 in (0o600, 0o660)
+    assert (worker.st_mode, worker.st_gid) == (docker.st_mode, docker.st_gid)
 
 
 async def test_exit_codes_policies_checks_and_ports_survive_killing_every_daemon(node: StandaloneNode):
