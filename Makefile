@@ -141,7 +141,7 @@ lab-down: root-check build  ## Stop that cluster and delete its data
 PYTEST = $(PY) tests/run_with_cleanup.py $(PY) -m pytest
 # More workers than the two cores that the times are stated for: many tests wait. tests/conftest.py groups the tests.
 PARALLEL = -n 4 --dist loadgroup
-# Each worker collects and runs only its own files: tests/lib/sharding_plugin.py.
+# Each worker collects and runs only its own files: tests/lib/harness/sharding_plugin.py.
 test test-quick: PARALLEL = -n 4 --dist each --max-worker-restart 0
 
 # For all suites and benchmarks but `test` and `test-quick`.
@@ -174,7 +174,7 @@ COVERAGE_MARKERS ?= not thorough
 .PHONY: coverage
 coverage: long-prerequisites  ## Report branch coverage by package; TESTS=PATH selects tests
 	@rm -rf build/coverage && mkdir -p -m 1777 build/coverage
-	@$(PY) tests/run_with_cleanup.py $(PY) -m coverage run -m pytest -p lib.coverage_plugin -q $(PARALLEL) $(TESTS) \
+	@$(PY) tests/run_with_cleanup.py $(PY) -m coverage run -m pytest -p lib.harness.coverage_plugin -q $(PARALLEL) $(TESTS) \
 	  --deselect tests/architecture/test_idle_memory.py -m "$(COVERAGE_MARKERS)"; \
 	  status=$$?; $(PY) tests/coverage_report.py $(OPTIONS) && exit $$status
 

@@ -39,7 +39,7 @@ lab=(
 tutorial=(
   redis-server        # the tutorial's database, copied into an image
 )
-# What `make test` uses besides `node` and `lab`: small tools only. tests/lib/declared_programs.py hides all other programs.
+# What `make test` uses besides `node` and `lab`: small tools only. tests/lib/harness/declared_programs.py hides all other programs.
 tests=(
   curl                # a client of Docker's API
   git                 # builds from repositories; released versions

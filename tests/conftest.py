@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
-from lib import examples, ownership, prerequisites_plugin, progress_plugin, quick_tier_plugin, sharding_plugin
-from lib.declared_programs import declare_group
-from lib.leaks import census, leaks
+from lib.harness import examples, ownership, prerequisites_plugin, progress_plugin, quick_tier_plugin, sharding_plugin
+from lib.harness.declared_programs import declare_group
+from lib.harness.leaks import census, leaks
 
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before any test imports gRPC
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.deploy.lab.preflight import missing_requirement
 
 if TYPE_CHECKING:
-    from lib.own_node import StandaloneNode
+    from lib.runtime.own_node import StandaloneNode
 
 repair_timeouts()
 pytest.register_assert_rewrite("lib.drbd_contract", "lib.runtime.port_suite")
@@ -51,7 +51,7 @@ def _claim_tmp_path(tmp_path_factory: pytest.TempPathFactory) -> None:
 @pytest.fixture(scope="session")
 def own_node(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[StandaloneNode]":
     """A real node without a cluster, for tests marked `kernel`. Each test removes what it creates there."""
-    from lib.own_node import own_node
+    from lib.runtime.own_node import own_node
 
     with own_node(tmp_path_factory.mktemp("o")) as node:
         yield node

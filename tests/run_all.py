@@ -3,7 +3,8 @@
     make test-all [ONLY='NAME_OR_PATTERN…'] [OPTIONS='--jobs 2']
 
 Results and logs are in build/test-all/COMMIT. Each is stored at once, so the next run continues after any interruption.
-Inside a pytest suite, lib/progress_plugin.py does the same for each file. `--list` needs only the standard library.
+Inside a pytest suite, lib/harness/progress_plugin.py does the same for each file.
+`--list` needs only the standard library.
 """
 
 import argparse
@@ -23,7 +24,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from lib.suite_results import PROGRESS_VARIABLE, Attempt, Results, render_report
+from lib.harness.suite_results import PROGRESS_VARIABLE, Attempt, Results, render_report
 
 TESTS = Path(__file__).resolve().parent
 PREPARED = ("build", "dev", "xterm", "test-prerequisites", "long-prerequisites")

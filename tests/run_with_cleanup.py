@@ -4,8 +4,8 @@
 
 Daemons and containers are designed to outlive their parent, and pytest kills a test worker that takes 10 s to clean up.
 All orphans become children of this process, so it kills those and no others. Mounts end with the run's mount namespace,
-and `lib/ownership.py` tells which cgroups and loop devices are the run's. The exit status is the command's: the leak
-check in `conftest.py` has already reported by then.
+and `lib/harness/ownership.py` tells which cgroups and loop devices are the run's. The exit status is the command's:
+the leak check in `conftest.py` has already reported by then.
 """
 
 import os
@@ -16,8 +16,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from lib import leaks, ownership
-from lib.declared_programs import LINKS_PARENT, LINKS_PREFIX
+from lib.harness import leaks, ownership
+from lib.harness.declared_programs import LINKS_PARENT, LINKS_PREFIX
 
 from pyswarm.agent_runtime.kernel import numbers, syscalls
 from pyswarm.deploy.lab.cgroups import cgroup_paths, remove_cgroup_tree

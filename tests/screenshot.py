@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from lib.dashboard import Dashboard, chromium, dashboard, visit
+from lib.monitoring.dashboard import Dashboard, chromium, dashboard, visit
 
 from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import Lab, running_lab

@@ -13,14 +13,14 @@ test-upgrade: test-prerequisites
 # The suites that are a directory of tests/e2e. All but identity, operations and unattended need micromamba.
 DIRECTORY_SUITES = test-identity test-operations test-projects test-kubernetes test-volumes test-routes test-unattended test-windows \
   test-migration
-PREPARE_kubernetes = $(PY) tests/lib/manifest_tools.py
-PREPARE_migration = PYTHONPATH=tests $(PY) -c "from lib.migration_lab import docker_programs; docker_programs()"
+PREPARE_kubernetes = $(PY) tests/lib/kubernetes/manifest_tools.py
+PREPARE_migration = PYTHONPATH=tests $(PY) -c "from lib.docker_migration.migration_lab import docker_programs; docker_programs()"
 PREPARE_projects = deploy/install-prerequisites.sh --projects && PYTHONPATH=tests $(PY) -c "from peers.docker_api import clients; clients.install()" \
   && deploy/install-prerequisites.sh mmdebstrap \
   && PYTHONPATH=tests $(PY) -c "from lib import log_collector, vault; log_collector.collector_files(); vault.install()"
-PREPARE_routes = deploy/install-prerequisites.sh libnginx-mod-stream && $(PY) tests/lib/manifest_tools.py
+PREPARE_routes = deploy/install-prerequisites.sh libnginx-mod-stream && $(PY) tests/lib/kubernetes/manifest_tools.py
 PREPARE_unattended = deploy/install-prerequisites.sh keepalived wireguard-go wireguard-tools
-PREPARE_volumes = $(PY) tests/lib/backup_stores.py
+PREPARE_volumes = $(PY) tests/lib/volumes/backup_stores.py
 PREPARE_windows = deploy/install-prerequisites.sh binutils wine wine64
 .PHONY: $(DIRECTORY_SUITES)
 test-operations test-kubernetes: long-prerequisites
@@ -41,7 +41,7 @@ test-migration-trixie:
 test-haproxy: test-prerequisites
 	@$(PYTEST) -q tests/manager/features/routes/haproxy tests/manager/features/routes/certificates
 	@deploy/install-prerequisites.sh mmdebstrap
-	@PYSWARM_TEST_HAPROXY=trixie PYTHONPATH=tests $(PY) -c "from lib.haproxy import haproxy_command; haproxy_command()"
+	@PYSWARM_TEST_HAPROXY=trixie PYTHONPATH=tests $(PY) -c "from lib.routes.haproxy import haproxy_command; haproxy_command()"
 	@PYSWARM_TEST_HAPROXY=trixie $(PYTEST) -q tests/manager/features/routes/haproxy
 
 # The README's picture of the dashboard, from a lab: about two minutes, most of it waiting for usage history.

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 from lib.images.busybox import make_rootfs
-from lib.runtime_host import RuntimeHost, runtime_host
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.syscalls import syscall

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 FORKS = {"os.fork", "os.forkpty", "pty.fork", "os.system", "os.popen"}
 

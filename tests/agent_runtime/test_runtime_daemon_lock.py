@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.paths import NodePaths
 

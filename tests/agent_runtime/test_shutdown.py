@@ -6,7 +6,7 @@ import sys
 
 import pytest
 from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.shutdown import SHUTDOWN_REASON
 

@@ -5,7 +5,7 @@ import re
 import pytest
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.descriptor_pb2 import MethodOptions
-from lib.access_table import declared_lines, documented_lines, every_method
+from lib.managers.access_table import declared_lines, documented_lines, every_method
 
 from pyswarm.common.rpc.access import rules
 from pyswarm.proto.model.users import UserRole

@@ -8,7 +8,7 @@ import ast
 import re
 
 import pytest
-from lib.source import ROOT, nodes_of, product_files
+from lib.source_checks.source import ROOT, nodes_of, product_files
 
 pytestmark = pytest.mark.long
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.source import ROOT, calls, dotted, files_of_tests, nodes_of, product_files, tree_of
+from lib.source_checks.source import ROOT, calls, dotted, files_of_tests, nodes_of, product_files, tree_of
 
 pytestmark = pytest.mark.long
 

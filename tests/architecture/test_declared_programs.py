@@ -7,15 +7,16 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib.declared_programs import LINKS_VARIABLE, declared_packages, installed_with, link_programs
-from lib.prerequisites_plugin import ARE_PROGRAMS_OPTIONAL, NOT_INSTALLED
+from lib.harness.declared_programs import LINKS_VARIABLE, declared_packages, installed_with, link_programs
+from lib.harness.prerequisites_plugin import ARE_PROGRAMS_OPTIONAL, NOT_INSTALLED
 
 from pyswarm.deploy.lab.images import UNPACKED
 
 TESTS = Path(__file__).parents[1]
 
 CONFTEST = """
-from lib import declared_programs, prerequisites_plugin
+from lib.harness import declared_programs
+from lib.harness import prerequisites_plugin
 
 def pytest_configure(config):
     declared_programs.declared_packages = lambda: ["iproute2"]

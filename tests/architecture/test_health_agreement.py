@@ -4,9 +4,9 @@ import math
 from typing import NamedTuple
 
 import pytest
-from lib.alert_world import START, AlertWorld
-from lib.builders import a_revision, a_service_spec, a_task
-from lib.route_api import routed
+from lib.routes.route_api import routed
+from lib.specs.builders import a_revision, a_service_spec, a_task
+from lib.worlds.alert_world import START, AlertWorld
 from msgspec.structs import replace
 
 from pyswarm.cli.client.health import with_health

@@ -8,7 +8,7 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
-from lib.source import (
+from lib.source_checks.source import (
     ROOT,
     calls,
     chains_from,

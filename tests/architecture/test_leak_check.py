@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 import run_with_cleanup
-from lib import leaks
-from lib.ownership import Claims
+from lib.harness import leaks
+from lib.harness.ownership import Claims
 
 TESTS = Path(__file__).parents[1]
 
@@ -75,7 +75,7 @@ def test_reports_what_no_run_has_claimed() -> None:
 def test_a_run_in_a_container_reports_only_the_loop_devices_that_it_claimed(tmp_path: Path) -> None:
     own, hosts = f"/dev/loop900 {tmp_path}/pool.img", "/dev/loop901 /tmp/of-the-host/pool.img"
     before, after = {"loop device": set()}, {"loop device": {own, hosts}}
-    script = f"from lib.leaks import *; print(*leaks(census() | {before}, census() | {after}), sep='\\n')"
+    script = f"from lib.harness.leaks import *; print(*leaks(census() | {before}, census() | {after}), sep='\\n')"
     command = ["unshare", "--pid", "--fork", "--mount-proc", sys.executable, "-c", script]
     reported = subprocess.check_output(command, cwd=TESTS, text=True).splitlines()
     assert [line for line in reported if line.startswith("loop device")] == [f"loop device: {own}"]

@@ -1,13 +1,13 @@
-"""Every use of a library's or Python's internals is in `lib/internals_register.py` (docs/decisions/197)."""
+"""Each use of a library's or Python's internals is in `lib/source_checks/internals_register.py` (decision 197)."""
 
 import ast
 import re
 from pathlib import Path
 
 import pytest
-from lib.internals_register import REGISTER, Dependency
-from lib.internals_scan import internals_in
-from lib.source import PACKAGES, ROOT, calls, nodes_of, product_files, tree_of
+from lib.source_checks.internals_register import REGISTER, Dependency
+from lib.source_checks.internals_scan import internals_in
+from lib.source_checks.source import PACKAGES, ROOT, calls, nodes_of, product_files, tree_of
 
 STORED_STATE = ("manager/", "agent_runtime/pool/", "agent_runtime/volume/", "worker/standalone/", "worker/volumes/")
 
@@ -16,8 +16,12 @@ STORED_STATE = ("manager/", "agent_runtime/pool/", "agent_runtime/volume/", "wor
 def test_the_register_lists_exactly_the_internals_that_are_used() -> None:
     used = {(str(file), name) for file in product_files() for name in internals_in(tree_of(file))}
     registered = {(each.file, name) for each in REGISTER for name in each.names}
-    assert used - registered == set(), "use a public interface, or add the use to tests/lib/internals_register.py"
-    assert registered - used == set(), "remove what is no longer used from tests/lib/internals_register.py"
+    assert used - registered == set(), (
+        "use a public interface, or add the use to tests/lib/source_checks/internals_register.py"
+    )
+    assert registered - used == set(), (
+        "remove what is no longer used from tests/lib/source_checks/internals_register.py"
+    )
 
 
 @pytest.mark.parametrize("dependency", REGISTER, ids=lambda each: each.file)

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 
 def make(*arguments: str) -> str:

@@ -12,7 +12,7 @@ from re import _parser as parser
 from typing import Any
 
 import pytest
-from lib.source import calls, product_files
+from lib.source_checks.source import calls, product_files
 
 FUNCTIONS = ("compile", "match", "fullmatch", "search", "split", "sub", "subn", "findall", "finditer")
 

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib import quick_tier_plugin
-from lib.source import ROOT
+from lib.harness import quick_tier_plugin
+from lib.source_checks.source import ROOT
 
 LOGGING_TEST = """
 def log(event):
@@ -26,7 +26,15 @@ def suite(tmp_path: Path) -> Path:
 
 
 def run_sharded(suite: Path, *paths: str) -> subprocess.CompletedProcess[str]:
-    options = ["-p", "xdist.plugin", "-p", "lib.sharding_plugin", "-n2", "--dist=each", "--max-worker-restart=0"]
+    options = [
+        "-p",
+        "xdist.plugin",
+        "-p",
+        "lib.harness.sharding_plugin",
+        "-n2",
+        "--dist=each",
+        "--max-worker-restart=0",
+    ]
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "tests"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", *options, *paths]
     return subprocess.run(command, cwd=suite, env=environment, capture_output=True, text=True, check=False)

@@ -5,7 +5,7 @@ from pathlib import Path
 from runpy import run_path
 
 import pytest
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 from pyswarm.manager.store.kinds import KINDS_BY_NAME
 

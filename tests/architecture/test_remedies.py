@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import click
 import pytest
-from lib.source import ROOT, product_files
+from lib.source_checks.source import ROOT, product_files
 
 from pyswarm.cli.main import cli
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import run_all
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
@@ -19,7 +19,7 @@ edits: ; @echo >> Makefile
 hangs: ; @setsid sleep 600 & echo $$! > build/daemon; sleep 600
 writes: ; @echo > build/fifo
 reads: ; @cat build/fifo
-files: ; @{sys.executable} -m pytest -p lib.progress_plugin -p no:cacheprovider $(OPTIONS) test_a.py test_b.py
+files: ; @{sys.executable} -m pytest -p lib.harness.progress_plugin -p no:cacheprovider $(OPTIONS) test_a.py test_b.py
 """
 SUITES = """
 [suites]

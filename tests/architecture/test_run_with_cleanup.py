@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 import run_with_cleanup
-from lib import leaks, ownership
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.harness import leaks, ownership
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.cgroups import cgroup_paths, hierarchies
 

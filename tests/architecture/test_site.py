@@ -3,7 +3,7 @@
 from runpy import run_path
 
 import pytest
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 SITE = run_path(str(ROOT / "docs/build_site.py"))
 DOCS = ROOT / "docs"

@@ -7,7 +7,7 @@ import ast
 from collections.abc import Iterator, Sequence
 
 import pytest
-from lib.source import nodes_of, product_files
+from lib.source_checks.source import nodes_of, product_files
 
 TEXT_FIELDS = {"err", "why", "stop_why"}
 TEXT_FIELDS_OF = {"message": ("status",), "reason": ("copy",)}

@@ -8,9 +8,9 @@ import ast
 from collections.abc import Iterator
 
 import pytest
+from lib.managers.streaming_methods import streaming_methods
 from lib.soak.streams import docker_calls, grpc_calls
-from lib.source import calls, dotted, nodes_of, product_files
-from lib.streaming_methods import streaming_methods
+from lib.source_checks.source import calls, dotted, nodes_of, product_files
 
 DAEMONS = [file for file in product_files() if file.parts[0] in ("engine", "manager", "worker", "agent_runtime")]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 from run_all import Suite, load_suites
 
 _TEST = re.compile(r"^(async )?def test_", re.MULTILINE)

@@ -4,7 +4,7 @@ import ast
 import re
 
 import pytest
-from lib.source import ROOT, tree_of
+from lib.source_checks.source import ROOT, tree_of
 
 COUNTS = {"Invariants": 59, "Networking bugs": 42}
 ROWS = {

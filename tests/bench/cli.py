@@ -30,7 +30,7 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import cli_round_trips
-from lib.docker_hosts import (
+from lib.docker_api.docker_hosts import (
     DEBIANS_CLIENT,
     IMAGE,
     SOCKET,

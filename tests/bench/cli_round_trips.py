@@ -21,8 +21,8 @@ from unittest import mock
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.builders import a_service_spec
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.user_cluster import UserCluster, user_cluster
+from lib.specs.builders import a_service_spec
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.contexts.credentials import Credentials

@@ -32,7 +32,7 @@ import consensus_snapshot
 import consensus_writes
 from consensus_etcd import Etcd, build_client, etcd, missing
 from consensus_group import Group, Process, group
-from lib.ports import free_port
+from lib.util.ports import free_port
 
 API = Path(__file__).with_name("consensus_api.py")
 CASES = [(256, 1, 1), (256, 16, 1), (256, 128, 1), (1024, 1, 1), (1024, 16, 1), (1024, 128, 1), (256, 1, 200)]

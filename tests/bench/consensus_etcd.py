@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from lib.pki.certificates import CertificateMaker
-from lib.ports import free_port
+from lib.util.ports import free_port
 
 LOAD = Path(__file__).with_name("etcd_load.go")
 GO_SOURCES = "/usr/share/gocode"

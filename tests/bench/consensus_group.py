@@ -17,7 +17,7 @@ from queue import Queue
 from typing import Any
 
 from lib.pki.certificates import CertificateMaker
-from lib.ports import free_port
+from lib.util.ports import free_port
 
 MEMBER = Path(__file__).with_name("consensus_member.py")
 WAIT_SECONDS = 60.0

@@ -21,7 +21,7 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import grpc.aio
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
 from msgspec.structs import replace
 
 from pyswarm.common import log as logging

@@ -22,7 +22,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.docker_swarm import DockerSwarm
+from lib.docker_api.docker_swarm import DockerSwarm
 
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.deploy.lab import demo, images

@@ -19,7 +19,16 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, WORK, boot_dockerd, boot_ours, inside, lab_with_image
+from lib.docker_api.docker_hosts import (
+    DEBIANS_CLIENT,
+    IMAGE,
+    SOCKET,
+    WORK,
+    boot_dockerd,
+    boot_ours,
+    inside,
+    lab_with_image,
+)
 
 from pyswarm.common.daemon.free_memory import CHECK_SECONDS
 from pyswarm.deploy.lab.machine import LabHost

@@ -28,7 +28,7 @@ from typing import TypeVar
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.cluster import daemon_pid
+from lib.labs.cluster import daemon_pid
 from lib.nemesis.host import NemesisHost
 
 from pyswarm.common.rpc.client import open_unix_channel

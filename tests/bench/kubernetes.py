@@ -18,7 +18,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import yaml
-from lib.manifests import generated_manifests, parse_manifests
+from lib.kubernetes.manifests import generated_manifests, parse_manifests
 
 from pyswarm.proto.errors import InvalidStackFile
 

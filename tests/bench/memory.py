@@ -34,10 +34,10 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1]))
 sys.path.insert(0, str(Path(__file__).parent))
 
-from lib import talker
-from lib.docker_swarm import ADDRESSES
-from lib.haproxy import self_signed
-from lib.route_lab import RouteLab
+from lib.applications import talker
+from lib.docker_api.docker_swarm import ADDRESSES
+from lib.routes.haproxy import self_signed
+from lib.routes.route_lab import RouteLab
 from network import HOSTS, PyswarmCluster
 from network_peer import IMAGE, Peer
 

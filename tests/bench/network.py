@@ -2,9 +2,9 @@
 
     python tests/bench/network.py [--rounds 5] [--only packets names …]
 
-Both run the same program (tests/lib/talker.c). A request's cost is the CPU time of client and server together: the
-kernel charges its work on a packet to the sender, and other load hardly disturbs that. The two sides alternate, and
-each ratio is the median over those pairs. Prints a table, and as its last line one JSON object.
+Both run the same program (tests/lib/applications/talker.c). A request's cost is the CPU time of client and server
+together: the kernel charges its work on a packet to the sender, and other load hardly disturbs that. The two sides
+alternate, and each ratio is the median over those pairs. Prints a table, and as its last line one JSON object.
 """
 
 import argparse
@@ -26,8 +26,8 @@ sys.path.insert(0, str(Path(__file__).parent))
 
 import network_joining
 import network_rules
-from lib import talker
-from lib.cluster import Cluster, daemon_pid
+from lib.applications import talker
+from lib.labs.cluster import Cluster, daemon_pid
 from lib.network.connectivity import PORT, ConnectivityProbe
 from network_peer import Peer
 

@@ -28,10 +28,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.builders import a_cluster, a_revision, a_task
 from lib.network.expected_views import a_peer_node, a_service_on, an_overlay
 from lib.scale.sessions import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import VirtualLoop
+from lib.specs.builders import a_cluster, a_revision, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

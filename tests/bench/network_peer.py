@@ -4,8 +4,8 @@ import os
 from contextlib import ExitStack
 from pathlib import Path
 
-from lib import talker
-from lib.docker_swarm import DockerSwarm
+from lib.applications import talker
+from lib.docker_api.docker_swarm import DockerSwarm
 
 from pyswarm.deploy.lab.switch import Switch
 

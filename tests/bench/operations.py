@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import running_lab
 

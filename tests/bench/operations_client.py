@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before gRPC is imported
 
 # isort: split
-from lib.relay_client import opened, run, shell
+from lib.managers.relay_client import opened, run, shell
 
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rpc.relay import CHUNK_BYTES

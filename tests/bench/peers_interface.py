@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import ClassVar
 
-from lib.conda_forge import install_packages
+from lib.util.conda_forge import install_packages
 
 PROGRAMS = Path(__file__).parents[2] / "build/bench-peers"
 """The packages of a side are installed in `PROGRAMS / name`."""

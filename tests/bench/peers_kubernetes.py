@@ -28,7 +28,7 @@ import aiohttp
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.unknown_fields import UnknownFieldSet
 from lib.pki.certificates import CertificateMaker
-from lib.vm_image import Recipe, unpacked
+from lib.vm.vm_image import Recipe, unpacked
 from peers_interface import (
     NODE_CPUS,
     NODE_MEMORY_MIB,

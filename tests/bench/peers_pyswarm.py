@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
-from lib.cluster import daemon_pid
+from lib.labs.cluster import daemon_pid
 from lib.scale.fleet import AGENTS_PER_PROCESS, Fleet
 from lib.scale.managers import Managers
 from peers_interface import (

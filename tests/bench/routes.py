@@ -19,10 +19,10 @@ from statistics import median
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.conda_forge import install_packages
-from lib.haproxy import BACKEND_CONFIG, certificate_of, self_signed
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
-from lib.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
+from lib.routes.haproxy import BACKEND_CONFIG, certificate_of, self_signed
+from lib.routes.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
+from lib.util.conda_forge import install_packages
 
 CLIENTS = Path(__file__).resolve().parents[2] / "build/clients"
 VERSIONS = {"traefik": "3.7.1", "caddy": "2.11.2"}

@@ -33,8 +33,8 @@ from lib.images.busybox import make_rootfs
 from lib.runtime import oci_peers
 from lib.runtime.listing_benchmark import listings
 from lib.runtime.oci_bundle import CPUS, MEMORY_BYTES, PIDS
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
 from lib.runtime.stream_benchmark import executions, log_mb_per_s
-from lib.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types

@@ -29,9 +29,9 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 sys.path.insert(0, str(Path(__file__).parent))
 
 import scheduler_swarmkit as swarmkit
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.managers.strict_failures import StrictFailureLog
 from lib.raft.single_node import SingleNodeConsensus
-from lib.strict_failures import StrictFailureLog
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

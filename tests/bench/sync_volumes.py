@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.postgres import PORT
+from lib.applications.postgres import PORT
 from lib.vm.bridged_machine import BridgedMachine
 from lib.vm.postgres_client import PostgresClient
 from lib.vm.sync_cluster import VmCluster, vm_cluster

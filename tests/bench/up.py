@@ -36,11 +36,11 @@ from typing import NamedTuple
 sys.path.pop(0)  # this folder, whose peers.py would hide the package `peers`
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.compose_hosts import boot_compose, boot_pyswarm
-from lib.docker_hosts import lab_with_image
+from lib.applications.postgres import DATA, POSTGRES
+from lib.docker_api.docker_hosts import lab_with_image
 from lib.images.build_host import write_files
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
-from lib.postgres import DATA, POSTGRES
+from lib.projects.compose_hosts import boot_compose, boot_pyswarm
 from peers.docker_api import clients
 
 from pyswarm.deploy.lab.lab import Lab

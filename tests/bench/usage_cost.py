@@ -22,12 +22,12 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
-from lib.entropy import SeededEntropy
 from lib.images.busybox import make_rootfs
-from lib.runtime_host import RuntimeHost, runtime_host
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
 from lib.scale.sessions import leader_of
 from lib.scale.usage import sample_of
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.util.entropy import SeededEntropy
 
 from pyswarm.common.clock import SystemClock
 from pyswarm.common.heartbeat_timing import period_seconds

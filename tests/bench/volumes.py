@@ -25,7 +25,7 @@ from statistics import median
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 from volumes_backups import backup_and_restore, busy_backup, cluster_restore
 from volumes_database import commit_rate, move_outage
 from volumes_lab import Comparison, VolumeBench, scale_for

@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterator
 from itertools import pairwise
 
-from lib.postgres import RowWriter
+from lib.applications.postgres import RowWriter
 from volumes_lab import PORTS, Comparison, VolumeBench
 
 

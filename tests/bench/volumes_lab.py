@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from lib.cluster import Cluster
+from lib.applications.postgres import BIN, DATA, PORT, POSTGRES
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.postgres import BIN, DATA, PORT, POSTGRES
-from lib.volume_lab import volumes_api
+from lib.labs.cluster import Cluster
+from lib.volumes.volume_lab import volumes_api
 
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.proto.v1 import volumes_pb2

@@ -10,9 +10,9 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from lib.laptop import Laptop, sshd_on
-from lib.postgres import DATA
-from lib.volume_lab import cluster_status, volumes_api, wait_for_standby
+from lib.applications.postgres import DATA
+from lib.labs.laptop import Laptop, sshd_on
+from lib.volumes.volume_lab import cluster_status, volumes_api, wait_for_standby
 from volumes_lab import TIMEOUT_SECONDS, WORKERS, Comparison, VolumeBench, pool_of, seconds_of
 
 from pyswarm.deploy.lab.machine import LabHost

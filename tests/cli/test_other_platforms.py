@@ -1,12 +1,12 @@
-"""The CLI on macOS and Windows, as far as Linux can imitate them: see lib/other_platforms.py."""
+"""The CLI on macOS and Windows, as far as Linux can imitate them: see lib/windows/other_platforms.py."""
 
 from collections.abc import Iterator
 from pathlib import Path
 
 import click
 import pytest
-from lib.other_platforms import PLATFORMS, linux_only_dependencies, missing_names, run_on
-from lib.user_cluster import user_cluster
+from lib.managers.user_cluster import user_cluster
+from lib.windows.other_platforms import PLATFORMS, linux_only_dependencies, missing_names, run_on
 
 from pyswarm.cli.main import cli
 from pyswarm.proto.model.users import UserRole

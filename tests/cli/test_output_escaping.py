@@ -10,8 +10,8 @@ from typing import Any
 
 import click
 import pytest
-from lib.builders import a_node, a_task
-from lib.source import ROOT, dotted, nodes_of, product_files
+from lib.source_checks.source import ROOT, dotted, nodes_of, product_files
+from lib.specs.builders import a_node, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.shared import echo_event, echo_list, echo_objects, echo_template, echo_warnings

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import IO, Any
 
 import pytest
-from lib.builders import a_node, a_service
+from lib.specs.builders import a_node, a_service
 
 from pyswarm.cli.client.run import run
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import click
 import pytest
-from lib.builders import a_node, a_service
 from lib.fakes.control import FakeControl, serving, serving_control
+from lib.specs.builders import a_node, a_service
 
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.main import cli

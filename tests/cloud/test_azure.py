@@ -9,7 +9,7 @@ from lib.cloud.fleet import Administrator, report_progress, until
 from lib.cloud.workload import PORT, answer, deploy_web
 from lib.fake_azure.world import SUBSCRIPTION
 from lib.installation.packages import BuiltPackages
-from lib.own_node import IMAGE
+from lib.runtime.own_node import IMAGE
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(5400)]
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from lib.source import ROOT
-from lib.vm_node import until
+from lib.source_checks.source import ROOT
+from lib.vm.vm_node import until
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import CommandFailed
@@ -28,7 +28,7 @@ class Cloud:
         for name in names:
             host = self.lab.boot(name)
             role = "manager" if host.plan.is_manager else "worker"
-            words = (str(ROOT / "tests/lib/cloud_on_files.py"), str(self.folder), name, role, host.address)
+            words = (str(ROOT / "tests/lib/cloud/cloud_on_files.py"), str(self.folder), name, role, host.address)
             # Its folder is not to hide modules of the standard library.
             self.programs.enter_context(host.popen(sys.executable, "-P", *words))
 

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from lib.cloud.ssh_machines import CONFIG, PYTHON, SshMachines, as_version, ssh_machines
 from lib.installation.packages import BuiltPackages, built, files_of_ours, processes
-from lib.own_node import IMAGE
-from lib.ssh_machines import CONFIG, PYTHON, SshMachines, as_version, ssh_machines
-from lib.vm_node import until
+from lib.runtime.own_node import IMAGE
+from lib.vm.vm_node import until
 
 pytestmark = [pytest.mark.kernel, pytest.mark.timeout(1800)]
 

@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before gRPC is imported
 
 # isort: split
-from lib.lab_janitor import guarded_folder
+from lib.labs.lab_janitor import guarded_folder
 from lib.soak.clock import SteppedClock
 from lib.soak.isolation import interrupt_once, run_isolated
 from lib.soak.journal import read_journal

@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from lib.cluster import REGISTRY, Cluster, daemon_pid
+from lib.labs.cluster import REGISTRY, Cluster, daemon_pid
 
 FIRST, SECOND = "w2", "w1"
 

@@ -1,7 +1,7 @@
 """Back up a running cluster and restore it on an empty machine."""
 
 import pytest
-from lib.cluster import SERVICE, Cluster
+from lib.labs.cluster import SERVICE, Cluster
 
 
 @pytest.fixture

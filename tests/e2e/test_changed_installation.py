@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib import release
-from lib.cluster import Cluster, daemon_pid
-from lib.route_lab import RouteLab
+from lib.labs import release
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.routes.route_lab import RouteLab
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.version import VERSION

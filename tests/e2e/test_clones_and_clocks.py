@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
-from lib.host_faults import clone_host, enable_clock_offset, remove_host, set_clock_offset
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.host_faults import clone_host, enable_clock_offset, remove_host, set_clock_offset
 
 from pyswarm.deploy.lab.lab import Lab
 

@@ -4,8 +4,8 @@ import json
 import time
 from pathlib import Path
 
-from lib.cluster import Cluster, by_host
 from lib.images.oci_images import entry, folder, layer_tar, make_image, oci_layout
+from lib.labs.cluster import Cluster, by_host
 
 from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.deploy.lab.topology import REGISTRY

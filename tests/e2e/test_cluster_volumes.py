@@ -3,8 +3,8 @@
 import os
 
 import pytest
-from lib.cluster import Cluster
-from lib.volume_lab import Databases, cluster_status, mount_flags, wait_for_standby
+from lib.labs.cluster import Cluster
+from lib.volumes.volume_lab import Databases, cluster_status, mount_flags, wait_for_standby
 
 from pyswarm.deploy.lab.lab import running_lab
 

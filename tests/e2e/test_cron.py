@@ -2,7 +2,7 @@
 
 import json
 
-from lib.cluster import REGISTRY, Cluster
+from lib.labs.cluster import REGISTRY, Cluster
 
 
 def test_a_scheduled_job_runs_once_at_its_minute_although_the_leader_changed(web: Cluster):

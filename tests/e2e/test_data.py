@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from lib.cluster import Cluster, Replica, daemon_pid
+from lib.labs.cluster import Cluster, Replica, daemon_pid
 
 WRITES = "echo started >> /data/starts; exec sleep 1000000"
 

@@ -9,8 +9,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from lib.cluster import daemon_pid
-from lib.own_node import IMAGE, busybox_image
+from lib.labs.cluster import daemon_pid
+from lib.runtime.own_node import IMAGE, busybox_image
 
 from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import Lab

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.bare_lab import bare_lab, firewall
-from lib.cluster import Cluster
+from lib.labs.bare_lab import bare_lab, firewall
+from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import records
 

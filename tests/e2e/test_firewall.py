@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from lib.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, boot_dockerd, boot_ours, inside, lab_with_image
+from lib.docker_api.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, boot_dockerd, boot_ours, inside, lab_with_image
 from lib.network.firewall_probes import answers_ping, is_closed, is_open, open_protocols, run_in
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.images import UNPACKED
 from pyswarm.deploy.lab.lab import Lab

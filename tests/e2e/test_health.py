@@ -1,7 +1,7 @@
 """Health checks: tasks run once healthy, get connections while ready, and are replaced when unhealthy."""
 
 import pytest
-from lib.cluster import Cluster, Replica
+from lib.labs.cluster import Cluster, Replica
 
 from pyswarm.deploy.lab import demo
 

@@ -3,7 +3,7 @@
 import os
 
 import pytest
-from lib.cluster import SERVICE, Cluster, by_host
+from lib.labs.cluster import SERVICE, Cluster, by_host
 
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import running_lab

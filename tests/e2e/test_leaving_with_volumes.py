@@ -3,7 +3,7 @@
 import os
 
 import pytest
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import running_lab
 

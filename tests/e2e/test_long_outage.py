@@ -4,8 +4,8 @@ import os
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.host_faults import advance_clock_at_boot
+from lib.labs.cluster import Cluster
+from lib.labs.host_faults import advance_clock_at_boot
 
 from pyswarm.deploy.lab.lab import running_lab
 

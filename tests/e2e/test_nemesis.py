@@ -12,7 +12,7 @@ from datetime import datetime
 import pytest
 from lib.nemesis.host import NemesisHost
 from lib.nemesis.run import NemesisOptions, nemesis_lab, run_nemesis
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 SECONDS = 18.0
 

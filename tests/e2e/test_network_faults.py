@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from lib import talker
-from lib.cluster import Cluster, daemon_pid
+from lib.applications import talker
+from lib.labs.cluster import Cluster, daemon_pid
 from lib.network.connectivity import PORT, ConnectivityProbe
 from lib.network.machine import await_local_address
 

@@ -5,8 +5,8 @@ import socket
 from collections.abc import Iterator
 
 import pytest
-from lib import talker
-from lib.cluster import Cluster, daemon_pid
+from lib.applications import talker
+from lib.labs.cluster import Cluster, daemon_pid
 from lib.network.connectivity import PORT, ConnectivityProbe
 
 from pyswarm.deploy.lab.topology import GATEWAY

@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterator
 
 import pytest
-from lib.cluster import Cluster, by_host, daemon_pid
+from lib.labs.cluster import Cluster, by_host, daemon_pid
 
 from pyswarm.deploy.lab.lab import running_lab
 

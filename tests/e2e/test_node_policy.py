@@ -6,7 +6,7 @@ The stack also runs before that.
 import json
 from pathlib import Path
 
-from lib.cluster import Cluster, daemon_pid
+from lib.labs.cluster import Cluster, daemon_pid
 
 STACK = """services:
   watch: {{image: "{image}", pid: host, shm_size: 1m, devices: ["/dev/zero:/dev/more"]}}

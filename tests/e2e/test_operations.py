@@ -2,8 +2,8 @@
 
 import json
 
-from lib.cluster import REGISTRY, SERVICE, Cluster
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.labs.cluster import REGISTRY, SERVICE, Cluster
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.lab import records
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH

@@ -1,6 +1,6 @@
 """A manager cut off from the others."""
 
-from lib.cluster import SERVICE, Cluster
+from lib.labs.cluster import SERVICE, Cluster
 
 
 def test_a_cut_off_manager_refuses_writes_and_rejoins_without_disturbing_the_majority(web: Cluster):

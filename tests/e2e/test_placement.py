@@ -5,7 +5,7 @@ import threading
 from collections.abc import Iterator
 
 import pytest
-from lib.cluster import REGISTRY, SERVICE, Cluster, by_host
+from lib.labs.cluster import REGISTRY, SERVICE, Cluster, by_host
 
 
 @pytest.fixture

@@ -4,10 +4,10 @@ import asyncio
 import os
 
 import pytest
-from lib.cluster import Cluster
-from lib.leaks import census
-from lib.pool import pool_job
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.harness.leaks import census
+from lib.labs.cluster import Cluster
+from lib.util.timeouts import TIMEOUT_SECONDS
+from lib.volumes.pool import pool_job
 
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.deploy.lab.lab import running_lab

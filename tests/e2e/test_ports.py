@@ -1,6 +1,6 @@
 """What a node opens to the network."""
 
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
+from lib.applications.postgres import DATA, PORT, POSTGRES, RowWriter
 from lib.images.debian_image import USER_ID, debian_image, push_to_lab
-from lib.postgres import DATA, PORT, POSTGRES, RowWriter
+from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import running_lab
 

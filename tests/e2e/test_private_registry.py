@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.docker_hosts import DEBIANS_CLIENT
+from lib.docker_api.docker_hosts import DEBIANS_CLIENT
 from lib.images.oci_images import entry, folder, layer_tar, make_image, push
 from lib.images.registry import docker_registry
 from lib.images.token_registry import HOST, TokenRegistry, token_registry
+from lib.labs.cluster import Cluster
 
 from pyswarm.common.values.logins import password_login
 from pyswarm.deploy.lab.images import BUSYBOX

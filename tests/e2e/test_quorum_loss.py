@@ -2,7 +2,7 @@
 
 import json
 
-from lib.cluster import SERVICE, Cluster
+from lib.labs.cluster import SERVICE, Cluster
 
 
 def _rejoin(cluster: Cluster, host: str, first: str) -> None:

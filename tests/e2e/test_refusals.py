@@ -5,7 +5,7 @@ import re
 import sys
 
 import pytest
-from lib.cluster import SERVICE, Cluster
+from lib.labs.cluster import SERVICE, Cluster
 
 from pyswarm.deploy.lab.lab import records
 

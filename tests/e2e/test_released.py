@@ -14,10 +14,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import REGISTRY, Cluster
-from lib.private_mounts import private_mounts
-from lib.route_lab import RouteClient
-from lib.volume_lab import wait_for_standby
+from lib.labs.cluster import REGISTRY, Cluster
+from lib.routes.route_lab import RouteClient
+from lib.util.private_mounts import private_mounts
+from lib.volumes.volume_lab import wait_for_standby
 
 from pyswarm.deploy.lab.lab import LABS, Lab
 

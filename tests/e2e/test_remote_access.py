@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
-from lib.cluster import Cluster
-from lib.laptop import Laptop, sshd_on
+from lib.labs.cluster import Cluster
+from lib.labs.laptop import Laptop, sshd_on
 
 from pyswarm.deploy.lab.topology import REGISTRY
 

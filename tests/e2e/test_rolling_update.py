@@ -9,8 +9,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from lib import http_load, observe
-from lib.cluster import REGISTRY, SERVICE, Cluster, daemon_pid
+from lib.labs import http_load, observe
+from lib.labs.cluster import REGISTRY, SERVICE, Cluster, daemon_pid
 
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.machine import LabHost

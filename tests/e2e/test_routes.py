@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.route_lab import CLIENT_ADDRESS, RouteClient, RouteLab, route_lab
+from lib.labs.cluster import Cluster
+from lib.routes.route_lab import CLIENT_ADDRESS, RouteClient, RouteLab, route_lab
 
 from pyswarm.proto.model.routes import PROXY_NAME
 

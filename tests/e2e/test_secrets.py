@@ -1,6 +1,6 @@
 """Secret rotation on a cluster, for a service whose secrets are updated in place."""
 
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 
 # Prints the secret at startup, and again on every SIGHUP.
 SCRIPT = 'say() { echo "holds $(cat /run/secrets/key)"; }; trap say HUP; say; while :; do sleep 1; done'

@@ -1,6 +1,6 @@
 """What an administrator writes into `config.toml` of a node that runs containers."""
 
-from lib.cluster import Cluster, daemon_pid
+from lib.labs.cluster import Cluster, daemon_pid
 
 
 def test_a_mistake_in_the_file_is_reported_and_stops_no_container(web: Cluster):

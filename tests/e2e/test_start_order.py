@@ -1,6 +1,6 @@
 """A stack starts in the order that its file asks for, although its client has gone and the leader is lost meanwhile."""
 
-from lib.cluster import REGISTRY, Cluster
+from lib.labs.cluster import REGISTRY, Cluster
 
 STACK = f"""
 services:

@@ -4,8 +4,8 @@ import re
 import shutil
 from pathlib import Path
 
-from lib.cluster import Cluster
-from lib.source import ROOT
+from lib.labs.cluster import Cluster
+from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.lab import demo
 

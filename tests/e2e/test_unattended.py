@@ -7,8 +7,8 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from lib.bare_lab import bare_lab, firewall
-from lib.cluster import Cluster
+from lib.labs.bare_lab import bare_lab, firewall
+from lib.labs.cluster import Cluster
 
 UNUSED_ADDRESS = "10.77.1.9"
 """In the lab's own network."""

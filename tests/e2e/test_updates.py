@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 import pytest
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 
 NAME = "rolled"
 

@@ -14,11 +14,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from lib import http_load, release
-from lib.cluster import REGISTRY, SERVICE, Cluster, daemon_pid
-from lib.route_lab import RouteClient, RouteLab
-from lib.volume_lab import wait_for_standby
-from lib.workload_spec import WORKLOAD
+from lib.labs import http_load, release
+from lib.labs.cluster import REGISTRY, SERVICE, Cluster, daemon_pid
+from lib.routes.route_lab import RouteClient, RouteLab
+from lib.specs.workload_spec import WORKLOAD
+from lib.volumes.volume_lab import wait_for_standby
 
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab

@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from lib.machine_room import Site
-from lib.own_node import busybox_image
-from lib.release import require_commit
-from lib.source import ROOT
+from lib.labs.machine_room import Site
+from lib.labs.release import require_commit
+from lib.runtime.own_node import busybox_image
+from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import API_PORT, Lab

@@ -3,8 +3,8 @@
 from functools import partial
 
 import pytest
-from lib.builders import a_revision, a_service
-from lib.features import apply_stack
+from lib.managers.features import apply_stack
+from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib import own_node as nodes
 from lib.docker_api.client import EngineClient
-from lib.own_node import IMAGE, StandaloneNode
+from lib.runtime import own_node as nodes
+from lib.runtime.own_node import IMAGE, StandaloneNode
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-from lib.own_node import IMAGE, StandaloneNode, busybox_image, own_node
+from lib.runtime.own_node import IMAGE, StandaloneNode, busybox_image, own_node
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.deploy.lab import images

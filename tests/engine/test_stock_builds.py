@@ -10,8 +10,8 @@ from pathlib import Path
 import docker
 import pytest
 from lib.images.build_host import tar_of, write_files
-from lib.own_node import IMAGE, StandaloneNode
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.own_node import IMAGE, StandaloneNode
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

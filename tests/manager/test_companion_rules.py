@@ -1,10 +1,10 @@
 """The managers' rules about a task's containers, each with a companion as the only container that it concerns."""
 
 import pytest
-from lib.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
-from lib.companion_specs import SIDECAR_IMAGE, a_sidecar, an_init_container, moved_to_sidecar, with_companions
-from lib.elevated import container
+from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
+from lib.specs.companion_specs import SIDECAR_IMAGE, a_sidecar, an_init_container, moved_to_sidecar, with_companions
+from lib.specs.elevated import container
 from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import has_writable_mount

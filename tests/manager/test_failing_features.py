@@ -8,9 +8,9 @@ from pkgutil import resolve_name
 from typing import Any
 
 import pytest
-from lib.builders import a_service_spec
-from lib.route_api import PROXY, proxy_node, routed
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.user_cluster import UserCluster, user_cluster
+from lib.routes.route_api import PROXY, proxy_node, routed
+from lib.specs.builders import a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.common.backoff import Backoff

@@ -3,7 +3,7 @@
 from typing import Any
 from unittest.mock import MagicMock
 
-from lib.features import FEATURES, PARTS
+from lib.managers.features import FEATURES, PARTS
 
 from pyswarm.manager.api.identity.ca import CAServicer
 from pyswarm.manager.servicers import services_by_listener

@@ -7,7 +7,7 @@ from zipfile import ZipFile
 
 import pytest
 from lib.installation.packages import BuiltPackages
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.package import xterm
 

@@ -11,10 +11,10 @@ import pytest
 from lib.installation.bare_machine import BareMachine, bare_machine, debian
 from lib.installation.fresh_machine import System, fresh_machine
 from lib.installation.packages import VOLUMES, WAITS, BuiltPackages, processes
-from lib.own_node import IMAGE
-from lib.source import ROOT
-from lib.vm_image import ADDRESS
-from lib.vm_node import records, until
+from lib.runtime.own_node import IMAGE
+from lib.source_checks.source import ROOT
+from lib.vm.vm_image import ADDRESS
+from lib.vm.vm_node import records, until
 
 from pyswarm.deploy.package.locked import node_requirements
 

@@ -10,9 +10,9 @@ import pytest
 from lib.installation import fresh_machine
 from lib.installation.bare_machine import BareMachine, bare_machine, debian
 from lib.installation.packages import VOLUMES, WAITS, BuiltPackages, files_of_ours, listening, processes
-from lib.own_node import IMAGE
-from lib.vm_image import ADDRESS
-from lib.vm_node import records, until
+from lib.runtime.own_node import IMAGE
+from lib.vm.vm_image import ADDRESS
+from lib.vm.vm_node import records, until
 
 pytestmark = pytest.mark.kernel
 

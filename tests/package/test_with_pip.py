@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from lib.installation.packages import BuiltPackages
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 pytestmark = pytest.mark.e2e
 

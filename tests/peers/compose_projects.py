@@ -27,8 +27,8 @@ import pyswarm.proto  # noqa: F401 - settles gRPC's settings before gRPC is impo
 
 # isort: split
 from click.testing import CliRunner
-from lib.cluster import Cluster
-from lib.laptop import Laptop
+from lib.labs.cluster import Cluster
+from lib.labs.laptop import Laptop
 from peers.compose_comparison import differences
 from peers.docker_api import clients
 

@@ -24,7 +24,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.images.busybox import make_rootfs
 from lib.runtime import oci_peers
 from lib.runtime.oci_command import PROGRAM
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 from peers.source_package import PEERS
 
 from pyswarm.agent_runtime.kernel.cgroups import layout

@@ -28,7 +28,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from lib.images.busybox import GROUP, PASSWD, make_rootfs
 from lib.runtime.oci_command import PROGRAM
 from lib.runtime.oci_peers import remove_cgroups
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 from peers.outcomes import kernel_ignores_soft_limits, summarize
 from peers.source_package import PEERS, ROOT, source
 

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 import pytest
 from lib.installation.developer_laptop import CLONE, DeveloperLaptop, developer_laptop
 from lib.installation.internet import LINK_LOCAL, MACHINE, PROXY, REGISTRY, SERVER, STUB_RESOLVER
-from lib.source import ROOT
-from lib.vm_node import until
+from lib.source_checks.source import ROOT
+from lib.vm.vm_node import until
 
 from pyswarm.worker.kernel import namespaces
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from lib.installation.fresh_machine import CLONE as ROOTS_CLONE
 from lib.installation.fresh_machine import System, fresh_machine
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 pytestmark = pytest.mark.kernel
 

@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from lib.private_mounts import private_mounts
+from lib.util.private_mounts import private_mounts
 
 from pyswarm.common.daemon.engine_sockets import is_mounted
 

@@ -8,7 +8,7 @@ import pkgutil
 
 import pytest
 from google.protobuf import descriptor_pool
-from lib.workload_spec import LOGS
+from lib.specs.workload_spec import LOGS
 
 from pyswarm.proto import v1
 from pyswarm.proto.codec.messages import from_message, to_message

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 from lib.installation.releases import URL, Releases, signing_key
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 
 @pytest.fixture(scope="session")

@@ -10,9 +10,9 @@ import pytest
 from lib.installation.fresh_machine import PYTHON_OF, FreshMachine, System, fresh_machine
 from lib.installation.packages import files_of_ours, listening, processes
 from lib.installation.releases import URL, Releases, served, signing_key
-from lib.own_node import IMAGE, busybox_image
-from lib.source import ROOT
-from lib.vm_node import records, until
+from lib.runtime.own_node import IMAGE, busybox_image
+from lib.source_checks.source import ROOT
+from lib.vm.vm_node import records, until
 
 from pyswarm.deploy.lab import images
 

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_task
 from lib.cluster_sim.agent import AgentTask
 from lib.cluster_sim.invariants import InvariantBroken, InvariantChecker
-from lib.node_conditions import with_conditions
+from lib.specs.builders import a_node, a_revision, a_service, a_task
+from lib.worlds.node_conditions import with_conditions
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask

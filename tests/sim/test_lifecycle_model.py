@@ -5,7 +5,7 @@ from lib.lifecycle.ledger import Ledger
 from lib.lifecycle.plan import ACTIONS, plan_of
 from lib.lifecycle.remedies import Chore, Remedy, remedies_in
 from lib.lifecycle.removed_fixes import REMOVED_FIXES
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 
 def test_a_seed_repeats_its_steps_and_a_shorter_plan_is_their_beginning():

@@ -4,11 +4,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_revision, a_task
 from lib.cluster_sim.agent import AgentTask
 from lib.cluster_sim.invariants import InvariantBroken
 from lib.cluster_sim.network_invariants import NetworkChecker
 from lib.network.expected_views import a_peer_node, a_service_on, an_overlay, expected_views
+from lib.specs.builders import a_cluster, a_revision, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask

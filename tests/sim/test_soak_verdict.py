@@ -11,7 +11,7 @@ from lib.soak.removed_fixes import REMOVED_FIXES
 from lib.soak.report import report
 from lib.soak.rules import MIB, rule_of
 from lib.soak.verdict import Outcome, Reading, Rule, judge, judge_series
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.lab.machine import CommandFailed
 

@@ -9,13 +9,14 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from lib import postgres, vm_image
+from lib.applications import postgres
 from lib.images.oci_images import entry, layer_tar, make_image, oci_layout, symlink
-from lib.uml_kernel import library
+from lib.vm import vm_image
 from lib.vm.machine import Machine
 from lib.vm.pair import CabledMachine, one_machine, two_machines
 from lib.vm.storage_machine import StorageMachine
-from lib.vm_node import ARCHIVE, ROOTFS, TOOL, TREE
+from lib.vm.uml_kernel import library
+from lib.vm.vm_node import ARCHIVE, ROOTFS, TOOL, TREE
 
 from pyswarm.deploy.lab.images import BUSYBOX
 

@@ -17,7 +17,7 @@ import pytest
 from lib.vm.bridged_machine import BridgedMachine
 from lib.vm.postgres_client import ClientOfAllNodes
 from lib.vm.sync_cluster import VmCluster, vm_cluster
-from lib.vm_node import until
+from lib.vm.vm_node import until
 
 VOLUME = "db"
 LOAD_SECONDS = 4.0

@@ -9,12 +9,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from lib import executor_cases, vm_image
 from lib.images.oci_images import OCI_INDEX, MadeImage, entry, layer_tar, make_image, make_index, oci_layout, symlink
+from lib.runtime import executor_cases
+from lib.vm import vm_image
 from lib.vm.arm_machine import ArmMachine
 from lib.vm.arm_package import arm64_deb, host_suite
 from lib.vm.cluster import HEARTBEAT
-from lib.vm_node import WAIT_SECONDS, until
+from lib.vm.vm_node import WAIT_SECONDS, until
 
 from pyswarm.deploy.lab.lab import API_PORT, Lab, records, running_lab
 from pyswarm.deploy.lab.topology import REGISTRY, REGISTRY_PORT

@@ -7,14 +7,14 @@ import re
 from pathlib import Path
 
 import pytest
-from lib.declared_programs import LINKS_VARIABLE
+from lib.applications.postgres import DATA, PORT, POSTGRES
+from lib.harness.declared_programs import LINKS_VARIABLE
 from lib.images.debian_image import debian_image
-from lib.postgres import DATA, PORT, POSTGRES
 from lib.vm.cluster import HEARTBEAT
 from lib.vm.postgres_client import PostgresClient
 from lib.vm.storage_machine import StorageMachine
-from lib.vm_image import ADDRESS
-from lib.vm_node import TREE, container_of, records, until
+from lib.vm.vm_image import ADDRESS
+from lib.vm.vm_node import TREE, container_of, records, until
 
 from pyswarm.deploy.lab.images import write_layout
 

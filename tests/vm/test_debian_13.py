@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib import vm_image
 from lib.installation.packages import BuiltPackages, built, processes
 from lib.installation.routed_stack import check_stack, write_stack
-from lib.own_node import IMAGE
+from lib.runtime.own_node import IMAGE
+from lib.vm import vm_image
 from lib.vm.machine import Machine
 from lib.vm.pair import CabledMachine, one_machine
-from lib.vm_node import container_of, in_cgroup, records, until
+from lib.vm.vm_node import container_of, in_cgroup, records, until
 
 PROFILE = "pyswarm-default"
 ENFORCED = f"{PROFILE} (enforce)\n"

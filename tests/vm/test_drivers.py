@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 from lib.vm.machine import CommandFailed, Machine
-from lib.vm_node import ROOTFS
+from lib.vm.vm_node import ROOTFS
 
 PROGRAM = "/usr/local/bin/pyswarm-oci"
 PODMAN = ("podman", "--cgroup-manager", "systemd", "--runtime", PROGRAM)

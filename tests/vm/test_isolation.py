@@ -10,12 +10,13 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from lib import awkward_app, vm_image
+from lib.applications import awkward_app
+from lib.applications.isolated_site import FIRST_MAPPED_ID, IsolatedSite
 from lib.images.debian_image import debian_image
-from lib.isolated_site import FIRST_MAPPED_ID, IsolatedSite
+from lib.vm import vm_image
 from lib.vm.cluster import HEARTBEAT
 from lib.vm.pair import CabledMachine, one_machine
-from lib.vm_node import until
+from lib.vm.vm_node import until
 
 from pyswarm.deploy.lab.images import write_layout
 

@@ -4,7 +4,7 @@ goes on with the machines as the ones before left them."""
 import pytest
 from lib.vm.cluster import CLIENT_ADDRESS, LONG_ANSWER_BYTES, Cluster, web_server
 from lib.vm.pair import CARD, CabledMachine
-from lib.vm_node import ARCHIVE, TREE, until
+from lib.vm.vm_node import ARCHIVE, TREE, until
 
 PLAIN_WORD, SECRET_WORD = "readable-on-the-cable", "for-the-vault-alone"
 NO_WIREGUARD = "/etc/modprobe.d/no-wireguard.conf"

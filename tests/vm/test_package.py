@@ -10,12 +10,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib import release, vm_image
 from lib.installation.packages import VOLUMES, WAITS, BuiltPackages, built, files_of_ours, listening, processes
-from lib.own_node import IMAGE
-from lib.uml_kernel import library
+from lib.labs import release
+from lib.runtime.own_node import IMAGE
+from lib.vm import vm_image
 from lib.vm.machine import Machine
-from lib.vm_node import TREE, records, until
+from lib.vm.uml_kernel import library
+from lib.vm.vm_node import TREE, records, until
 
 RELEASE = "7de8cba"
 CONFIG, SETTINGS = "/etc/pyswarm/config.toml", 'labels = ["disk=ssd"]\n'

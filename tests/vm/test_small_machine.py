@@ -4,10 +4,10 @@ import json
 from pathlib import Path
 
 from lib.images.debian_image import debian_image
-from lib.route_lab import ECHO
+from lib.routes.route_lab import ECHO
 from lib.vm.cluster import HEARTBEAT
 from lib.vm.pair import CabledMachine
-from lib.vm_node import until
+from lib.vm.vm_node import until
 
 from pyswarm.deploy.lab import images
 

@@ -12,12 +12,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from lib.postgres import PORT
+from lib.applications.postgres import PORT
 from lib.vm.bridged_machine import BridgedMachine
 from lib.vm.machine import CommandResult
 from lib.vm.postgres_client import PostgresClient
 from lib.vm.sync_cluster import POSTGRES_IMAGE, VmCluster, vm_cluster
-from lib.vm_node import until
+from lib.vm.vm_node import until
 
 VOLUME = "db"
 CAPTURE = """

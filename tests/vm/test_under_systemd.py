@@ -3,7 +3,7 @@ as the ones before left it."""
 
 import pytest
 from lib.vm.machine import Machine
-from lib.vm_node import CGROUPS, TOOL, container_of, first_process, in_cgroup, records, until
+from lib.vm.vm_node import CGROUPS, TOOL, container_of, first_process, in_cgroup, records, until
 
 from pyswarm.proto.paths import PORTS
 

@@ -12,7 +12,7 @@ import pytest
 from lib.docker_api.client import running_engine
 from lib.images.build_host import BuildHost, tar_of
 from lib.images.registry import docker_registry
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 from lib.images.build_host import BuildHost, BuildOutcome, tar_of, write_files
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.cli.client.build import Directory, Offered
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound

@@ -10,10 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from lib import kill_at_step
 from lib.images.build_host import BuildHost, build_host
-from lib.mortal_builder import mortals
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.images.mortal_builder import mortals
+from lib.runtime import kill_at_step
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import OutcomeUnknown, Unavailable
 from pyswarm.proto.v1 import build_pb2 as pb

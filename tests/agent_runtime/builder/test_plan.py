@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.complexity.growth import GROWTH_MAX, growth
-from lib.examples import examples
+from lib.harness.examples import examples
 
 from pyswarm.agent_runtime.builder.plan.cache_keys import key_of
 from pyswarm.agent_runtime.builder.plan.pruning import STEP, Record, select_for_prune

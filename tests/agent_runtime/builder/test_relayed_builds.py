@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from lib.images.build_host import BuildHost, BuildOutcome
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.builder.relayed import RelayedBuilds, confined, default_memory_limit
 from pyswarm.agent_runtime.builder.session import BuildSession

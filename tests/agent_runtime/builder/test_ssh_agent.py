@@ -5,8 +5,8 @@ import os
 from pathlib import Path
 
 import pytest
-from lib.builders import FakeClock
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import FakeClock
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.builder.session import BuildSession
 from pyswarm.agent_runtime.builder.ssh_agent import forwarded_agent

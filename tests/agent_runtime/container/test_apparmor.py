@@ -3,8 +3,8 @@
 from pathlib import Path
 
 import pytest
-from lib.builders import FakeClock
-from lib.fake_apparmor import FakeAppArmor
+from lib.fakes.fake_apparmor import FakeAppArmor
+from lib.specs.builders import FakeClock
 
 from pyswarm.agent_runtime.container.apparmor import RETRY_SECONDS, AppArmorProfiles
 from pyswarm.common.node.apparmor import HostAppArmor

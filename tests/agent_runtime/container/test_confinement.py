@@ -6,9 +6,9 @@ import shutil
 from pathlib import Path
 
 import pytest
+from lib.harness.leaks import mount_table
 from lib.images.busybox import make_rootfs
-from lib.leaks import mount_table
-from lib.runtime_host import RuntimeHost, runtime_host
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.agent_runtime.kernel.mounts import mount, unmount
 from pyswarm.agent_runtime.kernel.numbers import MS_SHARED

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from lib.runtime_host import EITHER_EXECUTOR, RuntimeHost, runtime_host, settings_of
+from lib.runtime.runtime_host import EITHER_EXECUTOR, RuntimeHost, runtime_host, settings_of
 
 from pyswarm.proto.errors import FailedPrecondition
 

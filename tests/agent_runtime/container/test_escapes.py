@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.leaks import mount_table
-from lib.runtime_host import RuntimeHost, runtime_host
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.harness.leaks import mount_table
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.proto.errors import FailedPrecondition

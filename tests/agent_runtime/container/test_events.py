@@ -10,7 +10,7 @@ from contextlib import aclosing, asynccontextmanager
 import pytest
 import pytest_asyncio
 from lib.runtime.attach_client import attached
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.container.events import HISTORY_SIZE, MAX_QUEUED_EVENTS, Events
 from pyswarm.agent_runtime.container.record import ContainerRecord, Created

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import EITHER_EXECUTOR
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.runtime_host import EITHER_EXECUTOR
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.prepare import memory_file
 from pyswarm.agent_runtime.container.record import ExitRecord

@@ -5,8 +5,8 @@ import signal
 
 import pytest
 import pytest_asyncio
-from lib.runtime_host import RuntimeHost
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.runtime_host import RuntimeHost
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.bundle.defaults import INIT_PATH
 from pyswarm.agent_runtime.components import INIT_PROGRAM

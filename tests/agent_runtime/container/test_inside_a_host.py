@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import RuntimeHost, runtime_host
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types

@@ -18,9 +18,9 @@ from typing import Any
 
 import grpc
 import pytest
-from lib.kill_at_step import STEP_COUNT_PREFIX, VARIABLE
-from lib.runtime_host import RuntimeHost
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.kill_at_step import STEP_COUNT_PREFIX, VARIABLE
+from lib.runtime.runtime_host import RuntimeHost
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb

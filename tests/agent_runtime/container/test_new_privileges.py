@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.proto.v1 import types_pb2 as types

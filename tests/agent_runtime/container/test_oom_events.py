@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from lib.runtime_host import RuntimeHost
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.runtime_host import RuntimeHost
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container import oom_watch
 from pyswarm.agent_runtime.container.oom_watch import OomWatch

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import RuntimeHost, runtime_host
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types

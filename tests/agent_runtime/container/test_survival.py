@@ -10,8 +10,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib import runtime_process
-from lib.runtime_host import RuntimeHost
+from lib.runtime import runtime_process
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRecord, Created, ExitRecord
 from pyswarm.agent_runtime.container.recovery import RecoveredState, classify

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.common.rules.runtime_features import check_runtime_features, required_runtime_features
 from pyswarm.proto.codec.messages import to_message

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.kernel.cgroups.usage import read_usage
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.container.record import ContainerRecord, Created
 from pyswarm.agent_runtime.container.user_namespaces import choose_first_id

@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import RuntimeHost, runtime_host
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb

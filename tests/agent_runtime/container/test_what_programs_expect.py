@@ -4,7 +4,7 @@ import struct
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.bundle import etc_files
 from pyswarm.agent_runtime.kernel.numbers import ARCHITECTURE

@@ -10,9 +10,9 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from lib.disk_collector import collector_of
 from lib.images.faulty_registry import faulty_registry
 from lib.images.oci_images import MadeImage, entry, layer_tar, make_image, oci_layout
+from lib.runtime.disk_collector import collector_of
 
 from pyswarm.agent_runtime.builder.directories import BuildDirectories
 from pyswarm.agent_runtime.container.inventory import Inventory

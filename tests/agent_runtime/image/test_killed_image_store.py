@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib import killed_images
+from lib.images import killed_images
 from lib.images.faulty_registry import faulty_registry
 from lib.images.oci_images import entry, layer_tar, make_image, oci_layout, symlink
 from lib.images.registry import docker_registry
@@ -40,7 +40,7 @@ async def kill_at_each_step(operation: str, folder: Path, source: str) -> list[P
     folder.mkdir()
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", killed_images.__name__, operation, str(folder), source),
-        cwd=Path(killed_images.__file__).parents[1],
+        cwd=Path(killed_images.__file__).parents[2],
         stdout=asyncio.subprocess.PIPE,
     )
     output, _ = await process.communicate()

@@ -15,7 +15,7 @@ import pytest
 import zstandard
 from lib.images.faulty_registry import faulty_registry
 from lib.images.oci_images import MadeImage, digest_of, entry, hard_link, layer_tar, make_image, oci_layout, symlink
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.image.content import WrongDigest
 from pyswarm.agent_runtime.image.in_use import used_by

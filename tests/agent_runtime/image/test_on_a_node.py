@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from lib.own_node import own_node
+from lib.runtime.own_node import own_node
 
 from pyswarm.deploy.lab.topology import REGISTRY
 

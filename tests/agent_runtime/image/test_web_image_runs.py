@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import RuntimeHost, runtime_host
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.deploy.lab import images as lab_images

@@ -1,12 +1,12 @@
-"""The C executor and the one in Python do the same: every case of `lib/executor_cases.py` with either."""
+"""The C executor and the one in Python do the same: every case of `lib/runtime/executor_cases.py` with either."""
 
 import struct
 import subprocess
 import sys
 
 import pytest
-from lib import executor_cases
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime import executor_cases
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.kernel import executor
 from pyswarm.agent_runtime.kernel.program import Writer

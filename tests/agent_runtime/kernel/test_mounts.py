@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from lib.leaks import mount_table
+from lib.harness.leaks import mount_table
 
 from pyswarm.agent_runtime.kernel import mounts, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n

@@ -8,7 +8,7 @@ import sys
 import threading
 
 import pytest
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
 from pyswarm.agent_runtime.kernel import process

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
-from lib.prerequisites_plugin import needs_c_extensions
+from lib.harness.prerequisites_plugin import needs_c_extensions
 
 from pyswarm.agent_runtime.kernel import trees
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from lib.runtime.oci_command import Config, OciCommand
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.kernel.cgroups import layout
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from lib.runtime.oci_command import PROGRAM, Config, OciCommand
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.cgroups import cgroup_paths
 

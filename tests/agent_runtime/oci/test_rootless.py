@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from lib.ordinary_user import FIRST_SUBID, SUBIDS, UID, OrdinaryUser, ordinary_user
 from lib.runtime.oci_command import Config, OciCommand
+from lib.util.ordinary_user import FIRST_SUBID, SUBIDS, UID, OrdinaryUser, ordinary_user
 
 from pyswarm.agent_runtime.bundle.runtime_spec import PidsLimit, Resources, Spec
 from pyswarm.agent_runtime.bundle.spec_linux import DeviceRule

@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 from lib.fakes.pool import FakePool
-from lib.pool import job_volume, pool_job
-from lib.replication import ReplicationNode, replication_nodes
+from lib.volumes.pool import job_volume, pool_job
+from lib.volumes.replication import ReplicationNode, replication_nodes
 
 from pyswarm.proto.v1.volume_jobs_pb2 import PoolReport
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob as Job

@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from lib.backup_node import backup_node
 from lib.images.build_host import BuildHost, build_host
-from lib.mortal_builder import KillableDaemons, mortals
-from lib.pool import PoolNode, job_volume, open_pool, pool_job
-from lib.replication import replication_nodes
-from lib.timeouts import eventually
+from lib.images.mortal_builder import KillableDaemons, mortals
+from lib.util.timeouts import eventually
+from lib.volumes.backup_node import backup_node
+from lib.volumes.pool import PoolNode, job_volume, open_pool, pool_job
+from lib.volumes.replication import replication_nodes
 
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.layout import VolumeDirectory, subvolumes_below

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.file_kinds import add_every_kind, metadata
-from lib.pool import PoolNode, job_volume, open_pool
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
+from lib.volumes.file_kinds import add_every_kind, metadata
+from lib.volumes.pool import PoolNode, job_volume, open_pool
 
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.snapshots import Snapshotter

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.pool import job_volume, pool_job
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
+from lib.volumes.pool import job_volume, pool_job
 
 from pyswarm.agent_runtime.pool.mounts import PoolMounts
 from pyswarm.agent_runtime.pool.storage import PoolFile

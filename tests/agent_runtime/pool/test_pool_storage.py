@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from lib.pool import job_volume, open_pool
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
+from lib.volumes.pool import job_volume, open_pool
 
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.pool import Pool

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import RuntimeHost
-from lib.timeouts import eventually
+from lib.runtime.runtime_host import RuntimeHost
+from lib.util.timeouts import eventually
 
 from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.protection.daemon_priority import may_be_moved

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from lib.builders import FakeClock
-from lib.runtime_host import RuntimeHost
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.runtime.runtime_host import RuntimeHost
+from lib.specs.builders import FakeClock
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.agent_runtime.container.changes import Ended, Started
 from pyswarm.agent_runtime.container.entry import Entry

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
-from lib.private_mounts import private_mounts
+from lib.util.private_mounts import private_mounts
 
 from pyswarm.agent_runtime.container.mounts.volume_setup import create_beneath
 from pyswarm.agent_runtime.kernel import syscalls

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from lib import killed_population
-from lib.pool import job_volume, open_pool
+from lib.volumes import killed_population
+from lib.volumes.pool import job_volume, open_pool
 
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 
@@ -61,7 +61,7 @@ async def driver(request: pytest.FixtureRequest, tmp_path: Path, image: Path) ->
 def interrupted_volumes(driver: Driver) -> Iterator[tuple[str, Path]]:
     """Yield the name and directory of one volume for each step at which a process can be killed."""
     command = [sys.executable, "-m", killed_population.__name__, *driver.populate.args]
-    tests = Path(killed_population.__file__).parents[1]
+    tests = Path(killed_population.__file__).parents[2]
     with subprocess.Popen(command, cwd=tests, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as killer:
         for step in count():
             directory = driver.create(name := f"volume{step}")

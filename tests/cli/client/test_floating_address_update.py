@@ -4,8 +4,8 @@ import asyncio
 from typing import cast
 
 import pytest
-from lib.builders import a_cluster, a_node
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import FakeClock
+from lib.managers.user_cluster import UserCluster, user_cluster
 from lib.pki.imported_cas import make_ca
-from lib.user_cluster import UserCluster, user_cluster
+from lib.specs.builders import FakeClock
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.root_rotation import REMEDY_AFTER_SECONDS, RotationReporter

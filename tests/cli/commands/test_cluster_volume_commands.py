@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 import pytest
-from lib.user_cluster import user_cluster
+from lib.managers.user_cluster import user_cluster
 
 pytestmark = pytest.mark.long
 

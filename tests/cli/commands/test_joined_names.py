@@ -1,6 +1,6 @@
 """A deploy tells the managers which names it has joined, unless they are too old to check them."""
 
-from lib.builders import a_service_spec
+from lib.specs.builders import a_service_spec
 
 from pyswarm.cli.client.control import _send_deploy
 from pyswarm.cli.commands.stacks.request import StackRequest, deploy_of

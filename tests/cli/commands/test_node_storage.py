@@ -5,8 +5,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_service
 from lib.shapes.parts import snapshot_of
+from lib.specs.builders import a_node, a_service
 from msgspec.structs import replace
 
 from pyswarm.cli.client.node_storage import CONCURRENT_QUERIES, query_nodes

@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.commands import node_roles

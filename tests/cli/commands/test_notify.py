@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster
-from lib.notification_receivers import SMTP_PASSWORD, HttpReceiver, SmtpReceiver
-from lib.user_cluster import user_cluster
+from lib.managers.user_cluster import user_cluster
+from lib.monitoring.notification_receivers import SMTP_PASSWORD, HttpReceiver, SmtpReceiver
+from lib.specs.builders import a_cluster
 from msgspec.structs import replace
 
 from pyswarm.cli.client.notifications import NotificationsClient

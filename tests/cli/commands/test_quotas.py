@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.user_cluster import UserCluster, user_cluster
 
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import PermissionDenied

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.user_cluster import UserCluster, user_cluster
 
 pytestmark = pytest.mark.long
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 from lib.fakes.control import FakeControl, FakeNetworks, serving
-from lib.kubernetes_objects import a_service, a_workload, an_object, text_of
-from lib.route_samples import sample_routes
+from lib.kubernetes.kubernetes_objects import a_service, a_workload, an_object, text_of
+from lib.routes.route_samples import sample_routes
 
 from pyswarm.cli.commands import deployed_routes as deployed
 from pyswarm.cli.commands import following

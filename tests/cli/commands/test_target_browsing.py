@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.backup_node import KEY, weaken_key
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.user_cluster import UserCluster, user_cluster
+from lib.volumes.backup_node import KEY, weaken_key
 
 from pyswarm.common.backup.listed_backup import listed_backup
 from pyswarm.common.restic.client import Restic

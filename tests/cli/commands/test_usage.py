@@ -4,8 +4,8 @@ import json
 from typing import Any
 
 import pytest
-from lib.builders import a_service
-from lib.user_cluster import user_cluster
+from lib.managers.user_cluster import user_cluster
+from lib.specs.builders import a_service
 
 from pyswarm.cli.view.table import render_list
 from pyswarm.cli.view.usage import DAEMON_COLUMNS, SERVICE_COLUMNS, daemon_notes, daemon_rows, notes, service_rows

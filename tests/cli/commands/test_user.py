@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.user_cluster import UserCluster, user_cluster
 
 from pyswarm.cli.flags.users import parse_expiry
 from pyswarm.manager.store.changes import Delete

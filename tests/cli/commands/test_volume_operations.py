@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.backup_samples import SHOP_DATA
-from lib.builders import a_node
 from lib.fakes.control import FakeControl, serving
-from lib.user_cluster import user_cluster
+from lib.managers.user_cluster import user_cluster
+from lib.specs.builders import a_node
+from lib.volumes.backup_samples import SHOP_DATA
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.volumes import operations, restore

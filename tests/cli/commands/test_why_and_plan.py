@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node
 from lib.fakes.live_manager import LiveManager, live_manager
+from lib.specs.builders import a_node
 
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.proto.errors import NoLeader

@@ -5,7 +5,7 @@ import re
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
+from lib.harness.examples import examples
 
 from pyswarm.cli.compose import parse_stack
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile

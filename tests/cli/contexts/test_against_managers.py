@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from lib.managers.user_cluster import UserCluster, user_cluster
 from lib.pki.cluster_ca import ClusterCA
-from lib.user_cluster import UserCluster, user_cluster
 from msgspec.structs import replace
 
 from pyswarm.cli.contexts.certificates import csr_for

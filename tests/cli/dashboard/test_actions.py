@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_service
+from lib.specs.builders import a_node, a_service
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.actions import Action, node_actions, service_actions, terminal_refusal

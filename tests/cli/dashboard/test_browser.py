@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.access_api import in_stack, label_of
-from lib.builders import a_node, a_revision, a_service, a_task
-from lib.dashboard import Dashboard, chromium, dashboard, dom_nodes, visit, wait_for_connection
-from lib.still_cluster import StillCluster, running, still_cluster
+from lib.managers.access_api import in_stack, label_of
+from lib.managers.still_cluster import StillCluster, running, still_cluster
+from lib.monitoring.dashboard import Dashboard, chromium, dashboard, dom_nodes, visit, wait_for_connection
+from lib.specs.builders import a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import Config, UpdateStatus

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from typing import Any
 
-from lib.builders import a_node
+from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.fetchers import follow

@@ -3,8 +3,8 @@
 import socket
 from typing import Any
 
-from lib.builders import FakeClock
-from lib.still_cluster import still_cluster
+from lib.managers.still_cluster import still_cluster
+from lib.specs.builders import FakeClock
 
 from pyswarm.cli.dashboard.credentials import KEY_SECONDS, Credentials
 from pyswarm.cli.dashboard.launch import describe, has_desktop, ssh_forward

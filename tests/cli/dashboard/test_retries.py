@@ -9,9 +9,9 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from lib.builders import a_service, a_task
 from lib.scale.sessions import time_passes
 from lib.sim.virtual_time import VirtualLoop
+from lib.specs.builders import a_service, a_task
 
 from pyswarm.cli.dashboard.fetchers import follow
 from pyswarm.cli.dashboard.mirror import Mirror

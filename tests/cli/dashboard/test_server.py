@@ -9,9 +9,9 @@ from typing import Any
 
 import aiohttp
 import pytest
-from lib.builders import a_node
-from lib.still_cluster import StillCluster, running, still_cluster
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.managers.still_cluster import StillCluster, running, still_cluster
+from lib.specs.builders import a_node
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.cli.dashboard import logs, mirror, security, tab
 from pyswarm.cli.dashboard.backend import Backend, Options, open_backend

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.backup_samples import ALL_VOLUMES, NOW
+from lib.volumes.backup_samples import ALL_VOLUMES, NOW
 from msgspec.structs import replace
 
 from pyswarm.cli.doctor.alert_findings import CHECKS, alert_findings

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from lib.fake_apparmor import FakeAppArmor
+from lib.fakes.fake_apparmor import FakeAppArmor
 
 from pyswarm.cli.doctor.facts import AppArmorFacts, Finding
 from pyswarm.cli.doctor.machine_findings import apparmor_findings

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.cli.client.ssh_agent import converse
 from pyswarm.cli.flags.build import agents_of

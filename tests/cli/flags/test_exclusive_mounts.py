@@ -1,7 +1,7 @@
 """The mount option `exclusive` in flags, stack files, inspect output and Docker's API."""
 
 import pytest
-from lib.volume_world import BIND, LOCAL, exclusive, mounting, read_only
+from lib.worlds.volume_world import BIND, LOCAL, exclusive, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.parse import parse_stack

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from lib.builders import a_service
+from lib.specs.builders import a_service
 
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.resources import GenericResource

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_service_spec
+from lib.specs.builders import a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.services.update import update

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_service
+from lib.specs.builders import a_service
 from msgspec.structs import replace
 
 from pyswarm.proto.codec.messages import from_message

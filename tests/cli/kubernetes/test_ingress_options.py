@@ -1,7 +1,15 @@
 """The annotations of an Ingress become route options, and none that protects is dropped."""
 
 import pytest
-from lib.kubernetes_objects import Object, a_service, a_workload, an_object, refusal_of, stack_of, warnings_of
+from lib.kubernetes.kubernetes_objects import (
+    Object,
+    a_service,
+    a_workload,
+    an_object,
+    refusal_of,
+    stack_of,
+    warnings_of,
+)
 
 from pyswarm.cli.compose import parse_stack, tree_text
 from pyswarm.common.values.route_options import format_options

@@ -3,7 +3,7 @@
 import base64
 
 import pytest
-from lib.kubernetes_objects import Object, a_service, a_workload, an_object, warnings_of
+from lib.kubernetes.kubernetes_objects import Object, a_service, a_workload, an_object, warnings_of
 
 URL = "etcd-0=http://$(POD).peers.prod.svc.cluster.local:2380"
 PEERS = a_service("peers", clusterIP="None")

@@ -1,7 +1,15 @@
 """Services, Ingresses and NetworkPolicies become DNS names, port maps and published ports, or are refused."""
 
 import pytest
-from lib.kubernetes_objects import Object, a_service, a_workload, an_object, refusal_of, services_of, warnings_of
+from lib.kubernetes.kubernetes_objects import (
+    Object,
+    a_service,
+    a_workload,
+    an_object,
+    refusal_of,
+    services_of,
+    warnings_of,
+)
 
 from pyswarm.proto.model.networks import NetworkReference, PortMapping
 from pyswarm.proto.model.states import PublishMode

@@ -4,7 +4,7 @@ import re
 from fractions import Fraction
 
 import pytest
-from lib.kubernetes_objects import (
+from lib.kubernetes.kubernetes_objects import (
     Object,
     a_service,
     a_workload,
@@ -15,7 +15,7 @@ from lib.kubernetes_objects import (
     text_of,
     warnings_of,
 )
-from lib.manifests import parse_manifests
+from lib.kubernetes.manifests import parse_manifests
 
 from pyswarm.cli.compose.loader import parse_documents
 from pyswarm.cli.compose.loader.documents import is_manifest

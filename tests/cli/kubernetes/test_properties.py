@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import yaml
 from lib.complexity.growth import GROWTH_MAX, growth
-from lib.kubernetes_objects import a_service, a_workload, an_object, mounting, stack_of, text_of
-from lib.manifests import generated_manifests, parse_manifests
+from lib.kubernetes.kubernetes_objects import a_service, a_workload, an_object, mounting, stack_of, text_of
+from lib.kubernetes.manifests import generated_manifests, parse_manifests
 
 from pyswarm.cli.compose import StackFile, parse_stack, tree_text
 from pyswarm.cli.kubernetes.catalog import TABLES

@@ -1,7 +1,15 @@
 """A Service that selects one pod of a StatefulSet gives its names to that replica."""
 
 import pytest
-from lib.kubernetes_objects import Object, a_service, a_workload, an_object, refusal_of, services_of, warnings_of
+from lib.kubernetes.kubernetes_objects import (
+    Object,
+    a_service,
+    a_workload,
+    an_object,
+    refusal_of,
+    services_of,
+    warnings_of,
+)
 
 from pyswarm.proto.model.networks import PortMapping
 

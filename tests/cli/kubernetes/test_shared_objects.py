@@ -1,7 +1,7 @@
 """Services that select several workloads, and claims that several objects refer to."""
 
 import pytest
-from lib.kubernetes_objects import (
+from lib.kubernetes.kubernetes_objects import (
     Object,
     a_service,
     a_workload,

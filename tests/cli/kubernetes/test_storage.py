@@ -4,7 +4,7 @@ import base64
 from typing import Any
 
 import pytest
-from lib.kubernetes_objects import (
+from lib.kubernetes.kubernetes_objects import (
     Object,
     a_workload,
     an_object,

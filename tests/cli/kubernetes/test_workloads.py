@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.kubernetes_objects import (
+from lib.kubernetes.kubernetes_objects import (
     Object,
     a_service,
     a_workload,

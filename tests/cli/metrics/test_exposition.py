@@ -6,9 +6,9 @@ import subprocess
 from contextlib import suppress
 
 import pytest
-from lib.backup_samples import ALL_VOLUMES
-from lib.route_samples import sample_routes
-from lib.source import ROOT
+from lib.routes.route_samples import sample_routes
+from lib.source_checks.source import ROOT
+from lib.volumes.backup_samples import ALL_VOLUMES
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 

@@ -8,12 +8,12 @@ from typing import Any
 
 import aiohttp
 import pytest
-from lib.builders import FakeClock
+from lib.managers.user_cluster import user_cluster
 from lib.network.cluster import wait_until
 from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import make_ca
-from lib.timeouts import eventually
-from lib.user_cluster import user_cluster
+from lib.specs.builders import FakeClock
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.cli.metrics.scraper import CACHE_SECONDS, Scraper

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_service, a_service_spec, a_task
+from lib.specs.builders import a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.bars import bars, change_lines

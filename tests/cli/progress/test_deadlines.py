@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_task
 from lib.fakes.control import FakeControl
+from lib.specs.builders import a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.commands import task_waits

@@ -5,8 +5,8 @@ import signal
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_task
 from lib.fakes.control import FakeControl, Step
+from lib.specs.builders import a_node, a_task
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import UpdateStatus

@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.backup_samples import CLUSTER_VOLUMES
-from lib.builders import a_node
 from lib.fakes.control import FakeControl
+from lib.specs.builders import a_node
+from lib.volumes.backup_samples import CLUSTER_VOLUMES
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import connect

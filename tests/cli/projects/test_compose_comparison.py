@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from lib.project_folder import Folder
+from lib.projects.project_folder import Folder
 from peers.compose_comparison import differences
 
 from pyswarm.cli.projects.mounts import DeployedMounts

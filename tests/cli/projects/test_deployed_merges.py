@@ -1,7 +1,7 @@
 """A one-off job, or a service that `--no-recreate` adds, changes no file under a running service."""
 
 import pytest
-from lib.builders import a_service_spec
+from lib.specs.builders import a_service_spec
 
 from pyswarm.cli.projects.deployed_merges import deployed_merges
 from pyswarm.cli.projects.mounts.model import DeployedMounts, Merge, MountPlan

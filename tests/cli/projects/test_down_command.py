@@ -7,8 +7,8 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from lib.builders import a_node, a_revision, a_service
 from lib.fakes.live_manager import LiveManager, live_manager
+from lib.specs.builders import a_node, a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.cli.client import stack_volumes

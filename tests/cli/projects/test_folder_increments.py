@@ -1,7 +1,7 @@
 """A large folder's image is built on its predecessor only where that gives the files of its manifest."""
 
 import pytest
-from lib.project_mounts import Folder
+from lib.projects.project_mounts import Folder
 
 from pyswarm.cli.projects import folder_increments
 from pyswarm.cli.projects.build_inputs import read_inputs, read_recipe

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from lib.volume_world import mounting
+from lib.worlds.volume_world import mounting
 
 from pyswarm.cli.client.stack_volumes import StackVolume
 from pyswarm.cli.projects.external_volumes import (

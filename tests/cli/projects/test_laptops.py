@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 
 import pytest
-from lib.project_folder import Folder, plain
+from lib.projects.project_folder import Folder, plain
 
 from pyswarm.cli.client.registry_logins import find_callers_login
 from pyswarm.cli.flags.build import directory_of

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from lib.project_folder import Folder, plain
+from lib.projects.project_folder import Folder, plain
 
 from pyswarm.cli.projects.loading import ProjectOptions, load_project_name
 

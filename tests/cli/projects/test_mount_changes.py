@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
-from lib.project_mounts import Folder, Planned
+from lib.projects.project_mounts import Folder, Planned
 from msgspec.structs import replace
 
 from pyswarm.cli.projects.build_inputs import read_inputs, read_recipe

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.project_mounts import Folder, Planned
+from lib.projects.project_mounts import Folder, Planned
 from msgspec.structs import replace
 
 from pyswarm.cli.projects.loading import ProjectOptions, load_project

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from lib.builders import a_service
+from lib.specs.builders import a_service
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.project.copies import as_preview, within_scope

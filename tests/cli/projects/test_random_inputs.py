@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.project_folder import Folder
+from lib.projects.project_folder import Folder
 
 from pyswarm.cli.compose.dot_env import parse_dot_env_exactly
 from pyswarm.cli.compose.file_warnings import Warnings

@@ -1,7 +1,7 @@
 """A renamed service must not start beside the service that it replaces."""
 
 import pytest
-from lib.builders import a_service_spec
+from lib.specs.builders import a_service_spec
 
 from pyswarm.cli.projects.takeover import check_renamed
 from pyswarm.proto.errors import FailedPrecondition

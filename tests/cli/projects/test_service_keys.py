@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from lib.project_folder import Folder
+from lib.projects.project_folder import Folder
 
 from pyswarm.cli.compose import parse_stack
 from pyswarm.cli.compose.project.pull_policy import PullPolicy, pull_policies

@@ -1,6 +1,6 @@
 """Telling the managers' rollback of a service from another command's change."""
 
-from lib.builders import a_service, a_service_spec, a_task
+from lib.specs.builders import a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Observation

@@ -3,8 +3,8 @@
 from unittest.mock import AsyncMock
 
 import pytest
-from lib.builders import a_revision, a_service, a_service_spec, a_task
-from lib.elevated import volume
+from lib.specs.builders import a_revision, a_service, a_service_spec, a_task
+from lib.specs.elevated import volume
 
 from pyswarm.cli.client.stack_volumes import StackVolume
 from pyswarm.cli.commands.projects import stale_folders

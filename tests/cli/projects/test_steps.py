@@ -1,7 +1,7 @@
 """When `up` runs a one-time step again, and in which order it deploys the services around one."""
 
 import pytest
-from lib.builders import a_revision, a_service, a_service_spec, a_task
+from lib.specs.builders import a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.projects.steps import outdated_steps, stages_of

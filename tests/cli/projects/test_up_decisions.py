@@ -1,7 +1,7 @@
 """What `up` decides without I/O: which services, in which order, whose data, when to undo, and what it shows."""
 
 import pytest
-from lib.builders import a_revision, a_service, a_service_spec, a_task
+from lib.specs.builders import a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.projects.seeds import filled_volumes, without_seeds_of

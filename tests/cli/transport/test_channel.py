@@ -11,9 +11,9 @@ import grpc
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
 from lib.fakes.control import serving
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.harness.examples import examples
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.cli.client.run import run, run_query
 from pyswarm.cli.transport import channel

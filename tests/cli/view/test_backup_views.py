@@ -1,7 +1,7 @@
 """How `volume ls --nodes` and `doctor` show the state of backups."""
 
-from lib.backup_samples import NOW, TROUBLED_BACKUPS
-from lib.builders import a_service, a_service_spec
+from lib.specs.builders import a_service, a_service_spec
+from lib.volumes.backup_samples import NOW, TROUBLED_BACKUPS
 from msgspec.structs import replace
 
 from pyswarm.cli.doctor.backup_findings import copy_findings

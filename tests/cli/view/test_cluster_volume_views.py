@@ -1,7 +1,7 @@
 """What lists, `doctor`, `volume history` and `volume failover` say about cluster volumes."""
 
 import pytest
-from lib.backup_samples import CLUSTER_VOLUMES, NOW, TROUBLED_BACKUPS, cluster_report
+from lib.volumes.backup_samples import CLUSTER_VOLUMES, NOW, TROUBLED_BACKUPS, cluster_report
 from msgspec.structs import replace
 
 from pyswarm.cli.doctor.backup_findings import btrfs_findings, pool_findings

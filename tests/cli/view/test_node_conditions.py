@@ -1,7 +1,7 @@
 """Node conditions in `node ls`, `node inspect`, Docker's API and `doctor`."""
 
-from lib.builders import GIB, a_node
-from lib.node_conditions import with_conditions
+from lib.specs.builders import GIB, a_node
+from lib.worlds.node_conditions import with_conditions
 from msgspec.structs import replace
 
 from pyswarm.cli.doctor import facts

@@ -1,7 +1,7 @@
 """Retained copies are reported once they are old, and nothing advises deleting one that may be the last."""
 
 import pytest
-from lib.backup_samples import NOW, SHOP_DATA, cluster_report
+from lib.volumes.backup_samples import NOW, SHOP_DATA, cluster_report
 from msgspec.structs import replace
 
 from pyswarm.cli.doctor.backup_findings import copy_findings

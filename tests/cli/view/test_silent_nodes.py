@@ -1,7 +1,7 @@
 """Held evictions in `node ls` and `why`."""
 
-from lib.builders import a_node, a_service_spec
-from lib.node_conditions import GrayWorld
+from lib.specs.builders import a_node, a_service_spec
+from lib.worlds.node_conditions import GrayWorld
 from msgspec.structs import replace
 
 from pyswarm.cli.view.cluster.nodes import node_warnings

@@ -1,6 +1,6 @@
 """What `volume rm` says before it removes a cluster volume."""
 
-from lib.backup_samples import NOW, SHOP_DATA, cluster_report
+from lib.volumes.backup_samples import NOW, SHOP_DATA, cluster_report
 from msgspec.structs import replace
 
 from pyswarm.cli.view.volumes.cluster_volumes import removal_notice

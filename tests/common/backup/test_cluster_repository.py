@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator
 from pathlib import Path
 
 import pytest
-from lib.backup_node import KEY, weaken_key
+from lib.volumes.backup_node import KEY, weaken_key
 from msgspec.structs import replace
 
 from pyswarm.common.backup import cluster_repository

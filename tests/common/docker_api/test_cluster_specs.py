@@ -11,8 +11,8 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import a_cluster, a_service_spec, a_task
-from lib.examples import examples
+from lib.harness.examples import examples
+from lib.specs.builders import a_cluster, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject

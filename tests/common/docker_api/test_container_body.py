@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
+from lib.harness.examples import examples
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.container_body.create import parse_create_request

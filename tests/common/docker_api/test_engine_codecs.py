@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
+from lib.harness.examples import examples
 
 from pyswarm.common.docker_api import events
 from pyswarm.common.docker_api.filters import Filters

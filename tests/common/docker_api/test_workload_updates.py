@@ -3,9 +3,9 @@
 import json
 from collections.abc import Callable
 
-from lib.builders import a_service
-from lib.elevated import container, template
-from lib.workload_spec import DATA, LOGS, NETWORK, PASSWORD, WORKLOAD
+from lib.specs.builders import a_service
+from lib.specs.elevated import container, template
+from lib.specs.workload_spec import DATA, LOGS, NETWORK, PASSWORD, WORKLOAD
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.meta_json import Json

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
+from lib.harness.examples import examples
 from lib.images.dockerfile_oracle import ours, theirs
 
 from pyswarm.common.dockerfile.instructions import parse_dockerfile

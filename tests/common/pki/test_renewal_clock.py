@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from lib.entropy import SeededEntropy
 from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.scale.sessions import SettableClock, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.util.entropy import SeededEntropy
 
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.renewal import CHECK_SECONDS, PREMATURE_SECONDS, run_renewal

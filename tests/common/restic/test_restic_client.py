@@ -9,7 +9,7 @@ from pathlib import Path
 from subprocess import PIPE
 
 import pytest
-from lib.private_mounts import private_mounts
+from lib.util.private_mounts import private_mounts
 from msgspec.structs import replace
 
 from pyswarm.common.restic import commands

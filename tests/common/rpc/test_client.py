@@ -11,7 +11,7 @@ import grpc.aio
 import pytest
 from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.pki.grpc_servers import Greeter, connect, info, listen, publish, raw, renew, serving
-from lib.ports import free_port
+from lib.util.ports import free_port
 
 from pyswarm.common.heartbeat_timing import UNANSWERED_CONNECT_SECONDS
 from pyswarm.common.rpc.client import ManagerPool, open_unix_channel

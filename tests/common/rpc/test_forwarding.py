@@ -8,9 +8,9 @@ from typing import Any
 
 import grpc
 import pytest
-from lib.builders import FakeClock
 from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.pki.grpc_servers import Greeter, connect, info, listen, nodes, publish, raw, relay, renew, serving
+from lib.specs.builders import FakeClock
 
 from pyswarm.common.clients.managers import Managers
 from pyswarm.common.rpc import forward

@@ -9,9 +9,9 @@ from typing import Any
 import grpc
 import msgspec
 import pytest
-from lib.builders import FakeClock
 from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.pki.grpc_servers import Greeter, connect, info, listen, publish, raw, renew, serving
+from lib.specs.builders import FakeClock
 
 from pyswarm.common.rpc.client import open_channel, open_unix_channel
 from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY, Caller

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from lib.pki.certificates import CertificateMaker
 from lib.pki.grpc_servers import Greeter, serving
-from lib.ports import free_port
+from lib.util.ports import free_port
 
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.model.states import Role

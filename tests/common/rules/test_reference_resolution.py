@@ -1,7 +1,7 @@
 """The rule that turns what a user typed into a task or a container, and when the managers are asked."""
 
 import pytest
-from lib.builders import a_node, a_service
+from lib.specs.builders import a_node, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.clients.container_lookup import TaskNotHere, lookup_container

@@ -1,7 +1,7 @@
 """Whether a task serves its ports, and that every place that shows it gives the same answer."""
 
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_service_spec, a_task
+from lib.specs.builders import a_node, a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.pages.status import service_status

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 import pytest
-from lib.builders import a_task
+from lib.specs.builders import a_task
 from msgspec.structs import replace
 
 from pyswarm.common.rules.state_reasons import copy_origin, node_reason, stop_reason, task_reason, update_reason

@@ -5,8 +5,8 @@ import contextlib
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import a_service_spec
-from lib.examples import examples
+from lib.harness.examples import examples
+from lib.specs.builders import a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.cli.compose import parse_stack

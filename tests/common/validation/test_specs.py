@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from lib.builders import a_port, a_service_spec
+from lib.specs.builders import a_port, a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.common.specs.constraint import Constraint, parse_constraint, parse_preference

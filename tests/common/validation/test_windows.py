@@ -4,7 +4,7 @@ import random
 from typing import Any
 
 import pytest
-from lib.builders import a_service_spec
+from lib.specs.builders import a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.cli.compose import parse_stack

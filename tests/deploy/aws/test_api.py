@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from lib.aws.mock import product, served
 from lib.aws.proxy import Call, Proxy, Reply
 from lib.aws.template import REGION
-from lib.examples import examples
+from lib.harness.examples import examples
 
 from pyswarm.deploy.aws import api, checks
 from pyswarm.deploy.aws.api import AwsApi

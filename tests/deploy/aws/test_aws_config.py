@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.aws.deployment import PACKAGE, PUBLIC_KEY, options_of
 from lib.aws.template import TemplateEvaluator, load
-from lib.examples import examples
+from lib.harness.examples import examples
 
 from pyswarm.deploy.aws import config
 from pyswarm.deploy.aws.slots import with_stable_port_slots

@@ -18,7 +18,7 @@ from lib.aws.metadata import Instance, MetadataServer, tree_of
 from lib.aws.mock import AwsMock, served
 from lib.aws.template import REGION
 from lib.cloud.simulator import World
-from lib.examples import examples
+from lib.harness.examples import examples
 
 from pyswarm.common.aws_signing import Credentials, sign_request
 from pyswarm.deploy.aws.node import connect

@@ -12,7 +12,7 @@ from lib.cloud.cloud_network import METADATA
 from lib.network.firewall_probes import is_closed, is_open
 from lib.network.mesh_machines import ANSWER_SECONDS, ip_batch, socket_in
 from lib.network.routed_node import LAN, NODE, RoutedNode, published, routed_node
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.deploy.boot import service
 from pyswarm.worker.kernel import dumps

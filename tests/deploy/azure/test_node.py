@@ -13,7 +13,7 @@ from lib.cloud.simulator import World
 from lib.fake_azure.client import PACKAGE, Administrator
 from lib.fake_azure.server import FakeAzure
 from lib.fake_azure.world import Reply, VirtualMachine, error
-from lib.ports import free_port
+from lib.util.ports import free_port
 
 from pyswarm.deploy.azure.node import AzureCloud, connect
 from pyswarm.deploy.boot.interface import Cloud, Identity

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
 from lib.fake_azure.client import DESIRED, Administrator
 from lib.fake_azure.server import FakeAzure
 from lib.fake_azure.template import DEPLOYER
 from lib.fake_azure.world import Reply, token_for
-from lib.ports import free_port
+from lib.harness.examples import examples
+from lib.util.ports import free_port
 
 from pyswarm.deploy.azure.provider.errors import AzureError
 from pyswarm.deploy.azure.provider.rest import MANAGEMENT

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 import pytest
-from lib.builders import a_node
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.user_cluster import UserCluster, user_cluster
+from lib.specs.builders import a_node
 
 from pyswarm.deploy.boot.node import LocalNode
 from pyswarm.manager.features.volumes.api import volumes

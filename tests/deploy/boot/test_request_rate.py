@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 from lib.cloud.simulator import Host, World
-from lib.entropy import SeededEntropy
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.util.entropy import SeededEntropy
 
 from pyswarm.deploy.boot.interface import TerminationNotice
 from pyswarm.deploy.boot.lifecycle import WORKER_WAIT_SECONDS_MAX, Lifecycle

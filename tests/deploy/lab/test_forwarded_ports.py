@@ -1,6 +1,6 @@
 """Which hosts serve each port of a lab, and the URLs that `up` prints for them."""
 
-from lib.builders import a_node, a_port, a_service, a_task
+from lib.specs.builders import a_node, a_port, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.records import TaskList

@@ -6,7 +6,7 @@ import socket
 from contextlib import asynccontextmanager, closing
 
 import pytest
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.uplink import relay
 from pyswarm.deploy.lab.uplink.ports import Port, Target

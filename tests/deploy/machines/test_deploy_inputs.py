@@ -15,9 +15,9 @@ import click
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
 from lib.fakes.deployment import a_package
-from lib.source import ROOT
+from lib.harness.examples import examples
+from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.machines import artefacts, providers
 from pyswarm.deploy.machines.cloud_options import Ports, access_of, public_key_of

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from lib.installation.bare_machine import BareMachine, bare_machine
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.boot import settings
 from pyswarm.deploy.machines.shells import CommandResult, run_script

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from lib.cloud.ssh_machines import CONFIG, PYTHON, SshMachines, ssh_machines, thin_tarball
 from lib.fakes.packages import tar_bytes
 from lib.installation.packages import files_of_ours, processes
-from lib.ssh_machines import CONFIG, PYTHON, SshMachines, ssh_machines, thin_tarball
-from lib.vm_node import until
+from lib.vm.vm_node import until
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.timeout(600)]
 

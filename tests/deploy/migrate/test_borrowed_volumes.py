@@ -8,9 +8,9 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_service_spec
-from lib.elevated import volume as with_volume
 from lib.fakes.live_manager import live_manager
+from lib.specs.builders import a_node, a_revision, a_service, a_service_spec
+from lib.specs.elevated import volume as with_volume
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.settings import Settings

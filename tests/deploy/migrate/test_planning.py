@@ -5,7 +5,7 @@ import stat
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_service
+from lib.specs.builders import a_node, a_service
 from msgspec.structs import replace
 
 from pyswarm.cli.compose import parse_stack

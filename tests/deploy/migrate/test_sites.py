@@ -5,7 +5,7 @@ from contextlib import closing
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from lib.builders import a_service
+from lib.specs.builders import a_service
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.json_object import JsonObject

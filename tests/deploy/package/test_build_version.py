@@ -7,7 +7,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 from packaging.version import Version
 
 from pyswarm.deploy.package.archives import debian_version

@@ -4,7 +4,7 @@ import re
 import tomllib
 
 import pytest
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.package.locked import node_requirements, select_requirements
 

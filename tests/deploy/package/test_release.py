@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 pytestmark = pytest.mark.long
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
-from lib.builders import FakeClock
+from lib.specs.builders import FakeClock
 
 from pyswarm.agent_runtime.image.registry.logins import node_login
 from pyswarm.common.node.machine_tokens import (

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
+from lib.labs.cluster import Cluster, daemon_pid
 
 from pyswarm.deploy.lab.lab import Lab
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
-from lib.docker_hosts import DEBIANS_CLIENT
+from lib.docker_api.docker_hosts import DEBIANS_CLIENT
+from lib.labs.cluster import Cluster, daemon_pid
 from lib.pki.rotation_lab import assert_only_root
 
 from pyswarm.common.rpc.tls import read_certificates

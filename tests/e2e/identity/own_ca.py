@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
-from lib.cluster import Cluster, by_host
-from lib.docker_hosts import DEBIANS_CLIENT
+from lib.docker_api.docker_hosts import DEBIANS_CLIENT
 from lib.images.oci_images import entry, folder, layer_tar, make_image, oci_layout
+from lib.labs.cluster import Cluster, by_host
 from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import KeyPair, make_ca
 

@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.docker_hosts import DEBIANS_CLIENT
+from lib.docker_api.docker_hosts import DEBIANS_CLIENT
 from lib.images.oci_images import entry, layer_tar, make_image, push
 from lib.images.registry import docker_registry
 from lib.images.token_registry import HOST, token_registry
-from lib.laptop import Laptop, sshd_on
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.labs.cluster import Cluster
+from lib.labs.laptop import Laptop, sshd_on
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.lab import running_lab
 

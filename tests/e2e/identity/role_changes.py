@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 from lib.pki.cfssl import Cfssl
 
 from pyswarm.deploy.lab.lab import running_lab

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 
 STACK = """\
 services:

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
+from lib.labs.cluster import Cluster, daemon_pid
 from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import make_ca
 from lib.pki.rotation_lab import DOWN_MESSAGE, assert_only_root, count_in_logs, without_disruption

@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterator
 
 import pytest
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import Lab
 

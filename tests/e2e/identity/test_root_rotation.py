@@ -1,6 +1,6 @@
 """One rotation of the root CA while a service runs. root_rotation.py has the long scenarios."""
 
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 from lib.pki.rotation_lab import assert_only_root, without_disruption
 
 

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.docker_hosts import DEBIANS_CLIENT
+from lib.docker_api.docker_hosts import DEBIANS_CLIENT
+from lib.labs.cluster import Cluster
 from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import make_ca
 

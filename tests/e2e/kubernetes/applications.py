@@ -11,10 +11,10 @@ from pathlib import Path
 from string import Template
 
 import pytest
-from lib.cluster import Cluster
+from lib.applications.postgres import BIN, POSTGRES
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
-from lib.manifest_tools import render
-from lib.postgres import BIN, POSTGRES
+from lib.kubernetes.manifest_tools import render
+from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import running_lab
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.cluster import Cluster
 from lib.images.debian_image import push_to_lab
-from lib.own_node import busybox_image
+from lib.labs.cluster import Cluster
+from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.paths import NodePaths

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib import talker
-from lib.cluster import Cluster, daemon_pid
+from lib.applications import talker
+from lib.labs.cluster import Cluster, daemon_pid
 
 from pyswarm.deploy.lab.lab import running_lab
 

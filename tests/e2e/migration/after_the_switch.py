@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
-from lib.migration_lab import BUSYBOX_IMAGE, DockerSite, migration_lab, serving
+from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, DockerSite, migration_lab, serving
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from itertools import count
 
 import pytest
-from lib.awkward_app import IMAGE, PORT, PROGRAM, SETTINGS, awkward_stack
-from lib.docker_hosts import stop_dockerd
+from lib.applications.awkward_app import IMAGE, PORT, PROGRAM, SETTINGS, awkward_stack
+from lib.docker_api.docker_hosts import stop_dockerd
+from lib.docker_migration.migration import Migration
+from lib.docker_migration.migration_lab import WAIT_SECONDS, DockerSite, migration_lab
 from lib.images.debian_image import debian_image
-from lib.migration import Migration
-from lib.migration_lab import WAIT_SECONDS, DockerSite, migration_lab
 
 from pyswarm.deploy.lab.topology import REGISTRY
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.migration_lab import BUSYBOX_IMAGE, WEB_IMAGE, DockerSite, migration_lab, serving
+from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, WEB_IMAGE, DockerSite, migration_lab, serving
 
 pytestmark = pytest.mark.timeout(600)
 

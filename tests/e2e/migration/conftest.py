@@ -1,5 +1,5 @@
-"""The checks in lib/migration.py show their values when they fail, as a test's own do."""
+"""The checks in lib/docker_migration/migration.py show their values when they fail, as a test's own do."""
 
 import pytest
 
-pytest.register_assert_rewrite("lib.migration")
+pytest.register_assert_rewrite("lib.docker_migration.migration")

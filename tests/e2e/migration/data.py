@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from lib.migration import PYSWARM, Migration
-from lib.migration_lab import BUSYBOX_IMAGE, WAIT_SECONDS, migration_lab, serving
-from lib.own_node import busybox_image
+from lib.docker_migration.migration import PYSWARM, Migration
+from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, WAIT_SECONDS, migration_lab, serving
+from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.topology import REGISTRY
 

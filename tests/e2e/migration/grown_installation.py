@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.docker_hosts import inside, stop_dockerd
-from lib.migration import Migration
-from lib.migration_lab import BUSYBOX_IMAGE, WAIT_SECONDS, DockerSite, migration_lab, serving
-from lib.own_node import busybox_image
+from lib.docker_api.docker_hosts import inside, stop_dockerd
+from lib.docker_migration.migration import Migration
+from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, WAIT_SECONDS, DockerSite, migration_lab, serving
+from lib.runtime.own_node import busybox_image
 from peers.docker_api import clients
 
 from pyswarm.deploy.lab.topology import REGISTRY

@@ -6,7 +6,7 @@ The tests share one lab, and each continues where the one before it ended.
 from collections.abc import Iterator
 
 import pytest
-from lib.migration import DOCKER, PYSWARM, Migration, running_migration
+from lib.docker_migration.migration import DOCKER, PYSWARM, Migration, running_migration
 
 pytestmark = pytest.mark.timeout(3600)
 

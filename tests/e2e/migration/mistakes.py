@@ -1,8 +1,8 @@
 """What a user may do by mistake while a Compose project is switched. One host, without a swarm."""
 
 import pytest
-from lib.migration_lab import BUSYBOX_IMAGE, NOTES_PORT, migration_lab, serving
-from lib.own_node import busybox_image
+from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, NOTES_PORT, migration_lab, serving
+from lib.runtime.own_node import busybox_image
 
 pytestmark = pytest.mark.timeout(600)
 

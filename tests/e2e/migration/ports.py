@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from lib.bare_lab import firewall
-from lib.cluster import Cluster
+from lib.labs.bare_lab import firewall
+from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import Lab, records
 from pyswarm.deploy.lab.machine import LabHost

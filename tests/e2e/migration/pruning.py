@@ -4,7 +4,7 @@ import json
 import time
 
 import pytest
-from lib.migration_lab import BUSYBOX_IMAGE, WAIT_SECONDS, WEB_IMAGE, migration_lab, serving
+from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, WAIT_SECONDS, WEB_IMAGE, migration_lab, serving
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from lib.migration import DOCKER, PYSWARM, Migration, running_migration
-from lib.migration_lab import BUSYBOX_IMAGE, RUNS_ON_PYSWARM, SECRETS, WAIT_SECONDS, serving
+from lib.docker_migration.migration import DOCKER, PYSWARM, Migration, running_migration
+from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, RUNS_ON_PYSWARM, SECRETS, WAIT_SECONDS, serving
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -1,7 +1,7 @@
 """A standalone container without a restart policy, which exits if its slow database is not up. One host."""
 
 import pytest
-from lib.migration_lab import BUSYBOX_IMAGE, migration_lab, serving
+from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, migration_lab, serving
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -3,7 +3,14 @@
 import json
 from pathlib import Path
 
-from lib.migration_lab import BUSYBOX_IMAGE, WAIT_SECONDS, WEB_IMAGE, DockerSite, migration_lab, serving
+from lib.docker_migration.migration_lab import (
+    BUSYBOX_IMAGE,
+    WAIT_SECONDS,
+    WEB_IMAGE,
+    DockerSite,
+    migration_lab,
+    serving,
+)
 
 TEXTS = ["PRICE=$5 ${HOME} $$", "LINES=one\n  # two\n", "EMPTY=", "NUMBER=010", "ESCAPE=\x1b[2J\x85é"]
 

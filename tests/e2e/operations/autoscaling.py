@@ -10,7 +10,7 @@ from pathlib import Path
 from subprocess import Popen
 
 import pytest
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.demo import fetch
 from pyswarm.deploy.lab.lab import running_lab

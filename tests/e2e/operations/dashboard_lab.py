@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 import pytest
-from lib.cluster import Cluster
-from lib.dashboard import chromium, dashboard, visit, wait_for_connection
+from lib.labs.cluster import Cluster
+from lib.monitoring.dashboard import chromium, dashboard, visit, wait_for_connection
 from playwright.sync_api import expect
 
 from pyswarm.deploy.lab.lab import LABS

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.access_api import in_stack, spec_message
-from lib.builders import a_node
-from lib.dashboard import Dashboard, chromium, dashboard, visit, wait_for_connection
-from lib.elevated import container
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.access_api import in_stack, spec_message
+from lib.managers.user_cluster import UserCluster, user_cluster
+from lib.monitoring.dashboard import Dashboard, chromium, dashboard, visit, wait_for_connection
+from lib.specs.builders import a_node
+from lib.specs.elevated import container
 from msgspec.structs import replace
 from playwright.sync_api import Page, expect
 

@@ -8,9 +8,9 @@ import time
 from typing import Any
 
 import pytest
-from lib.builders import a_node
-from lib.dashboard import chromium, dashboard, dom_nodes, visit, wait_for_connection
-from lib.still_cluster import running, still_cluster
+from lib.managers.still_cluster import running, still_cluster
+from lib.monitoring.dashboard import chromium, dashboard, dom_nodes, visit, wait_for_connection
+from lib.specs.builders import a_node
 
 from pyswarm.proto.model.states import NodeState
 

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 from urllib.parse import urlencode
 
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import running_lab
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
+from lib.labs.cluster import Cluster, daemon_pid
 
 BROKEN = 125
 SERVICE = "relay_box"

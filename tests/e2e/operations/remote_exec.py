@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
+from lib.applications.postgres import BIN, POSTGRES
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.laptop import Laptop
-from lib.own_node import busybox_image
-from lib.postgres import BIN, POSTGRES
-from lib.task_commands import in_background, on_terminal, run_binary
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.laptop import Laptop
+from lib.labs.task_commands import in_background, on_terminal, run_binary
+from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 from lib.images.debian_image import push_to_lab
-from lib.machine_room import Site
-from lib.own_node import busybox_image
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.machine_room import Site
+from lib.projects.project_lab import BUSYBOX, Developer
+from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.lab import Lab
 

@@ -5,8 +5,8 @@ import os
 from collections.abc import Iterator
 
 import pytest
-from lib.cluster import Cluster
-from lib.dashboard import chromium, dashboard, lab_root, visit, wait_for_connection
+from lib.labs.cluster import Cluster
+from lib.monitoring.dashboard import chromium, dashboard, lab_root, visit, wait_for_connection
 
 from pyswarm.deploy.lab.lab import running_lab
 

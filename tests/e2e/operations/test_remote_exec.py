@@ -1,7 +1,7 @@
 """Reach a task on a worker from a follower. remote_exec.py has the long form."""
 
-from lib.cluster import Cluster
-from lib.task_commands import in_background
+from lib.labs.cluster import Cluster
+from lib.labs.task_commands import in_background
 
 SERVE = "mkdir /www; hostname | tee /www/index.html; exec busybox httpd -f -p 127.0.0.1:81 -h /www"
 

@@ -7,11 +7,11 @@ import time
 from typing import Any
 
 import pytest
-from lib.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
-from lib.cluster import Cluster
+from lib.applications.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
+from lib.applications.postgres import DATA
 from lib.images.debian_image import USER_ID, debian_image, push_to_lab
-from lib.postgres import DATA
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 
 pytestmark = pytest.mark.timeout(400)
 

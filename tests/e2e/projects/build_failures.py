@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
 from lib.images.debian_image import push_to_lab
 from lib.images.token_registry import HOST, token_registry
-from lib.own_node import busybox_image
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
+from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.model.objects import STACK_LABEL

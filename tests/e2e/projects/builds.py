@@ -3,8 +3,8 @@
 import re
 import shutil
 
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 
 COMPOSE = """\
 services:

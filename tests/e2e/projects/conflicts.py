@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from lib.folder_project import FolderProject, folder_service
-from lib.project_lab import Developer
-from lib.task_commands import Running
+from lib.labs.task_commands import Running
+from lib.projects.folder_project import FolderProject, folder_service
+from lib.projects.project_lab import Developer
 
 pytestmark = pytest.mark.timeout(400)
 

@@ -5,8 +5,8 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.project_lab import Developer, project_lab
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import Developer, project_lab
 
 _numbers = count(1)
 

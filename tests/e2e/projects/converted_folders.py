@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib import release
-from lib.cluster import Cluster
-from lib.folder_project import FolderProject, folder_service
 from lib.images.debian_image import push_to_lab
-from lib.own_node import busybox_image
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs import release
+from lib.labs.cluster import Cluster
+from lib.projects.folder_project import FolderProject, folder_service
+from lib.projects.project_lab import BUSYBOX, Developer
+from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.lab import Lab
 

@@ -2,10 +2,10 @@
 
 import json
 
-from lib.cluster import Cluster, by_host
 from lib.images.debian_image import push_to_lab
-from lib.own_node import busybox_image
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster, by_host
+from lib.projects.project_lab import BUSYBOX, Developer
+from lib.runtime.own_node import busybox_image
 
 COUNT_STARTS = "echo start >> /data/starts; sync; exec httpd -f -p 80 -h /data"
 

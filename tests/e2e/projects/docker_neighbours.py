@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 from peers.docker_api import clients
 
 from pyswarm.common.specs.compose_labels import NAME_LABEL, SERVICE_LABEL

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 
 COUNTER = "echo start >> /data/starts; trap 'exit 0' TERM; httpd -f -p 80 -h /data & wait"
 

@@ -2,8 +2,8 @@
 
 import sys
 
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 
 STACK = """\
 services:

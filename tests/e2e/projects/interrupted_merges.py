@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
-from lib.folder_project import FolderProject, folder_service
-from lib.project_lab import Developer
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.projects.folder_project import FolderProject, folder_service
+from lib.projects.project_lab import Developer
 
 pytestmark = pytest.mark.timeout(600)
 

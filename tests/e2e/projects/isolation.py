@@ -5,11 +5,11 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from lib.awkward_app import IMAGE
-from lib.cluster import Cluster
+from lib.applications.awkward_app import IMAGE
+from lib.applications.isolated_site import FIRST_MAPPED_ID, IsolatedSite
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.isolated_site import FIRST_MAPPED_ID, IsolatedSite
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 
 pytestmark = pytest.mark.timeout(900)
 

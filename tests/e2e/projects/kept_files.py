@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
-from lib.cluster import Cluster, daemon_pid
+from lib.applications.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.projects.project_lab import BUSYBOX, Developer
 
 pytestmark = pytest.mark.timeout(400)
 

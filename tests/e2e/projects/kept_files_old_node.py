@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib import release
-from lib.cluster import Cluster
 from lib.images.debian_image import push_to_lab
-from lib.own_node import busybox_image
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs import release
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
+from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.paths import NodePaths

@@ -16,11 +16,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.compose_hosts import boot_compose, boot_pyswarm
-from lib.docker_hosts import IMAGE, lab_with_image
-from lib.folder_steps import SERVICES, Action, Step, generate
-from lib.project_lab import Developer
+from lib.docker_api.docker_hosts import IMAGE, lab_with_image
+from lib.labs.cluster import Cluster
+from lib.projects.compose_hosts import boot_compose, boot_pyswarm
+from lib.projects.folder_steps import SERVICES, Action, Step, generate
+from lib.projects.project_lab import Developer
 from peers.docker_api.clients import PROGRAMS
 
 from pyswarm.deploy.lab.machine import CommandFailed, LabHost

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 import yaml
-from lib.cluster import Cluster, daemon_pid
 from lib.images.debian_image import push_to_lab
-from lib.log_collector import EXAMPLE, LokiReceiver, collector_image, receiving
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.monitoring.log_collector import EXAMPLE, LokiReceiver, collector_image, receiving
 from lib.network.mesh_machines import socket_in
-from lib.project_lab import BUSYBOX, Developer
+from lib.projects.project_lab import BUSYBOX, Developer
 
 from pyswarm.deploy.lab.topology import GATEWAY
 

@@ -1,7 +1,7 @@
 """What `up` does about a new user's mistakes."""
 
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 
 from pyswarm.deploy.lab.topology import REGISTRY
 

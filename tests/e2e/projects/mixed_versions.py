@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib import release
-from lib.cluster import Cluster, daemon_pid
-from lib.docker_hosts import DEBIANS_CLIENT
+from lib.docker_api.docker_hosts import DEBIANS_CLIENT
 from lib.images.debian_image import push_to_lab
-from lib.own_node import busybox_image
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs import release
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.projects.project_lab import BUSYBOX, Developer
+from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.paths import NodePaths

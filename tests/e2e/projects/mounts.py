@@ -2,7 +2,7 @@
 
 import json
 
-from lib.project_lab import BUSYBOX, Developer
+from lib.projects.project_lab import BUSYBOX, Developer
 
 COMPOSE = f"""
 services:

@@ -2,8 +2,8 @@
 
 import json
 
-from lib.cluster import Cluster, daemon_pid
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.projects.project_lab import BUSYBOX, Developer
 
 from pyswarm.deploy.lab.machine import LabHost
 

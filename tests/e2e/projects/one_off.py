@@ -9,11 +9,11 @@ import subprocess
 import termios
 
 import pytest
-from lib.awkward_app import IMAGE, awkward_stack
-from lib.cluster import Cluster, daemon_pid
+from lib.applications.awkward_app import IMAGE, awkward_stack
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.own_node import busybox_image
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.projects.project_lab import BUSYBOX, Developer
+from lib.runtime.own_node import busybox_image
 
 SERVER = {
     "image": BUSYBOX,

@@ -2,7 +2,7 @@
 
 import json
 
-from lib.project_lab import BUSYBOX, Developer
+from lib.projects.project_lab import BUSYBOX, Developer
 
 
 def test_a_service_with_shipped_files_is_planned_with_a_digest_and_no_warning(developer: Developer) -> None:

@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import ClassVar
 
 import pytest
-from lib import application_images
-from lib.cluster import Cluster, Replica
-from lib.declared_programs import declare_group
+from lib.applications import application_images
+from lib.applications.project_images import BASE_IMAGES
+from lib.harness.declared_programs import declare_group
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
-from lib.project_images import BASE_IMAGES
-from lib.project_lab import Developer
+from lib.labs.cluster import Cluster, Replica
+from lib.projects.project_lab import Developer
 
 pytestmark = pytest.mark.timeout(1200)
 

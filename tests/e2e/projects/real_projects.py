@@ -15,12 +15,12 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.declared_programs import declare_group
+from lib.applications.postgres import BIN
+from lib.applications.project_images import BASE_IMAGES
+from lib.harness.declared_programs import declare_group
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.postgres import BIN
-from lib.project_images import BASE_IMAGES
-from lib.project_lab import Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import Developer
 from peers.docker_api.clients import PROGRAMS
 
 from pyswarm.deploy.lab.lab import running_lab

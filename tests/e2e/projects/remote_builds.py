@@ -4,8 +4,8 @@ import json
 import os
 from pathlib import Path
 
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 
 from pyswarm.proto.model.objects import STACK_LABEL
 

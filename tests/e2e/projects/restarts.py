@@ -1,7 +1,7 @@
 """Services without `restart`: a server always comes back, and a completed step stays completed."""
 
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 
 
 def compose(*, step: str) -> str:

@@ -1,9 +1,9 @@
 """A route works as soon as `up` has succeeded."""
 
 import pytest
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, Developer
-from lib.route_lab import RouteLab
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
+from lib.routes.route_lab import RouteLab
 
 
 def test_the_first_request_after_up_is_served(

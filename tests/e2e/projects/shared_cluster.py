@@ -3,8 +3,8 @@
 import json
 from pathlib import Path
 
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 
 SLEEPER = f"image: {BUSYBOX}, command: httpd -f, stop_grace_period: 0s"
 

@@ -3,8 +3,8 @@
 import json
 
 import pytest
-from lib.folder_project import FolderProject, folder_service
-from lib.project_lab import Developer
+from lib.projects.folder_project import FolderProject, folder_service
+from lib.projects.project_lab import Developer
 
 pytestmark = pytest.mark.timeout(400)
 

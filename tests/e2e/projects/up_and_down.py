@@ -4,8 +4,8 @@ import json
 import re
 import signal
 
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
 
 QUICK = "stop_grace_period: 0s\n    deploy: {update_config: {monitor: 1s}}"
 

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 import yaml
-from lib.cluster import Cluster
-from lib.project_lab import BUSYBOX, COMMAND_TIMEOUT_SECONDS, Developer
-from lib.source import ROOT
-from lib.vault import ADDRESS, PROGRAM, Vault, running_vault
+from lib.applications.vault import ADDRESS, PROGRAM, Vault, running_vault
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, COMMAND_TIMEOUT_SECONDS, Developer
+from lib.source_checks.source import ROOT
 
 pytestmark = pytest.mark.timeout(600)
 

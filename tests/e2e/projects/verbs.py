@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.awkward_app import IMAGE, PORT, awkward_stack
-from lib.cluster import Cluster
+from lib.applications.awkward_app import IMAGE, PORT, awkward_stack
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.own_node import busybox_image
-from lib.project_lab import BUSYBOX, Developer
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
+from lib.runtime.own_node import busybox_image
 
 pytestmark = pytest.mark.timeout(500)
 

@@ -16,12 +16,12 @@ from threading import Event
 import grpc
 import pytest
 import typing_extensions
-from lib import grpc_backend
-from lib.grpc_client import Chat, answering_task, grpc_channel
-from lib.haproxy import BACKEND_CONFIG
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
 from lib.network.mesh_machines import socket_in
-from lib.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
+from lib.routes import grpc_backend
+from lib.routes.grpc_client import Chat, answering_task, grpc_channel
+from lib.routes.haproxy import BACKEND_CONFIG
+from lib.routes.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
 
 from pyswarm.proto.model.routes import PROXY_NAME
 

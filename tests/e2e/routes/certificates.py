@@ -12,9 +12,9 @@ import pytest
 from lib.fakes.http_server import Reply, Request, serving
 from lib.fakes.strict_ca.server import UNPAUSE_URL, StrictCA, running_strict_ca
 from lib.network.mesh_machines import socket_in
-from lib.pebble import DnsServer, Pebble, running_dns, running_pebble
-from lib.route_lab import RouteClient, RouteLab, route_lab
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.routes.pebble import DnsServer, Pebble, running_dns, running_pebble
+from lib.routes.route_lab import RouteClient, RouteLab, route_lab
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.topology import GATEWAY
 

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.bind import FOREIGN_VALUE, KEY, WRONG_KEY, Bind, running_primary, running_secondary
 from lib.network.mesh_machines import ip_batch
-from lib.pebble import Pebble, running_pebble
-from lib.route_lab import RouteLab, route_lab
+from lib.routes.bind import FOREIGN_VALUE, KEY, WRONG_KEY, Bind, running_primary, running_secondary
+from lib.routes.pebble import Pebble, running_pebble
+from lib.routes.route_lab import RouteLab, route_lab
 
 from pyswarm.deploy.lab.topology import GATEWAY
 

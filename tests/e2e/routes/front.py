@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from lib.haproxy import self_signed
-from lib.pebble import running_dns, running_pebble
-from lib.route_lab import RouteLab, route_lab
+from lib.routes.haproxy import self_signed
+from lib.routes.pebble import running_dns, running_pebble
+from lib.routes.route_lab import RouteLab, route_lab
 
 from pyswarm.deploy.lab.topology import GATEWAY
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from threading import Event
 
 import pytest
-from lib.route_lab import ECHO, RouteClient, RouteLab, route_lab
+from lib.routes.route_lab import ECHO, RouteClient, RouteLab, route_lab
 
 from pyswarm.proto.model.routes import PROXY_NAME
 

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import pytest
-from lib.haproxy import certificate_of, self_signed
-from lib.kubernetes_objects import an_object, text_of
-from lib.manifest_tools import render
-from lib.password_hashes import BCRYPT
-from lib.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
+from lib.kubernetes.kubernetes_objects import an_object, text_of
+from lib.kubernetes.manifest_tools import render
+from lib.routes.haproxy import certificate_of, self_signed
+from lib.routes.password_hashes import BCRYPT
+from lib.routes.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 

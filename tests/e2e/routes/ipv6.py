@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib import release
-from lib.cluster import Cluster, daemon_pid
+from lib.labs import release
+from lib.labs.cluster import Cluster, daemon_pid
 from lib.network.machine import await_local_address
 from lib.network.mesh_machines import socket_in
-from lib.route_lab import RouteLab, route_lab
+from lib.routes.route_lab import RouteLab, route_lab
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.switch import BRIDGE

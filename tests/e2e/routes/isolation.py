@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from lib.route_lab import RouteLab, route_lab
+from lib.routes.route_lab import RouteLab, route_lab
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 

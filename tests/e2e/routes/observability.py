@@ -5,8 +5,8 @@ import re
 import time
 
 import pytest
-from lib.haproxy import can_pass_on_tables
-from lib.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
+from lib.routes.haproxy import can_pass_on_tables
+from lib.routes.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
 
 from pyswarm.manager.features.routes.haproxy.statistics import COMMAND_PORT
 from pyswarm.proto.model.routes import PROXY_NAME

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib import release
-from lib.cluster import Cluster
-from lib.docker_hosts import DEBIANS_CLIENT
-from lib.route_lab import RouteLab
+from lib.docker_api.docker_hosts import DEBIANS_CLIENT
+from lib.labs import release
+from lib.labs.cluster import Cluster
+from lib.routes.route_lab import RouteLab
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.paths import NodePaths

@@ -4,8 +4,8 @@ import sys
 from collections.abc import Callable, Iterator
 
 import pytest
-from lib.route_lab import RouteLab, RouteResponse, route_lab
-from lib.route_load import lossless_load
+from lib.routes.route_lab import RouteLab, RouteResponse, route_lab
+from lib.routes.route_load import lossless_load
 
 from pyswarm.proto.model.routes import PROXY_NAME
 

@@ -5,7 +5,7 @@ import time
 from pathlib import Path
 
 import pytest
-from lib.route_lab import route_lab
+from lib.routes.route_lab import route_lab
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 

@@ -5,8 +5,8 @@ from base64 import b64encode
 from pathlib import Path
 
 import pytest
-from lib.password_hashes import BCRYPT, OTHER_BCRYPT
-from lib.route_lab import CLIENT_ADDRESS, route_lab
+from lib.routes.password_hashes import BCRYPT, OTHER_BCRYPT
+from lib.routes.route_lab import CLIENT_ADDRESS, route_lab
 
 from pyswarm.proto.model.routes import PROXY_NAME
 

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
-from lib.route_lab import ECHO, RouteLab, route_lab
+from lib.routes.route_lab import ECHO, RouteLab, route_lab
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
-from lib.cluster import daemon_pid
-from lib.haproxy import BACKEND_CONFIG, certificate_of, self_signed
-from lib.route_lab import CLIENT_ADDRESS, RouteClient, RouteLab, route_lab
-from lib.route_load import lossless_load
+from lib.labs.cluster import daemon_pid
+from lib.routes.haproxy import BACKEND_CONFIG, certificate_of, self_signed
+from lib.routes.route_lab import CLIENT_ADDRESS, RouteClient, RouteLab, route_lab
+from lib.routes.route_load import lossless_load
 
 from pyswarm.proto.model.routes import PROXY_NAME
 

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
-from lib.notification_receivers import HttpReceiver, SmtpReceiver
-from lib.route_lab import RouteLab
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.monitoring.notification_receivers import HttpReceiver, SmtpReceiver
+from lib.routes.route_lab import RouteLab
 
 from pyswarm.agent_runtime.kernel import numbers, syscalls
 from pyswarm.common.alerts.catalogue import RULES

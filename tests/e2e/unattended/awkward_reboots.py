@@ -13,13 +13,13 @@ from threading import Event
 
 import grpc
 import pytest
-from lib import release
-from lib.awkward_app import IMAGE, PORT, PROGRAM, SETTINGS, awkward_stack
+from lib.applications.awkward_app import IMAGE, PORT, PROGRAM, SETTINGS, awkward_stack
+from lib.applications.postgres import DATA
 from lib.images.debian_image import USER_ID, debian_image, push_to_lab
-from lib.postgres import DATA
-from lib.project_lab import Developer
-from lib.rebooting_lab import rebooting_lab
-from lib.route_lab import RouteLab
+from lib.labs import release
+from lib.labs.rebooting_lab import rebooting_lab
+from lib.projects.project_lab import Developer
+from lib.routes.route_lab import RouteLab
 
 from pyswarm.proto.v1 import reboots_pb2 as pb
 from pyswarm.proto.v1 import reboots_pb2_grpc

@@ -7,8 +7,8 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
-from lib.route_lab import RouteLab
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.routes.route_lab import RouteLab
 
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost

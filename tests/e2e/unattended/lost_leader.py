@@ -4,8 +4,8 @@ import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from lib.cluster import Cluster
-from lib.notification_receivers import HttpReceiver
+from lib.labs.cluster import Cluster
+from lib.monitoring.notification_receivers import HttpReceiver
 
 from pyswarm.agent_runtime.kernel import numbers, syscalls
 from pyswarm.deploy.lab.lab import Lab, records, running_lab

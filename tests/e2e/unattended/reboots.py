@@ -13,15 +13,15 @@ from typing import Any
 
 import grpc
 import pytest
-from lib.cluster import Cluster
+from lib.applications.postgres import BIN, DATA, PORT, POSTGRES, RowWriter
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.laptop import Laptop
-from lib.notification_receivers import HttpReceiver
-from lib.postgres import BIN, DATA, PORT, POSTGRES, RowWriter
-from lib.rebooting_lab import rebooting_lab
-from lib.route_lab import RouteLab
-from lib.route_load import lossless_load
-from lib.volume_lab import wait_for_standby
+from lib.labs.cluster import Cluster
+from lib.labs.laptop import Laptop
+from lib.labs.rebooting_lab import rebooting_lab
+from lib.monitoring.notification_receivers import HttpReceiver
+from lib.routes.route_lab import RouteLab
+from lib.routes.route_load import lossless_load
+from lib.volumes.volume_lab import wait_for_standby
 
 from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.proto.model.states import Availability, NodeState

@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from lib.labs.vpn_lab import HUB, PRIVATE_ADDRESS, VPN_ADDRESSES, VpnLab, vpn_lab
 from lib.network.machine import await_local_address
 from lib.network.mesh_machines import fragment_count, ip_batch
-from lib.route_lab import RouteLab
-from lib.vpn_lab import HUB, PRIVATE_ADDRESS, VPN_ADDRESSES, VpnLab, vpn_lab
+from lib.routes.route_lab import RouteLab
 
 from pyswarm.deploy.lab.switch import BRIDGE
 

@@ -9,13 +9,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib import release
-from lib.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
-from lib.cluster import Cluster
+from lib.applications.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
 from lib.images.debian_image import USER_ID, debian_image, push_to_lab
-from lib.own_node import busybox_image
-from lib.project_lab import BUSYBOX, Developer
-from lib.route_lab import RouteClient, RouteLab
+from lib.labs import release
+from lib.labs.cluster import Cluster
+from lib.projects.project_lab import BUSYBOX, Developer
+from lib.routes.route_lab import RouteClient, RouteLab
+from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.topology import REGISTRY

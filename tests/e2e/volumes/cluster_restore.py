@@ -5,9 +5,9 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.postgres import BIN, PORT, RowWriter
-from lib.volume_lab import Databases
+from lib.applications.postgres import BIN, PORT, RowWriter
+from lib.labs.cluster import Cluster
+from lib.volumes.volume_lab import Databases
 
 from pyswarm.deploy.lab.lab import running_lab
 

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
-from lib.postgres import RowWriter
-from lib.volume_lab import Databases, SqliteRowWriter, cluster_status, volumes_api, wait_for_standby
+from lib.applications.postgres import RowWriter
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.volumes.volume_lab import Databases, SqliteRowWriter, cluster_status, volumes_api, wait_for_standby
 
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.v1 import volumes_pb2 as pb

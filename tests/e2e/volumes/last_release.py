@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from lib import release
-from lib.backup_node import weaken_key
-from lib.cluster import REGISTRY, Cluster, records
-from lib.route_lab import RouteLab
+from lib.labs import release
+from lib.labs.cluster import REGISTRY, Cluster, records
+from lib.routes.route_lab import RouteLab
+from lib.volumes.backup_node import weaken_key
 
 from pyswarm.common.restic.repository import repository_password
 from pyswarm.deploy.lab.lab import Lab

@@ -6,8 +6,8 @@ import shutil
 from collections.abc import Iterator
 
 import pytest
-from lib.cluster import Cluster, records
-from lib.volume_lab import cluster_status
+from lib.labs.cluster import Cluster, records
+from lib.volumes.volume_lab import cluster_status
 
 from pyswarm.deploy.lab.lab import running_lab
 

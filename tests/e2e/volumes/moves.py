@@ -4,8 +4,8 @@ import os
 from itertools import product
 
 import pytest
-from lib.cluster import Cluster
-from lib.volume_lab import Databases, volumes_api, wait_for_phase
+from lib.labs.cluster import Cluster
+from lib.volumes.volume_lab import Databases, volumes_api, wait_for_phase
 
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.model.volumes import OperationPhase

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster, daemon_pid
-from lib.volume_lab import cluster_status
+from lib.labs.cluster import Cluster, daemon_pid
+from lib.volumes.volume_lab import cluster_status
 
 from pyswarm.deploy.lab.lab import Lab, records
 

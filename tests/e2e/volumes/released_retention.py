@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from types import ModuleType
 
 import pytest
-from lib import release
+from lib.labs import release
 
 from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.common.restic.retention import expired_snapshots

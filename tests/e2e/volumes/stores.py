@@ -10,10 +10,10 @@ from pathlib import Path
 from subprocess import PIPE
 
 import pytest
-from lib.backup_node import KEY, REPOSITORY, BackupNode, backup_node
-from lib.backup_stores import NEW_RESTIC, ObjectStore, azurite, seaweedfs
-from lib.file_kinds import add_every_kind, metadata
-from lib.pool import job_volume
+from lib.volumes.backup_node import KEY, REPOSITORY, BackupNode, backup_node
+from lib.volumes.backup_stores import NEW_RESTIC, ObjectStore, azurite, seaweedfs
+from lib.volumes.file_kinds import add_every_kind, metadata
+from lib.volumes.pool import job_volume
 from msgspec.structs import replace
 
 from pyswarm.common.backup.cluster_repository import BACKUP_FILE, BackupSource, ClusterRepository
@@ -43,7 +43,7 @@ with_each_store = pytest.mark.parametrize(("restic", "store"), STORES, indirect=
 @pytest.fixture(params=["debian", "recent"])
 def restic(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The link that is found as `restic`."""
-    assert NEW_RESTIC.exists(), "run tests/lib/backup_stores.py first, as `make test-volumes` does"
+    assert NEW_RESTIC.exists(), "run tests/lib/volumes/backup_stores.py first, as `make test-volumes` does"
     (link := tmp_path / "bin/restic").parent.mkdir()
     link.symlink_to(NEW_RESTIC if request.param == "recent" else shutil.which("restic"))
     monkeypatch.setenv("PATH", str(link.parent), prepend=":")

@@ -6,10 +6,10 @@ The tests share one lab with the fake DRBD, and run in order: the last ones remo
 from collections.abc import Iterator
 
 import pytest
-from lib.postgres import DATA
-from lib.sync_databases import VOLUMES, SyncDatabases
-from lib.sync_lab import SyncCluster, sync_lab
-from lib.volume_lab import cluster_status
+from lib.applications.postgres import DATA
+from lib.volumes.sync_databases import VOLUMES, SyncDatabases
+from lib.volumes.sync_lab import SyncCluster, sync_lab
+from lib.volumes.volume_lab import cluster_status
 
 pytestmark = pytest.mark.timeout(900)
 

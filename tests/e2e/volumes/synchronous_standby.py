@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from lib.cluster import daemon_pid
-from lib.sync_databases import SyncDatabases
-from lib.sync_lab import SyncCluster, sync_lab
+from lib.labs.cluster import daemon_pid
+from lib.volumes.sync_databases import SyncDatabases
+from lib.volumes.sync_lab import SyncCluster, sync_lab
 
 pytestmark = pytest.mark.timeout(600)
 

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.backup_node import weaken_key
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
+from lib.volumes.backup_node import weaken_key
 
 from pyswarm.common.restic.repository import repository_password
 from pyswarm.deploy.lab.lab import running_lab

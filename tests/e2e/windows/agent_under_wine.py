@@ -12,11 +12,11 @@ from pathlib import Path
 from zipfile import ZipFile
 
 import pytest
-from lib.docker_hosts import IMAGE, SOCKET, WORK
-from lib.engine_node_scenario import SECRET, WORKER, Scenario, cluster_with_dockerd
+from lib.docker_api.docker_hosts import IMAGE, SOCKET, WORK
 from lib.fakes.docker_engine import fake_engine
-from lib.wine import PROGRAM_DIRECTORY, PYTHON, Wine
-from lib.wine_node import Result, WineNode
+from lib.windows.engine_node_scenario import SECRET, WORKER, Scenario, cluster_with_dockerd
+from lib.windows.wine import PROGRAM_DIRECTORY, PYTHON, Wine
+from lib.windows.wine_node import Result, WineNode
 
 from pyswarm.proto.version import VERSION
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.cluster import Cluster
-from lib.docker_hosts import IMAGE, boot_dockerd, inside
-from lib.engine_node_scenario import SECRET, WORKER, LinuxNode, Scenario, cluster_with_dockerd
+from lib.docker_api.docker_hosts import IMAGE, boot_dockerd, inside
+from lib.labs.cluster import Cluster
+from lib.windows.engine_node_scenario import SECRET, WORKER, LinuxNode, Scenario, cluster_with_dockerd
 
 from pyswarm.deploy.lab.topology import cgroup_parent, config_toml
 

@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from lib import http_load
-from lib.docker_hosts import IMAGE
-from lib.engine_node_scenario import WORKER, LinuxNode, Scenario, cluster_with_dockerd
+from lib.docker_api.docker_hosts import IMAGE
+from lib.labs import http_load
+from lib.windows.engine_node_scenario import WORKER, LinuxNode, Scenario, cluster_with_dockerd
 
 # Requests that were accepted before the signal are still answered: httpd serves each in its own process.
 WEB = """

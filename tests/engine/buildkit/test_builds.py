@@ -21,8 +21,8 @@ from lib.docker_api.buildkit_client import (
 )
 from lib.docker_api.client import EngineClient
 from lib.images.build_host import tar_of, write_files
-from lib.own_node import StandaloneNode
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.own_node import StandaloneNode
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.v1 import buildkit_pb2 as buildkit
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
+from lib.harness.examples import examples
 
 from pyswarm.common.dockerfile.location import SourceLocation
 from pyswarm.engine.buildkit.cache import filter_records

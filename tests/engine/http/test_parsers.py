@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from lib import engine_routes
-from lib.examples import examples
+from lib.docker_api import engine_routes
+from lib.harness.examples import examples
 
 from pyswarm.engine.http import websocket
 from pyswarm.engine.http.connection import dispatch_as_root, serve_connection

@@ -8,11 +8,11 @@ from contextlib import AsyncExitStack
 
 import pytest
 import pytest_asyncio
-from lib import engine_routes
+from lib.docker_api import engine_routes
 from lib.docker_api.client import running_engine
 from lib.docker_api.raw_client import RawClient, client_context, docker_files, node_of, over_tls
 from lib.pki.cluster_ca import ClusterCA
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.engine.http import body, connection
 

@@ -7,9 +7,9 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from lib.builders import a_service_spec
 from lib.docker_api.client import EngineClient, running_engine
 from lib.docker_api.fake_daemons import FakeNode
+from lib.specs.builders import a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.common.daemon.engine_sockets import EngineSettings

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import docker
 import pytest
-from lib.own_node import IMAGE, busybox_image
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.own_node import IMAGE, busybox_image
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import Lab

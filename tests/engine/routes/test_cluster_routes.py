@@ -10,10 +10,10 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from lib.builders import a_network, a_node, a_service_spec, with_overlay
 from lib.docker_api.client import EngineClient, EngineResponse, running_engine
 from lib.fakes.live_manager import LiveManager, live_manager
-from lib.features import create_service
+from lib.managers.features import create_service
+from lib.specs.builders import a_network, a_node, a_service_spec, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.json_object import JsonObject

@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.backup_samples import CLUSTER_VOLUMES, SHOP_DATA
 from lib.docker_api.client import EngineClient, running_engine
 from lib.docker_api.fake_daemons import FakeNode
+from lib.volumes.backup_samples import CLUSTER_VOLUMES, SHOP_DATA
 
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import NoLeader, NotFound

@@ -5,9 +5,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from lib.builders import a_node, a_port, a_revision, a_service, a_service_spec, a_task
 from lib.docker_api.client import EngineClient, running_engine
 from lib.docker_api.fake_daemons import FakeNode
+from lib.specs.builders import a_node, a_port, a_revision, a_service, a_service_spec, a_task
 
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.engine.routes.cluster.services import port_conflict

@@ -9,7 +9,7 @@ import pytest
 from lib.docker_api.client import EngineClient, running_engine
 from lib.images.oci_images import OCI_INDEX, digest_of, entry, layer_tar, make_image, make_index, push, push_manifest
 from lib.images.registry import LOGIN, LocalRegistry, docker_registry
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.deploy.lab import images
 

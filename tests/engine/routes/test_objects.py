@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from lib.docker_api.client import EngineClient
-from lib.own_node import IMAGE, StandaloneNode
+from lib.runtime.own_node import IMAGE, StandaloneNode
 
 from pyswarm.common.node.kept_volumes import write_kept_volumes
 

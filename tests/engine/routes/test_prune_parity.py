@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from lib.docker_api.client import EngineClient
-from lib.own_node import IMAGE, StandaloneNode, busybox_image
+from lib.runtime.own_node import IMAGE, StandaloneNode, busybox_image
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 

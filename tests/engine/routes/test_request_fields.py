@@ -16,7 +16,7 @@ from lib.docker_api.fake_daemons import FakeNode
 from lib.docker_api.field_probe import Observation, observe
 from lib.docker_api.field_rows import Field, Operation, Outcome, Values, http_request
 from lib.docker_api.field_table import OPERATIONS
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 
 from pyswarm.common.node.addresses import InterfaceAddress
 from pyswarm.common.rpc.tls import Certificates

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 from lib.docker_api.client import EngineClient, EngineResponse
-from lib.own_node import IMAGE, StandaloneNode
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.own_node import IMAGE, StandaloneNode
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from lib.docker_api.client import EngineClient, running_engine
 from lib.docker_api.raw_client import RawClient, docker_files, node_of, over_tls
-from lib.own_node import IMAGE, StandaloneNode
 from lib.pki.cluster_ca import ClusterCA
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.own_node import IMAGE, StandaloneNode
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.docker_api.frames import frame
 from pyswarm.engine import routes

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 from lib.docker_api.user_clients import WatchedNode, engine_on
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.user_cluster import UserCluster, user_cluster
 
 
 @pytest.fixture(scope="module")

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 from lib.docker_api.user_clients import TlsClient, WatchedNode, audit_records, docker_certificates, engine_on
+from lib.managers.user_cluster import UserCluster, user_cluster
 from lib.pki.cluster_ca import ClusterCA
-from lib.user_cluster import UserCluster, user_cluster
 
 from pyswarm.common.rpc.tls import ROOT_CA
 from pyswarm.engine.users import session

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 from lib.docker_api.user_clients import TlsClient, WatchedNode, docker_certificates
-from lib.elevated import ELEVATED
-from lib.user_cluster import UserCluster
+from lib.managers.user_cluster import UserCluster
+from lib.specs.elevated import ELEVATED
 
 from pyswarm.common.docker_api.cluster.service_json import service_json
 from pyswarm.common.rpc.tls import Certificates

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 from lib.docker_api.user_clients import TlsClient, WatchedNode, docker_certificates, engine_on
+from lib.managers.user_cluster import UserCluster
 from lib.pki.cluster_ca import ClusterCA
-from lib.source import ROOT
-from lib.user_cluster import UserCluster
+from lib.source_checks.source import ROOT
 from msgspec.structs import replace
 
 from pyswarm.common.rpc.tls import Certificates, read_certificates

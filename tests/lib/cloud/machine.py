@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import BinaryIO
 
-from lib import vm_image
 from lib.cloud import cloud_network
+from lib.vm import vm_image
 from lib.vm.guest_agent import CommandResult
 from lib.vm.machine import COMMAND_SECONDS, Machine
 from lib.vm.qemu import EMULATION_ARGUMENTS

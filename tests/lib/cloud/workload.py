@@ -9,7 +9,7 @@ from pathlib import Path
 
 from lib.cloud.fleet import Administrator, report_progress, until
 from lib.installation.packages import BuiltPackages
-from lib.own_node import IMAGE
+from lib.runtime.own_node import IMAGE
 
 PORT = 8080
 _SERVE = "mkdir -p /www; echo $$NODE > /www/index.html; exec busybox httpd -f -p 80 -h /www"

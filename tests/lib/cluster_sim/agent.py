@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from lib.builders import a_node
 from lib.network.expected_views import ALL_KINDS, a_data_path, update_from
+from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask

@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Callable
 
-from lib.builders import a_cluster, a_service_spec
 from lib.cluster_sim.agent import SimAgent
 from lib.cluster_sim.simulation import Simulation
-from lib.features import create_service
+from lib.managers.features import create_service
+from lib.specs.builders import a_cluster, a_service_spec
 
 from pyswarm.manager.store.changes import Create
 

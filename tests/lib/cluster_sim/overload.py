@@ -9,12 +9,12 @@ import contextvars
 from collections.abc import Sequence
 from functools import partial
 
-from lib.builders import a_service_spec
 from lib.cluster_sim.agent import SimAgent
 from lib.cluster_sim.invariants import InvariantBroken
 from lib.cluster_sim.simulation import Simulation
 from lib.cluster_sim.slow_managers import Managers, QueueingAgent
 from lib.sim.virtual_time import HOST
+from lib.specs.builders import a_service_spec
 
 from pyswarm.common.heartbeat_timing import grace_seconds
 from pyswarm.manager.core.tasks.placement import is_lost

@@ -17,15 +17,15 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
-from lib.builders import a_cluster, a_service_spec
 from lib.cluster_sim.agent import BROKEN, UNWELL, AgentTask, SimAgent
 from lib.cluster_sim.invariants import InvariantBroken, InvariantChecker
 from lib.cluster_sim.network_invariants import NetworkChecker
-from lib.entropy import SeededEntropy
-from lib.features import FEATURES, create_service, update_service
+from lib.managers.features import FEATURES, create_service, update_service
+from lib.managers.strict_failures import StrictFailureLog
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.virtual_time import VirtualLoop
-from lib.strict_failures import StrictFailureLog
+from lib.specs.builders import a_cluster, a_service_spec
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from lib.complexity import dockerfile_shapes, kubernetes_shapes
 from lib.complexity.growth import growth
-from lib.source import product_files, tree_of
+from lib.source_checks.source import product_files, tree_of
 
 from pyswarm.cli import compose, reboot_window
 from pyswarm.cli.commands.shared import parse_filters

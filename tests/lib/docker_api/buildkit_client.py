@@ -16,7 +16,7 @@ from typing import Any
 
 import grpc
 import grpc.aio
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.engine.buildkit import grpc_bridge
 from pyswarm.engine.buildkit.file_listing import go_mode

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 import h11
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.engine.http.router import Router
 from pyswarm.engine.node import Node

@@ -10,12 +10,12 @@ from typing import Any, NamedTuple
 
 from google.protobuf import text_format
 from google.protobuf.message import Message
-from lib.builders import a_cluster, a_network, a_node, a_revision, a_service, a_service_spec, a_task
 from lib.docker_api.client import EngineClient
 from lib.docker_api.fake_daemons import FakeNode
 from lib.docker_api.field_rows import Operation, Values, http_request
 from lib.docker_api.field_table import IMAGE, REGISTRY, VERSION
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_cluster, a_network, a_node, a_revision, a_service, a_service_spec, a_task
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.proto.codec.messages import to_message

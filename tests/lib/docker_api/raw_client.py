@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cryptography import x509
 from lib.pki.cluster_ca import DAY, ClusterCA
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.daemon.engine_sockets import EngineSettings
 from pyswarm.common.pki.csr import make_csr

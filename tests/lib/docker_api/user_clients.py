@@ -14,8 +14,8 @@ from typing import Any
 
 from lib.docker_api.client import EngineResponse
 from lib.docker_api.raw_client import RawClient, over_tls
-from lib.timeouts import TIMEOUT_SECONDS
-from lib.user_cluster import UserCluster
+from lib.managers.user_cluster import UserCluster
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.audit_record import Record, parse_line
 from pyswarm.common.node.node_record import NodeRecord

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 from lib.drbd_contract.host import ADDRESSES, RESPONSE
-from lib.uml_kernel import MODULES, registers_library
+from lib.vm.uml_kernel import MODULES, registers_library
 
 from pyswarm.agent_runtime.pool.devices.drbd_state import DrbdState
 from pyswarm.deploy.lab.switch import BRIDGE, Switch

@@ -6,10 +6,10 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from lib.builders import FakeClock, a_service, a_task
 from lib.fakes.network import FakeNetwork
 from lib.fakes.runtime import FakeRuntime
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.specs.builders import FakeClock, a_service, a_task
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import NodeDescription

@@ -12,11 +12,11 @@ from pathlib import Path
 from threading import Thread
 from typing import Any, TypeVar
 
-from lib.builders import a_cluster
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
+from lib.managers.strict_failures import StrictFailureLog
 from lib.raft.single_node import SingleNodeConsensus
-from lib.strict_failures import StrictFailureLog
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_cluster
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from lib.builders import FakeClock, a_service, a_task
 from lib.fakes.network import FakeNetwork
 from lib.fakes.runtime import FakeRuntime
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import FakeClock, a_service, a_task
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.proto.model.confinement import Allowance

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from lib import host_faults
-from lib.cluster import Cluster
-from lib.private_mounts import private_mounts
+from lib.labs import host_faults
+from lib.labs.cluster import Cluster
+from lib.util.private_mounts import private_mounts
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost

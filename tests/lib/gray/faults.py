@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from lib import host_faults
 from lib.gray.cluster import GrayCluster
+from lib.labs import host_faults
 
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.proto.model import conditions

@@ -11,8 +11,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from lib.runtime_host import RuntimeHost
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.runtime_host import RuntimeHost
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.cli.client.build import Offered, build_image, builder_of
 from pyswarm.cli.flags.build import directory_of

@@ -18,7 +18,7 @@ from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path, PurePosixPath
 
-from lib.declared_programs import declared_packages, installed_with
+from lib.harness.declared_programs import declared_packages, installed_with
 
 from pyswarm.deploy.lab.images import Image, busybox_files, image_of_layer, shared_libraries, write_layout
 from pyswarm.deploy.lab.lab import Lab

@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from lib.ports import free_port
-from lib.prerequisites_plugin import require_program
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.harness.prerequisites_plugin import require_program
+from lib.util.ports import free_port
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 _CONFIG = """\
 version: 0.1

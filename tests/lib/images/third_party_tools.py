@@ -12,9 +12,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from lib.docker_programs import ISOLATED_DOCKERD
-from lib.own_node import StandaloneNode, own_node
+from lib.docker_api.docker_programs import ISOLATED_DOCKERD
 from lib.runtime import oci_peers
+from lib.runtime.own_node import StandaloneNode, own_node
 
 from pyswarm.deploy.lab import topology
 from pyswarm.deploy.lab.process import only_child

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from lib import vm_image
+from lib.vm import vm_image
 from lib.vm.guest_agent import CommandResult
 from lib.vm.machine import CommandFailed
 

@@ -11,14 +11,14 @@ from dataclasses import replace
 from pathlib import Path
 
 import yaml
-from lib import awkward_app
-from lib.dashboard import chromium
+from lib.applications import awkward_app
+from lib.applications.postgres import POSTGRES
 from lib.images.debian_image import debian_image
 from lib.installation.fresh_machine import FreshMachine, System, fresh_machine
 from lib.installation.internet import INDEX, STUB_RESOLVER, Internet, internet_for
 from lib.installation.stand_ins import install_stand_ins
-from lib.postgres import POSTGRES
-from lib.source import ROOT
+from lib.monitoring.dashboard import chromium
+from lib.source_checks.source import ROOT
 from playwright.sync_api import expect
 
 from pyswarm.worker.kernel import namespaces

@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lib.installation.bare_machine import BareMachine
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 from lib.vm.guest_agent import CommandResult
-from lib.vm_image import ACCEPT_LAGGING_MIRROR
-from lib.vm_node import until
+from lib.vm.vm_image import ACCEPT_LAGGING_MIRROR
+from lib.vm.vm_node import until
 
 from pyswarm.deploy.lab.cgroups import hierarchies, remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree
 from pyswarm.deploy.lab.images import BUSYBOX

@@ -22,7 +22,7 @@ import dns.rdatatype
 import dns.rrset
 from cryptography import x509
 from lib.pki.imported_cas import make_ca
-from lib.vm_node import until
+from lib.vm.vm_node import until
 
 from pyswarm.deploy.lab.images import Image, write_layout
 from pyswarm.worker.kernel import namespaces

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lib.installation.bare_machine import BareMachine
-from lib.own_node import IMAGE, busybox_image
+from lib.runtime.own_node import IMAGE, busybox_image
 from lib.vm.machine import Machine
 
 from pyswarm.deploy.lab import images

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from lib.installation.fresh_machine import FreshMachine
-from lib.vm_node import until
+from lib.vm.vm_node import until
 
 _PORT = "8000"
 URL = f"http://127.0.0.1:{_PORT}"

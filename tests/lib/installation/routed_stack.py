@@ -6,11 +6,11 @@ package and has btrfs-progs.
 
 from pathlib import Path
 
+from lib.applications.postgres import DATA, POSTGRES
 from lib.images.debian_image import debian_image
 from lib.installation.packages import AnyMachine
-from lib.postgres import DATA, POSTGRES
-from lib.route_lab import ECHO
-from lib.vm_node import until
+from lib.routes.route_lab import ECHO
+from lib.vm.vm_node import until
 
 from pyswarm.deploy.lab import images
 

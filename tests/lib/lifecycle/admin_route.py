@@ -14,8 +14,8 @@ from typing import Any
 
 from lib.lifecycle.site import ADMIN_PATH, DOMAIN
 from lib.lifecycle.terminal import Violation
-from lib.password_hashes import BCRYPT, OTHER_BCRYPT
-from lib.route_lab import RouteClient, RouteResponse
+from lib.routes.password_hashes import BCRYPT, OTHER_BCRYPT
+from lib.routes.route_lab import RouteClient, RouteResponse
 
 _HASHES = {"secret": BCRYPT, "other": OTHER_BCRYPT}
 _SPELLINGS = (ADMIN_PATH, "/%61dmin", "/x/../admin/users")

@@ -3,7 +3,7 @@
 import shutil
 from pathlib import Path
 
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 from lib.lifecycle.terminal import MANAGER, Terminal
 
 from pyswarm.proto.paths import POOL_FILE

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from lib.awkward_app import PROGRAM
+from lib.applications.awkward_app import PROGRAM
+from lib.applications.postgres import DATA
 from lib.lifecycle.site import STACK, stack_of
-from lib.postgres import DATA
 
 PROJECT = "project"
 """The kind of storage of the plans that deploy the shop with `up`."""

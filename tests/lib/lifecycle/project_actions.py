@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from lib.applications.postgres import DATA
 from lib.lifecycle import actions, outages, route_actions
 from lib.lifecycle.actions import Turn
 from lib.lifecycle.ledger import Ledger
@@ -10,7 +11,6 @@ from lib.lifecycle.project import FIRST_ORIGIN, MERGED_FILE, ORIGIN_FILE
 from lib.lifecycle.site import DATABASE, STACK, WEB, Site
 from lib.lifecycle.terminal import Outcome, Violation
 from lib.lifecycle.world import PREVIEW
-from lib.postgres import DATA
 
 _PREVIEW_ROW = 10**9
 

@@ -3,7 +3,7 @@
 import shutil
 from pathlib import Path
 
-from lib.release import REPOSITORY, importable
+from lib.labs.release import REPOSITORY, importable
 
 REMOVED_FIXES = {
     # An update to a program that listens on loopback succeeds.

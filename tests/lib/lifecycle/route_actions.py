@@ -7,7 +7,7 @@ from lib.lifecycle.admin_route import get_page, is_served
 from lib.lifecycle.site import DOMAIN, STACK, USERS
 from lib.lifecycle.terminal import Outcome, Violation
 from lib.lifecycle.world import World
-from lib.route_lab import CLIENT_ADDRESS
+from lib.routes.route_lab import CLIENT_ADDRESS
 
 _OPTIONS = ({}, {"sticky": True}, {"compress": True, "timeout": "20s"}, {"allow": [CLIENT_ADDRESS]}, {"hsts": True})
 _RELOAD_SECONDS = 30.0

@@ -9,15 +9,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
-from lib.cluster import Cluster
-from lib.lab_janitor import LABS, guarded_folder
+from lib.labs.cluster import Cluster
+from lib.labs.lab_janitor import LABS, guarded_folder
+from lib.labs.release import install
 from lib.lifecycle import actions, image_markers, neighbours, unattended_actions
 from lib.lifecycle.actions import Turn
 from lib.lifecycle.plan import ACTIONS, Plan, Step
 from lib.lifecycle.removed_fixes import copy_of_sources
 from lib.lifecycle.terminal import Actor, Violation
 from lib.lifecycle.world import World
-from lib.release import install
 
 from pyswarm.deploy.lab.lab import Lab
 

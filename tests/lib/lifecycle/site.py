@@ -9,9 +9,9 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from lib.awkward_app import PORT, awkward_stack
+from lib.applications.awkward_app import PORT, awkward_stack
 from lib.lifecycle.ledger import Ledger
-from lib.route_lab import RouteClient
+from lib.routes.route_lab import RouteClient
 
 STACK, WEB, DATABASE, VOLUME, SECRET, DOMAIN = "shop", "shop_web", "shop_db", "shop_data", "shop_key", "shop.test"
 PROXY, ADMIN_PATH, USERS = "shop_proxy", "/admin", "users"

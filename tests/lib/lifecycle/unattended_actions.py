@@ -4,13 +4,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from lib.cluster import records
+from lib.labs.cluster import records
 from lib.lifecycle import actions
 from lib.lifecycle.actions import Turn
 from lib.lifecycle.terminal import Actor, Outcome, Violation
 from lib.lifecycle.world import World
+from lib.monitoring.notification_receivers import HttpReceiver
 from lib.network.mesh_machines import socket_in
-from lib.notification_receivers import HttpReceiver
 
 from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.worker.kernel import namespaces

@@ -7,9 +7,9 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any, TextIO
 
-from lib.awkward_app import IMAGE
-from lib.cluster import Cluster, records
+from lib.applications.awkward_app import IMAGE
 from lib.images.debian_image import debian_image, push_to_lab
+from lib.labs.cluster import Cluster, records
 from lib.lifecycle.admin_route import AdminRoute
 from lib.lifecycle.ledger import Ledger, Source
 from lib.lifecycle.machines import Machines
@@ -17,8 +17,8 @@ from lib.lifecycle.project import DATA_VOLUME, PROJECT, UP_OPTIONS, Checkout
 from lib.lifecycle.remedies import NODE, Chore, Remedy, remedies_in
 from lib.lifecycle.site import ADMIN_PATH, DATABASE, DOMAIN, PROXY, STACK, USERS, VOLUME, WEB, Site, stack_of
 from lib.lifecycle.terminal import MANAGER, Actor, Outcome, Terminal, Violation
-from lib.route_lab import RouteLab
-from lib.volume_lab import cluster_status
+from lib.routes.route_lab import RouteLab
+from lib.volumes.volume_lab import cluster_status
 
 TARGET = "offsite"
 OPERATORS_OTHER_STACK = "tools"

@@ -12,7 +12,7 @@ import time
 from collections.abc import Collection
 from pathlib import Path
 
-from lib.host_faults import enable_clock_offset, set_clock_offset
+from lib.labs.host_faults import enable_clock_offset, set_clock_offset
 
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.process import ProcessHandle

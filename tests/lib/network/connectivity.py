@@ -4,8 +4,8 @@ import socket
 import subprocess
 import sys
 
-from lib.cluster import Cluster, Replica
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.labs.cluster import Cluster, Replica
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.worker.kernel import namespaces
 

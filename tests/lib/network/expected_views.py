@@ -8,7 +8,7 @@ snapshot.
 from collections import Counter
 from collections.abc import Iterator
 
-from lib.builders import a_node, a_service, a_service_spec
+from lib.specs.builders import a_node, a_service, a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.common.rules.slot_health import is_ready

@@ -1,7 +1,7 @@
 """A cluster in a root rotation, without processes: the test plays the nodes and commits the decisions."""
 
-from lib.builders import a_cluster, a_node
 from lib.pki.cluster_ca import ClusterCA
+from lib.specs.builders import a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.common.pki.join_token import root_digest

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from cryptography import x509
-from lib.cluster import Cluster
+from lib.labs.cluster import Cluster
 
 from pyswarm.common.rpc.tls import read_certificates
 

@@ -7,9 +7,9 @@ from functools import partial
 from pathlib import Path
 
 from lib.pki.certificates import CertificateMaker
-from lib.ports import free_port
 from lib.raft.faulty_disk import FaultyDisk
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.ports import free_port
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pysyncobj.syncobj as syncobj
 import pytest
-from lib.entropy import SeededEntropy
+from lib.util.entropy import SeededEntropy
 
 from pyswarm.manager.raft.disk.journal import Journal
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore, SnapshotWriter

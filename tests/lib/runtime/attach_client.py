@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from lib.runtime_host import RuntimeHost
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.runtime_host import RuntimeHost
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

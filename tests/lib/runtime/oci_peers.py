@@ -18,10 +18,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
-from lib.docker_programs import ISOLATED_DOCKERD
-from lib.private_mounts import private_mounts
+from lib.docker_api.docker_programs import ISOLATED_DOCKERD
 from lib.runtime.oci_bundle import CPUS, MEMORY_BYTES, PIDS, oci_config
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.private_mounts import private_mounts
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel import syscalls

@@ -10,7 +10,7 @@ from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any
 
 import pytest
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iter
 from contextlib import asynccontextmanager
 from typing import Any
 
-from lib.entropy import SeededEntropy
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
+from lib.managers.strict_failures import StrictFailureLog
 from lib.network.expected_views import ALL_KINDS
 from lib.raft.single_node import SingleNodeConsensus
-from lib.strict_failures import StrictFailureLog
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock

@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from lib.builders import a_revision, a_service
 from lib.shapes.parts import NOW, Work, nodes_for, replicas, shape, snapshot_of
+from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count

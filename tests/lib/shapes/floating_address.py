@@ -2,9 +2,9 @@
 
 from functools import partial
 
-from lib.builders import a_cluster
 from lib.network.expected_views import a_peer_node
 from lib.shapes.parts import Work, shape
+from lib.specs.builders import a_cluster
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.floating_address import PEERS_MAX, floating_assignments

@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from lib.builders import a_revision, a_service, a_task
 from lib.shapes.parts import NOW, Work, nodes, shape, snapshot_of
+from lib.specs.builders import a_revision, a_service, a_task
 
 from pyswarm.manager.core.dispatcher.assignments import assignments_of
 from pyswarm.manager.core.dispatcher.image_needs import image_needs

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from lib.builders import a_service
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape
+from lib.specs.builders import a_service
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.reconcile import reconcile

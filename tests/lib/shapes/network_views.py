@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from functools import partial
 from ipaddress import IPv4Address
 
-from lib.builders import a_revision
 from lib.network.expected_views import ALL_KINDS, a_peer_node, a_service_on, an_overlay, with_aliases
 from lib.shapes.parts import TASKS_OF_A_NODE, Work, replicas, shape, snapshot_of
+from lib.specs.builders import a_revision
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.networks.data_paths import can_store_network_fields

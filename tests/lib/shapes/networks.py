@@ -5,7 +5,9 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
-from lib.builders import (
+from lib.managers.features import FEATURES
+from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
+from lib.specs.builders import (
     a_cluster,
     a_network,
     a_revision,
@@ -14,8 +16,6 @@ from lib.builders import (
     counting_ids,
     with_overlay,
 )
-from lib.features import FEATURES
-from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_node, explain_service, explain_task

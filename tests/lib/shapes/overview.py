@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from lib.builders import a_revision, a_service, a_task
 from lib.shapes.parts import NOW, Work, nodes_for, replicas, shape
+from lib.specs.builders import a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.log_lines import segments_of

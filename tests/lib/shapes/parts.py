@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from lib.builders import a_cluster, a_node, a_revision, a_task, counting_ids
+from lib.specs.builders import a_cluster, a_node, a_revision, a_task, counting_ids
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.reconcile import reconcile

@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from lib.builders import a_revision, a_service
 from lib.shapes.parts import Work, nodes, nodes_for, reconciled, replicas, shape, snapshot_of
+from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import HOST_FOLDERS

@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from lib.builders import a_port, a_revision, a_service, a_service_spec
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
+from lib.specs.builders import a_port, a_revision, a_service, a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.common.specs.differences import differences

@@ -3,9 +3,9 @@
 from functools import partial
 from typing import Any
 
-from lib.builders import a_node, a_port, a_revision, a_service, a_service_spec, counting_ids
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snapshot_of
+from lib.specs.builders import a_node, a_port, a_revision, a_service, a_service_spec, counting_ids
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject

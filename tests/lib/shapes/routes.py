@@ -2,9 +2,9 @@
 
 from functools import partial
 
-from lib.builders import a_service, counting_ids
-from lib.route_api import PROXY, certificate_secret, routed
+from lib.routes.route_api import PROXY, certificate_secret, routed
 from lib.shapes.parts import NOW, Work, nodes_for, reconciled, replicas, shape, snapshot_of
+from lib.specs.builders import a_service, counting_ids
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.reconcile import reconcile

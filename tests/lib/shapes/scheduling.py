@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from lib.builders import GIB, a_port, a_revision, a_service
 from lib.shapes.parts import NOW, TASKS_OF_A_NODE, Work, nodes, nodes_for, replicas, shape, snapshot_of
+from lib.specs.builders import GIB, a_port, a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader.pending_tasks import PendingTasks

@@ -2,8 +2,8 @@
 
 from functools import partial
 
-from lib.builders import a_service, a_task
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape, snapshot_of
+from lib.specs.builders import a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.reconcile import reconcile

@@ -2,9 +2,9 @@
 
 from functools import partial
 
-from lib.builders import a_cluster
 from lib.pki.two_roots import TwoRoots
 from lib.shapes.parts import Work, nodes, shape
+from lib.specs.builders import a_cluster
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.trust_reports import expected_trust_report, head_start_seconds, record_report

@@ -1,7 +1,7 @@
 """Rolling updates, canaries and rollbacks."""
 
-from lib.builders import a_revision, a_service
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape
+from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.reconcile import reconcile

@@ -4,9 +4,9 @@ import random
 from collections import deque
 from functools import partial
 
-from lib.builders import a_revision, a_service
 from lib.scale.usage import sample_of
 from lib.shapes.parts import NOW, Work, nodes_for, replicas, shape, snapshot_of
+from lib.specs.builders import a_revision, a_service
 
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.features.usage.history import History

@@ -2,9 +2,9 @@
 
 from functools import partial
 
-from lib.builders import a_revision, a_service
-from lib.cluster_volume_world import PER_SLOT, cluster, with_pool
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape, snapshot_of
+from lib.specs.builders import a_revision, a_service
+from lib.worlds.cluster_volume_world import PER_SLOT, cluster, with_pool
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS

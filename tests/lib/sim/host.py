@@ -13,11 +13,11 @@ from contextvars import Context, copy_context
 from pathlib import Path
 from typing import Any, Protocol
 
-from lib.entropy import SeededEntropy
 from lib.sim.disk import MountedDisk, SimDisk
 from lib.sim.network import SimNetwork, SimTransport
 from lib.sim.oracle import InvariantBroken, Oracle
 from lib.sim.virtual_time import HOST, VirtualDiskThread
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore

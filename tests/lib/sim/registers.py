@@ -9,9 +9,9 @@ from collections.abc import Iterable
 from typing import Any
 
 import msgspec
-from lib.entropy import SeededEntropy
 from lib.nemesis.linearizability import Call, CompareAndSet, Read, Value, Write
 from lib.sim.host import Process
+from lib.util.entropy import SeededEntropy
 
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.conflict import Conflict

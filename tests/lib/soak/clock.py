@@ -6,7 +6,7 @@ import struct
 import time
 from pathlib import Path
 
-from lib.uml_kernel import library
+from lib.vm.uml_kernel import library
 
 DAY_SECONDS = 86400
 

@@ -14,12 +14,12 @@ from contextlib import contextmanager
 from operator import ne
 from pathlib import Path
 
-from lib.cluster import Cluster
 from lib.images.debian_image import push_to_lab
-from lib.lab_janitor import LABS
+from lib.labs.cluster import Cluster
+from lib.labs.lab_janitor import LABS
+from lib.labs.release import install
 from lib.lifecycle.removed_fixes import copy_of_sources
-from lib.own_node import busybox_image
-from lib.release import install
+from lib.runtime.own_node import busybox_image
 from lib.soak import probe
 from lib.soak.clock import SteppedClock
 from lib.soak.profiles import Profile

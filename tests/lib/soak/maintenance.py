@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from cryptography import x509
-from lib.project_lab import BUSYBOX
+from lib.projects.project_lab import BUSYBOX
 from lib.soak import streams
 from lib.soak.cluster import COMMAND_SECONDS, LEADER, SoakCluster
 from lib.soak.journal import ABANDONED

@@ -14,11 +14,11 @@ from pathlib import Path
 
 import docker
 import grpc
-from lib.awkward_app import IMAGE, PORT, awkward_stack
+from lib.applications.awkward_app import IMAGE, PORT, awkward_stack
 from lib.images.debian_image import debian_image, push_to_lab
 from lib.lifecycle.project import write_files
-from lib.project_lab import BUSYBOX
-from lib.relay_client import shell
+from lib.managers.relay_client import shell
+from lib.projects.project_lab import BUSYBOX
 from lib.soak.cluster import COMMAND_SECONDS, LEADER, SoakCluster, inside
 from lib.soak.journal import Journal
 

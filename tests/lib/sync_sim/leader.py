@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from lib.builders import a_cluster, a_node, counting_ids, with_overlay
+from lib.specs.builders import a_cluster, a_node, counting_ids, with_overlay
 from lib.sync_sim.machine import COPY_ID, DEVICE_ID, VOLUME_ID
 from msgspec.structs import replace
 

@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 from typing import BinaryIO
 
-from lib import vm_image
+from lib.vm import vm_image
 from lib.vm.machine import Machine
 from lib.vm.qemu import KERNEL_ARGUMENTS, MEMORY
 

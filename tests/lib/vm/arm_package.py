@@ -11,7 +11,7 @@ from pathlib import Path
 from runpy import run_path
 from unittest.mock import patch
 
-from lib import vm_image
+from lib.vm import vm_image
 
 from pyswarm.deploy.package import __main__ as make_package
 from pyswarm.deploy.package.programs import Interpreter

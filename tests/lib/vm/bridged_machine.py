@@ -14,10 +14,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-from lib import vm_image
+from lib.vm import vm_image
 from lib.vm.qemu import EMULATION_ARGUMENTS, SHARE_OPTIONS, start_qemu
 from lib.vm.storage_machine import VolatileMachine
-from lib.vm_node import TREE
+from lib.vm.vm_node import TREE
 
 from pyswarm.deploy.lab.switch import BRIDGE, Switch
 from pyswarm.deploy.lab.topology import GATEWAY, PREFIX_LENGTH, REGISTRY

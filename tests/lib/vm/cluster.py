@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from lib.vm.machine import CommandResult
 from lib.vm.pair import CARD, CabledMachine
-from lib.vm_node import TOOL, container_of, first_process, until
+from lib.vm.vm_node import TOOL, container_of, first_process, until
 
 CLIENT_ADDRESS = "10.78.0.99"
 """Of a client that is no node: a namespace on vm2's card, which reaches vm1 alone."""

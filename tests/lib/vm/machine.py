@@ -14,8 +14,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import BinaryIO
 
-from lib.uml_kernel import registers_library
 from lib.vm.guest_agent import CommandResult, GuestAgent
+from lib.vm.uml_kernel import registers_library
 
 BOOT_SECONDS = 600.0
 COMMAND_SECONDS = 600.0

@@ -12,7 +12,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-from lib import vm_image
+from lib.vm import vm_image
 from lib.vm.machine import Machine
 from lib.vm.qemu import MEMORY, SHARE_OPTIONS, start_qemu
 

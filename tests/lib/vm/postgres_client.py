@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 
-from lib.postgres import BIN, PORT
-from lib.vm_node import WAIT_SECONDS, until
+from lib.applications.postgres import BIN, PORT
+from lib.vm.vm_node import WAIT_SECONDS, until
 
 _TIMEOUTS = "connect_timeout=10 keepalives_idle=2 keepalives_interval=2 keepalives_count=60"
 """A statement waits out a partition, so that a late acknowledgement is recorded too."""

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import BinaryIO
 
-from lib import vm_image
+from lib.vm import vm_image
 
 SHARE_OPTIONS = "ro,trans=virtio,version=9p2000.L,cache=loose,msize=512000"
 """Mount options for the directories in `shown`, whose 9p tags are shown0, shown1 and so on."""

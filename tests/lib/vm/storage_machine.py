@@ -11,8 +11,8 @@ from typing import BinaryIO
 
 from lib.vm.machine import Machine
 from lib.vm.qemu import SHARE_OPTIONS, start_qemu
+from lib.vm.vm_image import ADDRESS
 from lib.vm.volatile_disk import VolatileDisk
-from lib.vm_image import ADDRESS
 
 _DISK_BYTES = 16 << 30
 _NEXT_FLUSH_SECONDS = 2.0

@@ -16,13 +16,13 @@ from functools import partial
 from pathlib import Path
 
 import grpc
-from lib import vm_image
-from lib.cluster import Cluster
+from lib.applications.postgres import BIN, DATA, PORT, POSTGRES
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.postgres import BIN, DATA, PORT, POSTGRES
+from lib.labs.cluster import Cluster
+from lib.vm import vm_image
 from lib.vm.bridged_machine import BridgedMachine
-from lib.vm_node import until
-from lib.volume_lab import cluster_status
+from lib.vm.vm_node import until
+from lib.volumes.volume_lab import cluster_status
 
 from pyswarm.deploy.lab.images import Image
 from pyswarm.deploy.lab.lab import API_PORT, Lab, running_lab

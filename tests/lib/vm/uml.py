@@ -10,8 +10,8 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
-from lib.declared_programs import LINKS_VARIABLE
-from lib.uml_kernel import MODULES, registers_library
+from lib.harness.declared_programs import LINKS_VARIABLE
+from lib.vm.uml_kernel import MODULES, registers_library
 
 _STATUS = "exit status of the command:"
 _MEMORY = "768M"

@@ -4,7 +4,7 @@ import asyncio
 import threading
 
 import pytest
-from lib.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, stack_request
+from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, stack_request
 from msgspec.structs import replace
 
 from pyswarm.manager.api import caller

@@ -4,8 +4,8 @@ import asyncio
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_network, a_node, a_revision, a_service, a_task, with_overlay
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import a_cluster, a_network, a_node, a_revision, a_service, a_task, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

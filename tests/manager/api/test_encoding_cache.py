@@ -1,7 +1,7 @@
 """The encoding cache never returns a stale encoding."""
 
 import pytest
-from lib.builders import a_node
+from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.manager.api import encoding_cache

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from lib.builders import FakeClock, a_node
+from lib.specs.builders import FakeClock, a_node
 
 from pyswarm.manager.api.control.events import stream_events
 from pyswarm.manager.store.apply import Entry, encode_entry

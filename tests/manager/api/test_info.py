@@ -1,8 +1,8 @@
 """A manager's info warns of held evictions."""
 
-from lib.builders import FakeClock, a_cluster, a_node
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import FakeClock, a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

@@ -3,8 +3,8 @@
 import asyncio
 
 import pytest
-from lib.builders import a_cluster, a_node
 from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
+from lib.specs.builders import a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from lib.builders import a_cluster, a_node
 from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
-from lib.timeouts import eventually
+from lib.specs.builders import a_cluster, a_node
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

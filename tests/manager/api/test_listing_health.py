@@ -1,9 +1,9 @@
 """The health that a service listing reports: to whom, and that what is kept between listings is never stale."""
 
 import pytest
-from lib.access_api import AccessApi
-from lib.builders import a_node, a_service, a_service_spec, a_task
-from lib.world import World
+from lib.managers.access_api import AccessApi
+from lib.specs.builders import a_node, a_service, a_service_spec, a_task
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import Rights

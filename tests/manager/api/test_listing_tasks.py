@@ -4,9 +4,9 @@ import threading
 from collections.abc import Iterable
 
 import pytest
-from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
 
 from pyswarm.common.entropy import ID_LENGTH, SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
-from lib.companion_specs import a_sidecar, with_companions
 from lib.raft.single_node import SingleNodeConsensus
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.specs.companion_specs import a_sidecar, with_companions
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -7,10 +7,10 @@ from functools import partial
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_node, a_service_spec
 from lib.complexity.growth import GROWTH_MAX, growth
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import a_cluster, a_node, a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

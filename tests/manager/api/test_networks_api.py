@@ -5,11 +5,11 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_node, a_service_spec, with_overlay
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
+from lib.managers.strict_failures import StrictFailureLog
 from lib.raft.single_node import SingleNodeConsensus
-from lib.strict_failures import StrictFailureLog
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_cluster, a_node, a_service_spec, with_overlay
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

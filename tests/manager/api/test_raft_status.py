@@ -1,7 +1,7 @@
 """RaftOperations: any manager reports the group's status, and lists the members that did not respond."""
 
-from lib.builders import a_node
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -1,9 +1,9 @@
 """Removing a service succeeds however many tasks it has, and whatever they are doing."""
 
 import pytest
-from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

@@ -10,7 +10,7 @@ from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import make_ca
 from lib.pki.rotation import an_upgraded_cluster, an_upgraded_node, having_reported
 from lib.raft.single_node import SingleNodeConsensus
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.cli.view.cluster.root_rotation import progress_lines

@@ -7,10 +7,10 @@ from concurrent.futures import Future
 from typing import cast
 
 import pytest
-from lib.builders import FakeClock, a_cluster
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import FakeClock, a_cluster
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.validation import secrets_configs

@@ -1,7 +1,7 @@
 """Looking up objects by what the user has typed."""
 
 import pytest
-from lib.builders import a_node
+from lib.specs.builders import a_node
 
 from pyswarm.manager.api.selection import one_node
 from pyswarm.manager.store.snapshot import Snapshot

@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator
 from typing import cast
 
 import pytest
-from lib.builders import a_node, a_service, a_task
+from lib.specs.builders import a_node, a_service, a_task
 
 from pyswarm.manager.api.control.watch import selectors_of, watch_events
 from pyswarm.manager.store.apply import Entry, encode_entry

@@ -4,9 +4,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from lib.builders import FakeClock, a_cluster, a_node
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import FakeClock, a_cluster, a_node
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer

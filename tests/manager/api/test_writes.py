@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from lib.builders import FakeClock, a_cluster, a_service
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import FakeClock, a_cluster, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

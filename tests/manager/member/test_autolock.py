@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from lib.builders import a_cluster
 from lib.raft.single_node import SingleNodeConsensus
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_cluster
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

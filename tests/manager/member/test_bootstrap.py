@@ -5,8 +5,8 @@ from typing import Any
 
 import msgspec
 import pytest
-from lib.builders import FakeClock
-from lib.entropy import SeededEntropy
+from lib.specs.builders import FakeClock
+from lib.util.entropy import SeededEntropy
 
 from pyswarm.common.pki.csr import check_issued
 from pyswarm.common.pki.identity import NodeIdentity, identity_of

@@ -5,11 +5,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.builders import FakeClock, a_node
-from lib.entropy import SeededEntropy
 from lib.pki.ca_manager import CAManager
 from lib.pki.cluster_ca import DAY
 from lib.pki.grpc_servers import connect
+from lib.specs.builders import FakeClock, a_node
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.common.pki.identity import NodeIdentity, identity_of

@@ -5,7 +5,7 @@ continues.
 from collections.abc import Sequence
 
 import pytest
-from lib.builders import a_node
+from lib.specs.builders import a_node
 
 from pyswarm.manager.api.raft_status import RaftOperationsServicer
 from pyswarm.manager.member.corruption_check import CorruptionChecker

@@ -4,8 +4,8 @@ import json
 from pathlib import Path
 
 import pytest
-from lib.backups import CLOCK, a_backup
-from lib.entropy import SeededEntropy
+from lib.managers.backups import CLOCK, a_backup
+from lib.util.entropy import SeededEntropy
 
 from pyswarm.common.pki.identity import NodeIdentity, identity_of
 from pyswarm.common.pki.unlock_key import format_unlock_key, parse_unlock_key

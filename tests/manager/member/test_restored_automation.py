@@ -5,14 +5,14 @@ import shlex
 from pathlib import Path
 
 import pytest
-from lib.backups import CLOCK, a_backup
-from lib.builders import a_cluster
-from lib.entropy import SeededEntropy
+from lib.managers.backups import CLOCK, a_backup
+from lib.monitoring.notifier_cluster import notifier_cluster
 from lib.network.expected_views import a_peer_node
-from lib.notifier_cluster import notifier_cluster
-from lib.reboot_world import RebootWorld
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster
+from lib.util.entropy import SeededEntropy
+from lib.worlds.reboot_world import RebootWorld
 from msgspec.structs import replace
 
 from pyswarm.cli.view.cluster.after_restore import paused_automation_text

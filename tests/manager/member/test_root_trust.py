@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
+from lib.managers.user_cluster import Manager, UserCluster, user_cluster
 from lib.pki.cluster_ca import ClusterCA
-from lib.timeouts import eventually
-from lib.user_cluster import Manager, UserCluster, user_cluster
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.common.pki.trust import is_trusted

@@ -11,7 +11,7 @@ import pytest
 from lib.pki.certificates import insecure_client_context
 from lib.pki.grpc_servers import connect
 from lib.scale.managers import ManagerProcess, Managers
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.identity import identity_of

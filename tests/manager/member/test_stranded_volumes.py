@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from lib.volume_world import LOCAL, VolumeWorld, mounting
+from lib.worlds.volume_world import LOCAL, VolumeWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.cli.view.cluster.membership import stranded_volumes_text

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 import pytest
-from lib.ports import free_port
 from lib.raft.raft_lab import SETTINGS, LabMember, caught_up, raft_lab
-from lib.timeouts import eventually
+from lib.util.ports import free_port
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.addresses import AddressBook

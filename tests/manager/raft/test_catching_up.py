@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from lib.raft.raft_lab import LabMember, Ledger, raft_lab
 from lib.raft.scripted_member import ScriptedMember, member_named
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.manager.raft.records.codec import Append, AppendReply, HeartbeatReply, TermNotice
 from pyswarm.manager.raft.records.commands import MemberChange

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from lib.raft.raft_lab import SETTINGS, LabMember, RaftLab, caught_up, raft_lab
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.state import FIRST_INDEX

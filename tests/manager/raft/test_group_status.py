@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from lib.raft.raft_lab import RaftLab, caught_up, raft_lab
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.status import GroupStatus, MemberReport, PeerReport, Quorum, RaftRole, group_status

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from lib.raft.raft_lab import SETTINGS, LabMember, raft_lab, ready
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.snapshots import RaftSnapshotDamaged

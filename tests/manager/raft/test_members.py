@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from lib.raft.raft_lab import SETTINGS, LabMember, caught_up, raft_lab
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.journal import Journal

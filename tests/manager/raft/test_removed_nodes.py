@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from lib.raft.raft_lab import raft_lab
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import Removed, encode_frame

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from lib.pki.cluster_ca import ClusterCA
 from lib.raft.raft_lab import LabMember, RaftLab, caught_up, raft_lab
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.common.pki.trust import is_trusted
 from pyswarm.common.rpc.tls import ROOT_CA, read_certificates

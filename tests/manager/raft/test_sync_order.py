@@ -7,11 +7,11 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-import lib.follower_process
+import lib.raft.follower_process
 import pytest
-from lib.follower_process import SETTINGS
+from lib.raft.follower_process import SETTINGS
 from lib.raft.raft_lab import LabMember, RaftLab
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 WRITES = 20
 CALLS = "pwrite64,fdatasync,sendto,sendmsg,write"
@@ -54,7 +54,7 @@ async def test_no_acknowledgement_leaves_before_its_frame_is_synced(tmp_path: Pa
     trace = tmp_path / "trace"
     process = await asyncio.create_subprocess_exec(
         "strace", "-f", "-yy", "-ttt", "-T", "-e", f"trace={CALLS}", "-o", str(trace),
-        sys.executable, lib.follower_process.__file__, "2", follower.member.raft_addr.rpartition(":")[2],
+        sys.executable, lib.raft.follower_process.__file__, "2", follower.member.raft_addr.rpartition(":")[2],
         str(follower.directory), str(follower.certificates), lab.certificates.cluster_id,
         stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
     )  # fmt: skip

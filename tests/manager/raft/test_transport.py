@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from lib.pki.certificates import CertificateMaker, insecure_client_context
 from lib.raft.raft_lab import LabMember, RaftLab, raft_lab
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.backoff import Backoff
 from pyswarm.manager.raft import transport

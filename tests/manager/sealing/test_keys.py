@@ -4,7 +4,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from lib.entropy import SeededEntropy
+from lib.util.entropy import SeededEntropy
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.tls import Certificates

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from immutables import Map
-from lib.builders import a_cluster, a_node, a_service, a_task
-from lib.examples import examples
+from lib.harness.examples import examples
+from lib.specs.builders import a_cluster, a_node, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.store import apply as subject

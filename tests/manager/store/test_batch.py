@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.builders import FakeClock, a_node, a_task
-from lib.entropy import SeededEntropy
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import FakeClock, a_node, a_task
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.records.settings import RaftSettings

@@ -1,7 +1,7 @@
 """Checkpoints: the same on every manager that applied the same entries, and a vote when they are not."""
 
 import pytest
-from lib.builders import a_node
+from lib.specs.builders import a_node
 
 from pyswarm.manager.store import checkpoints as subject
 from pyswarm.manager.store.apply import Entry, encode_entry

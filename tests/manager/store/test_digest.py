@@ -1,7 +1,7 @@
 """The running digest: always what a walk over all objects would give, at the cost of what changes."""
 
 import pytest
-from lib.builders import a_node, a_service, a_task
+from lib.specs.builders import a_node, a_service, a_task
 from msgspec import defstruct
 from msgspec.structs import replace
 

@@ -1,7 +1,7 @@
 """Fanout: each watcher gets exactly what it selected, and unrelated watchers cost nothing."""
 
 import pytest
-from lib.builders import a_node, a_service, a_task
+from lib.specs.builders import a_node, a_service, a_task
 
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Delete, Update

@@ -6,10 +6,10 @@ from typing import Any, cast
 
 import msgspec
 import pytest
-from lib.builders import a_cluster, a_node, a_service, a_task
 from lib.complexity.growth import steps_of
 from lib.raft import raft_lab
 from lib.raft.raft_lab import LabMember, caught_up
+from lib.specs.builders import a_cluster, a_node, a_service, a_task
 from msgspec.structs import fields, replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

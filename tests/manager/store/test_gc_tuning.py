@@ -10,9 +10,9 @@ from itertools import pairwise
 
 import pytest
 from immutables import Map
-from lib.builders import a_task
-from lib.prerequisites_plugin import needs_c_extensions
-from lib.timeouts import eventually
+from lib.harness.prerequisites_plugin import needs_c_extensions
+from lib.specs.builders import a_task
+from lib.util.timeouts import eventually
 
 from pyswarm.manager.store import gc_tuning
 from pyswarm.manager.store.apply import Entry, encode_entry

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import a_task
-from lib.examples import examples
+from lib.harness.examples import examples
+from lib.specs.builders import a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.store import snapshot as subject

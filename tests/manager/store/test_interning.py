@@ -1,7 +1,7 @@
 """Interning: parts that many objects share are stored once, without affecting their encoding."""
 
 import msgspec
-from lib.builders import a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_node, a_revision, a_service, a_task
 
 from pyswarm.manager.store.apply import EMPTY, Entry, State, apply_entry, encode_entry, state_digest, state_objects
 from pyswarm.manager.store.changes import Change, Create, Update

@@ -8,8 +8,8 @@ happens, indexes, digest, and a follower's events must agree with the objects.
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import a_task
-from lib.examples import examples
+from lib.harness.examples import examples
+from lib.specs.builders import a_task
 from msgspec import Struct
 
 from pyswarm.manager.store.apply import (

@@ -10,8 +10,8 @@ replicated and global services, jobs, a schedule, a stack, a secret and configs,
 from pathlib import Path
 
 import pytest
-from lib.backups import CLOCK
-from lib.entropy import SeededEntropy
+from lib.managers.backups import CLOCK
+from lib.util.entropy import SeededEntropy
 from msgspec import msgpack
 
 from pyswarm.common.backup.backup_file import BackupReader, parse_key

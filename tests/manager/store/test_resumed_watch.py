@@ -1,7 +1,7 @@
 """Resuming a watch: it delivers everything after the given version, or fails if that has been compacted."""
 
 import pytest
-from lib.builders import a_node, a_task
+from lib.specs.builders import a_node, a_task
 
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Update

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
-from lib.examples import examples
+from lib.harness.examples import examples
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.store import snapshot

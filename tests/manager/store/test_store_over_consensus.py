@@ -3,10 +3,10 @@
 import asyncio
 
 import pytest
-from lib.builders import FakeClock, a_node, a_service, a_task
-from lib.entropy import SeededEntropy
 from lib.raft.single_node import SingleNodeConsensus
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import FakeClock, a_node, a_service, a_task
+from lib.util.entropy import SeededEntropy
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.port import Consensus, StateMachine

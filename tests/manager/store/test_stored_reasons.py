@@ -1,8 +1,8 @@
 """Reasons are stored only once all managers can read them, bounded if an agent sent them, and hidden by argument."""
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
-from lib.world import World
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.redaction import redact

@@ -4,8 +4,8 @@ import asyncio
 import threading
 
 import pytest
-from lib.builders import a_node, a_task
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_node, a_task
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.manager.store.apply import Entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Delete, Update

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
-from lib.builders import FakeClock, a_node, a_task
-from lib.entropy import SeededEntropy
+from lib.specs.builders import FakeClock, a_node, a_task
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.port import Leadership, Member

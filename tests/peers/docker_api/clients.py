@@ -6,8 +6,8 @@ import sys
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from lib.conda_forge import install_packages
-from lib.docker_hosts import DEBIANS_CLIENT
+from lib.docker_api.docker_hosts import DEBIANS_CLIENT
+from lib.util.conda_forge import install_packages
 
 FOLDER = Path(__file__).parents[3] / "build/clients"
 TOOLS = Path(__file__).parent / "tools"

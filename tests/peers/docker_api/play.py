@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from clients import FOLDER, PROGRAMS, TOOLS
-from lib.docker_hosts import (
+from lib.docker_api.docker_hosts import (
     CERTIFICATES,
     IMAGE,
     SOCKET,

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import a_cluster, a_service, a_service_spec, a_task
-from lib.examples import examples
+from lib.harness.examples import examples
+from lib.specs.builders import a_cluster, a_service, a_service_spec, a_task
 from msgspec import Struct
 from msgspec.structs import replace
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
-from lib.builders import FakeClock, a_node
-from lib.entropy import SeededEntropy
 from lib.pki.ca_manager import CAManager
 from lib.pki.cluster_ca import DAY, ClusterCA
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import FakeClock, a_node
+from lib.util.entropy import SeededEntropy
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.pki.identity import NodeIdentity

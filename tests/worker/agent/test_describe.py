@@ -1,6 +1,6 @@
 """The node description, and the generic resources and labels that a task's container gets."""
 
-from lib.builders import a_service, a_task
+from lib.specs.builders import a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.node_config.parse import settings_of

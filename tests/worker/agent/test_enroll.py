@@ -14,9 +14,9 @@ from typing import Any
 
 import pytest
 from cryptography import x509
-from lib.builders import FakeClock
 from lib.pki.ca_manager import CAManager
 from lib.pki.cluster_ca import DAY, ClusterCA
+from lib.specs.builders import FakeClock
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from lib.fakes.agent_on_fakes import assigned, running_agent
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb

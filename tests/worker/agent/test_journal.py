@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from lib.builders import a_service, a_task
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_service, a_task
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import TaskStatus

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.fakes.runtime import FakeRuntime
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import logs_pb2 as pb

@@ -1,12 +1,12 @@
-"""The agent's core on Windows, as far as Linux can imitate it: see lib/other_platforms.py."""
+"""The agent's core on Windows, as far as Linux can imitate it: see lib/windows/other_platforms.py."""
 
 import os
 import sys
 from pathlib import Path
 
 import pytest
-from lib.other_platforms import run_module_on
-from lib.portable_agent import PARTS
+from lib.windows.other_platforms import run_module_on
+from lib.windows.portable_agent import PARTS
 
 from pyswarm.common import atomic_file
 from pyswarm.common.atomic_file import Sync, atomic_write
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.long
 
 
 def test_the_core_runs_without_what_only_linux_has():
-    assert tuple(run_module_on("win32", "lib.portable_agent").split()) == PARTS
+    assert tuple(run_module_on("win32", "lib.windows.portable_agent").split()) == PARTS
 
 
 @pytest.mark.parametrize(("refusals", "content"), [(3, "new"), (100, "old")])

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from lib.fakes.agent_on_fakes import assigned, running_agent
 from lib.fakes.runtime import FakeRuntime
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.common.values.logins import password_login
 from pyswarm.proto.errors import PermissionDenied

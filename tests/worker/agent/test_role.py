@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from lib.entropy import SeededEntropy
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.entropy import SeededEntropy
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.model.states import Role
 from pyswarm.worker.agent.role import NodeRole, RoleState

@@ -4,11 +4,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.builders import FakeClock, a_node
-from lib.entropy import SeededEntropy
 from lib.pki.ca_manager import CAManager
 from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.pki.two_roots import TwoRoots
+from lib.specs.builders import FakeClock, a_node
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

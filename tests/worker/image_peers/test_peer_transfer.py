@@ -16,8 +16,8 @@ from lib.images.faulty_registry import FaultyRegistry, faulty_registry
 from lib.images.oci_images import digest_of, entry, layer_tar, make_image, make_index
 from lib.images.peer_nodes import LayerNode, assigned, layer_node
 from lib.pki.certificates import CertificateMaker
-from lib.ports import free_port
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.ports import free_port
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.image import transfers
 from pyswarm.agent_runtime.image.layers import staged_layer

@@ -7,8 +7,8 @@ import pytest
 from lib.images.oci_images import entry, layer_tar, make_image
 from lib.images.peer_nodes import assigned, layer_node
 from lib.pki.certificates import CertificateMaker
-from lib.ports import free_port
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.ports import free_port
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.rpc.tls import ROOT_CA
 from pyswarm.proto.model.states import Role

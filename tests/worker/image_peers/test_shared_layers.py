@@ -12,8 +12,8 @@ from lib.images.faulty_registry import FaultyRegistry, faulty_registry
 from lib.images.oci_images import digest_of, entry, layer_tar, make_image
 from lib.images.peer_nodes import LayerNode, assigned, layer_node
 from lib.pki.certificates import CertificateMaker
-from lib.ports import free_port
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.ports import free_port
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.agent_runtime.image import transfers
 from pyswarm.agent_runtime.image.exchange_service import ExchangeService

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from lib.network.machine import Machine
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.host.plan import BRIDGE

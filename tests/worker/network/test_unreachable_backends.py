@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
+from lib.harness.examples import examples
 from lib.network.cluster import ClusterNode, NetworkCluster, listen_on_all_addresses, wait_until
 from lib.network.overlay_nodes import NETWORKS, PORT, Box, endpoint
 

@@ -10,7 +10,7 @@ import pytest_asyncio
 from lib.fakes.runtime import FakeRuntime
 from lib.images.busybox import make_rootfs
 from lib.runtime.port_suite import LifecycleSuite, ProgramSuite, Subject
-from lib.runtime_host import runtime_host
+from lib.runtime.runtime_host import runtime_host
 
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.runtime.client import RuntimeClient

@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from itertools import islice, permutations
 
 import pytest
-from lib.own_node import IMAGE, StandaloneNode, busybox_image
-from lib.standalone_containers import STAYS, StandaloneClient, a_spec, own_containers
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.own_node import IMAGE, StandaloneNode, busybox_image
+from lib.runtime.standalone_containers import STAYS, StandaloneClient, a_spec, own_containers
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.model.confinement import Confinement

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from lib.standalone_containers import a_spec
+from lib.runtime.standalone_containers import a_spec
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import InvalidArgument, NotFound

@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.own_node import StandaloneNode
-from lib.standalone_containers import STAYS, StandaloneClient, a_spec, own_containers
+from lib.runtime.own_node import StandaloneNode
+from lib.runtime.standalone_containers import STAYS, StandaloneClient, a_spec, own_containers
 
 from pyswarm.proto.model.standalone import StandaloneEndpoint
 from pyswarm.proto.v1 import local_pb2 as pb

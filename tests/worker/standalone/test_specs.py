@@ -3,7 +3,7 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.standalone_containers import a_spec
+from lib.runtime.standalone_containers import a_spec
 
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.spec import HealthConfig, Mount, SecretReference

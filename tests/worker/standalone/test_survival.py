@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.own_node import IMAGE, StandaloneNode, busybox_image, own_node
-from lib.standalone_containers import STAYS, a_spec, own_containers
+from lib.runtime.own_node import IMAGE, StandaloneNode, busybox_image, own_node
+from lib.runtime.standalone_containers import STAYS, a_spec, own_containers
 from msgspec.structs import replace
 
 from pyswarm.deploy.lab import images

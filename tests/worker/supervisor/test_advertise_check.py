@@ -3,7 +3,7 @@
 import socket
 
 import pytest
-from lib.ports import free_port
+from lib.util.ports import free_port
 
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.worker.supervisor import advertise_check

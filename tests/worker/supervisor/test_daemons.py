@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.paths import NodePaths
@@ -19,7 +19,7 @@ TESTS = Path(__file__).parents[2]
 @pytest.fixture
 async def daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Daemon]:
     monkeypatch.setenv("PYTHONPATH", str(TESTS))
-    monkeypatch.setitem(daemons.MODULES, "pyswarm-worker", "lib.silent_daemon")
+    monkeypatch.setitem(daemons.MODULES, "pyswarm-worker", "lib.stub_daemons.silent_daemon")
     paths = NodePaths(tmp_path)
     paths.run.mkdir(parents=True)
     made = Daemon("pyswarm-worker", paths)

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 from lib.docker_api.client import EngineClient, listening
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.daemon import engine_sockets
 from pyswarm.common.daemon.engine_sockets import EngineSettings

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.own_node import IMAGE, StandaloneNode, own_node
+from lib.runtime.own_node import IMAGE, StandaloneNode, own_node
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.timeout(300)]
 

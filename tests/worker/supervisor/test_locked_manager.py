@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.errors import FailedPrecondition, Locked
@@ -33,7 +33,7 @@ async def ignore_progress(_: str) -> None:
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Membership]:
     """pyswarmd on a manager's machine, after a boot."""
     monkeypatch.setenv("PYTHONPATH", str(TESTS))
-    monkeypatch.setitem(daemons.MODULES, "pyswarm-manager", "lib.locked_daemon")
+    monkeypatch.setitem(daemons.MODULES, "pyswarm-manager", "lib.stub_daemons.locked_daemon")
     paths = NodePaths(tmp_path)
     (tmp_path / "right-key").write_text(RIGHT)
     node_file.write(paths.node_file, MANAGER)

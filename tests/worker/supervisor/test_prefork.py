@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS
 from pyswarm.proto.paths import NodePaths

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.node.node_record import Bootstrap, ManagerAddress, NodeRecord
 from pyswarm.proto.paths import NodePaths
@@ -42,7 +42,7 @@ class Node(Membership):
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     """pyswarmd on a worker."""
     monkeypatch.setenv("PYTHONPATH", str(TESTS))
-    monkeypatch.setitem(daemons.MODULES, "pyswarm-manager", "lib.plain_daemon")
+    monkeypatch.setitem(daemons.MODULES, "pyswarm-manager", "lib.stub_daemons.plain_daemon")
     paths = NodePaths(tmp_path)
     node_file.write(paths.node_file, WORKER)
     node = Node(paths)

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
 import pytest
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
 from pyswarm.proto.paths import NodePaths
@@ -75,7 +75,7 @@ class Node:
 @pytest.fixture
 async def node(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     monkeypatch.setenv("PYTHONPATH", str(TESTS))
-    monkeypatch.setitem(daemons.MODULES, "pyswarm-runtime", "lib.faulty_daemon")
+    monkeypatch.setitem(daemons.MODULES, "pyswarm-runtime", "lib.stub_daemons.faulty_daemon")
     node = Node(tmp_path_factory.mktemp("n"))
     node.paths.run.mkdir(parents=True)
     yield node

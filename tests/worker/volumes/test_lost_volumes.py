@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from lib.fakes.agent_on_fakes import assigned, running_agent
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.node_volumes import NodeVolumes

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 from lib.pki.certificates import CertificateMaker
-from lib.ports import free_port
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.ports import free_port
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.rpc.client import open_unix_channel

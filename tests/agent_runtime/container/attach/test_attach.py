@@ -6,7 +6,7 @@ import signal
 import pytest
 import pytest_asyncio
 from lib.runtime.attach_client import AttachClient, attached
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.container.logs.taps import MAX_BUFFERED_BYTES, Taps
 from pyswarm.proto.errors import FailedPrecondition

@@ -11,8 +11,8 @@ import termios
 from pathlib import Path
 
 import pytest
-from lib.runtime_host import RuntimeHost
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.runtime_host import RuntimeHost
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 pytestmark = [pytest.mark.kernel, pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 

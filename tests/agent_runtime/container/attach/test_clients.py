@@ -5,7 +5,7 @@ import random
 
 import pytest
 from lib.runtime.attach_client import attached
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.container.attach.clients import MAX_BACKLOG_BYTES, AttachedClients
 from pyswarm.proto.errors import FailedPrecondition

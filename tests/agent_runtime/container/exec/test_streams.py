@@ -4,7 +4,7 @@ import asyncio
 import os
 from pathlib import Path
 
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.exec.streams import ExecStreams
 

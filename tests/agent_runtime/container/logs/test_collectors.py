@@ -10,7 +10,7 @@ from collections.abc import Callable
 import msgspec
 import pytest
 from lib.runtime.log_receivers import datagrams_at, listening
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.agent_runtime.container.logs import relay as log_relay
 from pyswarm.agent_runtime.container.logs.fluentd import FluentdSink, fluentd_event

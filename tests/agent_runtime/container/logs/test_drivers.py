@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from lib.runtime.log_receivers import datagrams_at, journal_fields
-from lib.runtime_host import RuntimeHost, runtime_host
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.logs import relay as log_relay
 from pyswarm.agent_runtime.container.logs.format import Line

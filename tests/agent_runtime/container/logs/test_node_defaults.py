@@ -8,9 +8,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from lib.runtime.runtime_host import runtime_host
 from lib.runtime.splunk_collector import TOKEN, splunk_collector
-from lib.runtime_host import runtime_host
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.v1 import types_pb2 as types

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from lib.pki.certificates import CertificateMaker
 from lib.runtime.splunk_collector import TOKEN, Collector, splunk_collector
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.logs import relay as log_relay
 from pyswarm.agent_runtime.container.logs.drivers import target_for

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.specs.image_mounts import OWNER_CONTAINER, OWNER_LABEL

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from lib.runtime_host import RuntimeHost, runtime_host
-from lib.timeouts import eventually
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
+from lib.util.timeouts import eventually
 
 from pyswarm.agent_runtime.container.mounts import limited_layer
 from pyswarm.agent_runtime.container.record import ContainerRecord, Created

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from lib.runtime.attach_client import attached
-from lib.runtime_host import RuntimeHost, runtime_host
+from lib.runtime.runtime_host import RuntimeHost, runtime_host
 
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb

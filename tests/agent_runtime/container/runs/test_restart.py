@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
 
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
+from lib.harness.examples import examples
 from lib.images.oci_images import entry, folder, hard_link, layer_tar, symlink
 
 from pyswarm.agent_runtime.image.layers.extract import extract

@@ -6,7 +6,7 @@ import tarfile
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
+from lib.harness.examples import examples
 
 from pyswarm.agent_runtime.image.layers.pack_layer import _header
 from pyswarm.agent_runtime.image.layers.tar_reader import entries, opened_tar

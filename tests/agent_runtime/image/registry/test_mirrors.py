@@ -10,9 +10,9 @@ import pytest
 from lib.images.faulty_registry import FaultyRegistry, faulty_registry
 from lib.images.oci_images import digest_of, entry, layer_tar, make_image, push
 from lib.images.registry import LOGIN, docker_registry
-from lib.ports import free_port
-from lib.stalling_server import raw_server
-from lib.timeouts import eventually
+from lib.images.stalling_server import raw_server
+from lib.util.ports import free_port
+from lib.util.timeouts import eventually
 
 from pyswarm.agent_runtime.image.registry import client, mirrors, retries
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings

@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 from lib.images.faulty_registry import FaultyRegistry, faulty_registry
 from lib.images.oci_images import digest_of, entry, layer_tar, make_image
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.image.content import WrongDigest
 from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer

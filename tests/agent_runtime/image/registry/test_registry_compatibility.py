@@ -15,7 +15,7 @@ import pytest
 from lib.images.faulty_registry import FaultyRegistry, faulty_registry
 from lib.images.oci_images import entry, layer_tar, make_image
 from lib.pki.certificates import CertificateMaker
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 from yarl import URL
 
 from pyswarm.agent_runtime.image.registry import resolver, transport

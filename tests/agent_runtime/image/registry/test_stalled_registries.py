@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from lib.images.faulty_registry import faulty_registry
 from lib.images.oci_images import entry, layer_tar, make_image
-from lib.stalling_server import Respond, give_no_token, never_respond, raw_server, trickle
-from lib.timeouts import eventually
+from lib.images.stalling_server import Respond, give_no_token, never_respond, raw_server, trickle
+from lib.util.timeouts import eventually
 
 from pyswarm.agent_runtime.image.manifest import Descriptor
 from pyswarm.agent_runtime.image.registry import retries, transport

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.kernel.cgroups import device_filter
 from pyswarm.agent_runtime.kernel.cgroups import layout as cgroup_layout

@@ -9,11 +9,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from lib.builders import FakeClock
 from lib.fakes.drbd_client import FakeDrbd, call
 from lib.fakes.drbd_server import drbd_server
-from lib.pool import job_volume, open_pool, pool_job
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import FakeClock
+from lib.util.timeouts import TIMEOUT_SECONDS
+from lib.volumes.pool import job_volume, open_pool, pool_job
 
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.locks import ContainerLocks

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from lib.pool import job_volume, pool_job
-from lib.replication import replication_nodes
-from lib.runtime_host import RuntimeHost
-from lib.timeouts import eventually
+from lib.runtime.runtime_host import RuntimeHost
+from lib.util.timeouts import eventually
+from lib.volumes.pool import job_volume, pool_job
+from lib.volumes.replication import replication_nodes
 
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.errors import Unavailable

@@ -5,8 +5,8 @@ import filecmp
 import os
 
 import pytest
-from lib.pool import job_volume
-from lib.replication import replication_nodes
+from lib.volumes.pool import job_volume
+from lib.volumes.replication import replication_nodes
 
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob as Job
 

@@ -13,9 +13,9 @@ from typing import Any
 
 import msgspec
 import pytest
-from lib.backup_node import REPOSITORY, BackupNode, backup_node
-from lib.pool import job_volume
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
+from lib.volumes.backup_node import REPOSITORY, BackupNode, backup_node
+from lib.volumes.pool import job_volume
 
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.volume.backup import changed_files

@@ -6,8 +6,8 @@ import time
 from pathlib import Path
 
 import pytest
-from lib.private_mounts import private_mounts
-from lib.timeouts import eventually
+from lib.util.private_mounts import private_mounts
+from lib.util.timeouts import eventually
 
 from pyswarm.agent_runtime.volume.backup import changed_files
 from pyswarm.agent_runtime.volume.backup.changed_files import TIMESTAMP_LAG_SECONDS, ChangeTracker, can_track_changes

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from lib.runtime_host import RuntimeHost
-from lib.timeouts import eventually
+from lib.runtime.runtime_host import RuntimeHost
+from lib.util.timeouts import eventually
 
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from pathlib import Path
 
 import pytest
-from lib.file_kinds import TERABYTE, add_every_kind, metadata
+from lib.volumes.file_kinds import TERABYTE, add_every_kind, metadata
 
 from pyswarm.agent_runtime.kernel.submounts import in_private_mount_namespace
 from pyswarm.agent_runtime.kernel.syscalls import mount

@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 import pytest
-from lib.pool import pool_job
-from lib.runtime_host import RuntimeHost
+from lib.runtime.runtime_host import RuntimeHost
+from lib.volumes.pool import pool_job
 
 from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.volume.merge.files import read_manifest

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 import yaml
-from lib.builders import a_revision, a_service, a_task
 from lib.fakes.control import FakeControl
+from lib.specs.builders import a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.compose.selection import select, selected_members

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_service
 from lib.fakes.control import serving
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_node, a_service
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.clock import SystemClock
 from pyswarm.common.docker_api.events import event_json, matches_filters

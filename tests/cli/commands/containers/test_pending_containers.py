@@ -5,8 +5,8 @@ from functools import partial
 from typing import Any
 
 import pytest
-from lib.builders import a_task
 from lib.fakes.control import serving
+from lib.specs.builders import a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.commands.containers import pending

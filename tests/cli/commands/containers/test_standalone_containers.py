@@ -4,7 +4,7 @@ import json
 import subprocess
 
 import pytest
-from lib.own_node import IMAGE, StandaloneNode
+from lib.runtime.own_node import IMAGE, StandaloneNode
 
 pytestmark = pytest.mark.kernel
 

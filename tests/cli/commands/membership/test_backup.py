@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node
 from lib.fakes.live_manager import live_manager
+from lib.specs.builders import a_node
 
 from pyswarm.cli.commands.membership.backup import load_or_create_key
 from pyswarm.common.backup.backup_file import BackupReader, BackupWriter, parse_key

@@ -12,8 +12,8 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
-from lib.builders import a_node
 from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
+from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_service, a_task
 from lib.fakes.control import FakeControl, serving
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
+from lib.specs.builders import a_node, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.client import node_networks

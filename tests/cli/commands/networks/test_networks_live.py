@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_network, a_node, with_overlay
 from lib.fakes.control import FakeControl, FakeNetworks, serving
 from lib.fakes.live_manager import LiveManager, live_manager
 from lib.pki.certificates import CertificateMaker
+from lib.specs.builders import a_network, a_node, with_overlay
 
 from pyswarm.common.node.node_record import ManagerAddress, NodeRecord, to_json
 from pyswarm.common.rpc import access, server

@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_task
-from lib.elevated import container
 from lib.fakes.control import FakeControl, serving
 from lib.fakes.relay import FakeRelay, exited, opened, serving_relay
-from lib.workload_spec import PASSWORD, WORKLOAD
+from lib.specs.builders import a_node, a_revision, a_service, a_task
+from lib.specs.elevated import container
+from lib.specs.workload_spec import PASSWORD, WORKLOAD
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.pages.spec import _without_secret_values

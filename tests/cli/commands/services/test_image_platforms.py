@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_service_spec, with_overlay
 from lib.fakes.control import serving
 from lib.fakes.live_manager import LiveManager, live_manager
 from lib.images.oci_images import OCI_INDEX, make_image, make_index, push, push_manifest
 from lib.images.registry import docker_registry
+from lib.specs.builders import a_node, a_service_spec, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.agent_runtime.image.store import ImageStore

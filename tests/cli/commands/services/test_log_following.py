@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import pytest
-from lib.builders import FakeClock
+from lib.specs.builders import FakeClock
 
 from pyswarm.common.rpc import log_following, reconnect
 from pyswarm.common.rpc.log_following import follow_logs

@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node, with_overlay
 from lib.fakes.control import FakeControl, serving
 from lib.fakes.live_manager import LiveManager, live_manager
+from lib.specs.builders import a_node, with_overlay
 
 from pyswarm.common.clients.stored_logins import StoredLogins
 from pyswarm.common.rpc.access import CLOSED

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_port, a_revision, a_service, a_task
+from lib.specs.builders import a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SystemClock

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from lib.builders import a_node
 from lib.fakes.live_manager import LiveManager, live_manager
+from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.manager.store.changes import Update

@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node, with_overlay
 from lib.fakes.control import FakeControl
 from lib.fakes.live_manager import live_manager
+from lib.specs.builders import a_node, with_overlay
 
 DEPLOY = ("stack", "deploy", "-d", "--resolve-image", "never", "-c")
 

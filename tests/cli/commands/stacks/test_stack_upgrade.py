@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_network, a_node, a_service, with_overlay
 from lib.fakes.control import FakeControl
+from lib.specs.builders import a_network, a_node, a_service, with_overlay
 
 from pyswarm.cli.commands.stacks import networks as stack_networks
 from pyswarm.proto.model.objects import STACK_LABEL, Node

@@ -5,8 +5,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_service, a_task, with_overlay
 from lib.fakes.live_manager import live_manager
+from lib.specs.builders import a_node, a_service, a_task, with_overlay
 
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.states import TaskState

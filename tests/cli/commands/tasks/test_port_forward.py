@@ -14,7 +14,7 @@ import pytest
 from lib.fakes.relay import FakeRelay, opened
 from lib.scale.sessions import time_passes
 from lib.sim.virtual_time import VirtualLoop
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.cli.client.relay import RelayClient, StreamBroken
 from pyswarm.cli.commands.tasks.forwarder import Forwarder, PortMapping

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_service, a_task
 from lib.fakes.control import FakeControl, serving
 from lib.fakes.relay import FakeRelay, exited, opened, printed, serving_relay
+from lib.specs.builders import a_node, a_service, a_task
 
 from pyswarm.cli.client.relay import MESSAGE_BYTES_MAX, combine_data
 from pyswarm.cli.commands.tasks.exec_all import LINE_BYTES_MAX, PARALLEL_MAX, LineSplitter

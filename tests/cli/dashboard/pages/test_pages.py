@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
-from lib import dashboard_samples as samples
-from lib.backup_samples import ALL_VOLUMES, TROUBLED_BACKUPS, cluster_report
-from lib.dashboard_samples import SampleCluster
-from lib.route_samples import sample_routes
+from lib.monitoring import dashboard_samples as samples
+from lib.monitoring.dashboard_samples import SampleCluster
+from lib.routes.route_samples import sample_routes
+from lib.volumes.backup_samples import ALL_VOLUMES, TROUBLED_BACKUPS, cluster_report
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 

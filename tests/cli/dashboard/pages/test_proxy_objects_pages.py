@@ -1,7 +1,7 @@
 """The dashboard hides the proxy's secrets and events until the user asks for them."""
 
 import pytest
-from lib import dashboard_samples as samples
+from lib.monitoring import dashboard_samples as samples
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.pages import Request, render

@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from lib.kubernetes_pods import pod_with, refusal, translated
+from lib.kubernetes.kubernetes_pods import pod_with, refusal, translated
 
 from pyswarm.common.specs.privileges import privileges_of
 from pyswarm.proto.model.resources import Resources

@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 import pytest
-from lib.kubernetes_pods import Translated, config_map, pod_with, refusal, secret, translated
+from lib.kubernetes.kubernetes_pods import Translated, config_map, pod_with, refusal, secret, translated
 
 from pyswarm.common.specs.variable_expansion import expand_command, with_expanded_probes
 from pyswarm.common.template.placeholders import PLACEHOLDERS, render_placeholders

@@ -1,7 +1,7 @@
 """Where a pod's tasks run, and their names and DNS settings."""
 
 import pytest
-from lib.kubernetes_pods import pod_with, refusal, translated
+from lib.kubernetes.kubernetes_pods import pod_with, refusal, translated
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 CACHE = """{apiVersion: v1, kind: Pod, metadata: {name: cache, labels: {app: cache}},

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import yaml
 from lib.complexity.growth import GROWTH_MAX, growth
-from lib.kubernetes_pods import config_map, pod_with, secret, translated
+from lib.kubernetes.kubernetes_pods import config_map, pod_with, secret, translated
 
 from pyswarm.proto.errors import InvalidStackFile
 

@@ -1,7 +1,7 @@
 """A pod's volumes become mounts, configs and secrets at the same paths, with the same modes and owners."""
 
 import pytest
-from lib.kubernetes_pods import Translated, config_map, pod_with, refusal, secret, translated
+from lib.kubernetes.kubernetes_pods import Translated, config_map, pod_with, refusal, secret, translated
 
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.proto.model.spec import Mount, TaskSpec, files_of

@@ -18,7 +18,7 @@ from lib.fakes.strict_ca.issuer import Issuer, key_of_csr
 from lib.fakes.strict_ca.limits import Limits
 from lib.fakes.strict_ca.protocol import Json, Problem, SignedRequest, thumbprint, verify_jws
 from lib.fakes.strict_ca.validation import validate
-from lib.pebble import write_server_certificate
+from lib.routes.pebble import write_server_certificate
 
 UNPAUSE_URL = "https://portal.ca.invalid/sfe/v1/unpause?jwt=" + ".".join(("h" * 20, "p" * 220, "s" * 43))
 _DAY = 86400

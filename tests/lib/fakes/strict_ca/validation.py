@@ -6,7 +6,7 @@ from contextlib import closing
 from http.client import HTTPConnection, HTTPException
 
 from lib.fakes.strict_ca.protocol import Problem
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 USER_AGENT = "strict-ca validation"
 _BODY_BYTES_MAX = 128

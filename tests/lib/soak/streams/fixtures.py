@@ -4,11 +4,11 @@ import os
 import random
 import shutil
 
-from lib.backup_node import weaken_key
-from lib.cluster import Cluster
 from lib.images.debian_image import push_to_lab
+from lib.labs.cluster import Cluster
 from lib.soak.streams.recipe import Need
-from lib.volume_lab import wait_for_standby
+from lib.volumes.backup_node import weaken_key
+from lib.volumes.volume_lab import wait_for_standby
 
 from pyswarm.common.restic.repository import repository_password
 from pyswarm.deploy.lab import demo, images

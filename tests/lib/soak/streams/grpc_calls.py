@@ -9,11 +9,11 @@ from typing import Any
 import grpc.aio
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
+from lib.managers.streaming_methods import streaming_methods
 from lib.soak.streams.fixtures import IMAGE, LARGE_FILE, NAME, PUSHED_IMAGE, SLOW_REGISTRY
 from lib.soak.streams.recipe import DIRECT_BYTES, RELAYED_BYTES, Need, Recipe
 from lib.soak.streams.slow_registry import digest_of, missing_image
 from lib.soak.streams.world import OPERATION, VISITOR, Fields, World, half_an_archive, settle
-from lib.streaming_methods import streaming_methods
 
 EXCEPTIONS = {
     "LogBroker.PublishLogs": "only the agent of a task can make it; abandoned with each Logs.SubscribeLogs",

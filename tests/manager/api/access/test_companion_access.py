@@ -1,10 +1,10 @@
 """A user gains nothing through a sidecar or init container that the main container would not give."""
 
 import pytest
-from lib.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of
-from lib.builders import a_revision, a_service
-from lib.companion_specs import SIDECAR_IMAGE, a_sidecar, moved_to_sidecar, with_companions
-from lib.elevated import ELEVATED, Edit, container, template, volume
+from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of
+from lib.specs.builders import a_revision, a_service
+from lib.specs.companion_specs import SIDECAR_IMAGE, a_sidecar, moved_to_sidecar, with_companions
+from lib.specs.elevated import ELEVATED, Edit, container, template, volume
 from msgspec import json
 
 from pyswarm.manager.api.access.elevation import elevations

@@ -3,8 +3,8 @@
 from collections.abc import Awaitable, Callable
 
 import pytest
-from lib.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of, stack_request
-from lib.elevated import ELEVATED, container
+from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of, stack_request
+from lib.specs.elevated import ELEVATED, container
 from msgspec.structs import replace
 
 from pyswarm.manager.api.images import list_response

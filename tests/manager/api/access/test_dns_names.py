@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from lib.access_api import SHOP_OPERATOR, AccessApi, in_stack
-from lib.elevated import container, template
+from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack
+from lib.specs.elevated import container, template
 from msgspec.structs import replace
 
 from pyswarm.common.specs.replica_alias import replica_alias

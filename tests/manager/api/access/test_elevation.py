@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Iterator
 from typing import Any, get_args, get_type_hints
 
 import pytest
-from lib.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of, spec_message, stack_request
-from lib.elevated import ELEVATED, INVALID_AND_ELEVATED, container, port, template, volume
+from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of, spec_message, stack_request
+from lib.specs.elevated import ELEVATED, INVALID_AND_ELEVATED, container, port, template, volume
 from msgspec import Struct
 
 from pyswarm.manager.api.access import elevation

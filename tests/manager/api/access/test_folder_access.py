@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.access_api import SHOP_OPERATOR, AccessApi, in_stack
-from lib.builders import a_service_spec
-from lib.elevated import port, volume
+from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack
+from lib.specs.builders import a_service_spec
+from lib.specs.elevated import port, volume
 
 from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
 from pyswarm.manager.store.changes import Create

@@ -4,11 +4,11 @@ import re
 from collections.abc import Awaitable, Callable
 
 import pytest
-from lib.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
-from lib.builders import a_node
-from lib.elevated import port, template
-from lib.features import FEATURES
-from lib.volume_world import LOCAL, VolumeWorld, mounting
+from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
+from lib.managers.features import FEATURES
+from lib.specs.builders import a_node
+from lib.specs.elevated import port, template
+from lib.worlds.volume_world import LOCAL, VolumeWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access import redaction

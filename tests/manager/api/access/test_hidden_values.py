@@ -1,8 +1,8 @@
 """A viewer reads no value of a variable in commands, and no header of a hook, however they got there."""
 
 import pytest
-from lib.builders import a_revision, a_service
-from lib.kubernetes_pods import config_map, pod_with, translated
+from lib.kubernetes.kubernetes_pods import config_map, pod_with, translated
+from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.redaction import redact

@@ -1,8 +1,8 @@
 """Which cluster images an operator may write, remove and use."""
 
 import pytest
-from lib.access_api import OPERATOR, in_stack
-from lib.builders import a_cluster, a_service, a_service_spec
+from lib.managers.access_api import OPERATOR, in_stack
+from lib.specs.builders import a_cluster, a_service, a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.checks import authorize

@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.access_api import OPERATOR, AccessApi, in_stack, label_of, spec_message
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
-from lib.elevated import ELEVATED, container, port, template, volume
+from lib.managers.access_api import OPERATOR, AccessApi, in_stack, label_of, spec_message
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.specs.elevated import ELEVATED, container, port, template, volume
 from msgspec.structs import replace
 
 from pyswarm.engine.docker_json.docker_form import as_sent_of, docker_spec, spec_for_client

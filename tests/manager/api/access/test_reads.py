@@ -17,11 +17,11 @@ import pytest
 from google.protobuf import descriptor_pool, message_factory
 from google.protobuf.descriptor import FieldDescriptor, MethodDescriptor
 from google.protobuf.message import Message
-from lib.access_api import in_stack, label_of, spec_message, stack_request
-from lib.builders import a_node, a_task, with_overlay
-from lib.elevated import container, template
-from lib.timeouts import TIMEOUT_SECONDS
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.access_api import in_stack, label_of, spec_message, stack_request
+from lib.managers.user_cluster import UserCluster, user_cluster
+from lib.specs.builders import a_node, a_task, with_overlay
+from lib.specs.elevated import container, template
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.rpc.access import rules

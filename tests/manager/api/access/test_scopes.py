@@ -3,9 +3,9 @@
 from collections.abc import Awaitable, Callable
 
 import pytest
-from lib.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of
-from lib.builders import a_service
-from lib.elevated import container, port, template, volume
+from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of
+from lib.specs.builders import a_service
+from lib.specs.elevated import container, port, template, volume
 from msgspec.structs import replace
 
 from pyswarm.common.specs.compose_labels import NAME_LABEL, SERVICE_LABEL

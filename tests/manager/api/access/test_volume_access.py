@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
-from lib.builders import a_service_spec, a_task
-from lib.elevated import container, port, volume
+from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
+from lib.specs.builders import a_service_spec, a_task
+from lib.specs.elevated import container, port, volume
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import rights_of

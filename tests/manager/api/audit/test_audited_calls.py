@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 import pytest
-from lib.builders import a_node, a_service_spec
-from lib.user_cluster import EnrolledUser, Manager, UserCluster, user_cluster
+from lib.managers.user_cluster import EnrolledUser, Manager, UserCluster, user_cluster
+from lib.specs.builders import a_node, a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.cli.client.audit import list_audit_records

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from lib.audit import a_payload, numbers_in
-from lib.builders import a_node
-from lib.private_mounts import private_mounts
+from lib.managers.audit import a_payload, numbers_in
+from lib.specs.builders import a_node
+from lib.util.private_mounts import private_mounts
 
 from pyswarm.common.audit_record import parse_line, to_lines
 from pyswarm.manager.api.audit.files import LogFiles

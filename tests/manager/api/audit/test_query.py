@@ -7,7 +7,7 @@ import re
 from collections.abc import AsyncGenerator, Iterable, Sequence
 
 import pytest
-from lib.audit import a_payload
+from lib.managers.audit import a_payload
 
 from pyswarm.common.audit_record import parse_line, to_lines
 from pyswarm.manager.api.audit import query

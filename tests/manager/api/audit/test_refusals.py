@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 from google.protobuf.message_factory import GetMessageClass
-from lib.access_api import in_stack, spec_message, stack_request
-from lib.builders import a_service
-from lib.elevated import volume
-from lib.user_cluster import EnrolledUser, UserCluster, user_cluster
+from lib.managers.access_api import in_stack, spec_message, stack_request
+from lib.managers.user_cluster import EnrolledUser, UserCluster, user_cluster
+from lib.specs.builders import a_service
+from lib.specs.elevated import volume
 
 from pyswarm.cli.client.audit import list_audit_records
 from pyswarm.common.rpc.access import rules

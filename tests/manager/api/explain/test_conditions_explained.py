@@ -1,8 +1,8 @@
 """Node conditions reach the scheduler and the store, and are shown with their remedies."""
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
-from lib.node_conditions import GrayWorld, with_conditions
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
+from lib.worlds.node_conditions import GrayWorld, with_conditions
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.events import user_events

@@ -3,8 +3,8 @@
 from datetime import UTC, datetime
 
 import pytest
-from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_service_spec, a_task
-from lib.world import World
+from lib.specs.builders import GIB, a_node, a_port, a_revision, a_service, a_service_spec, a_task
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.cli.view.services.why import explanation_text

@@ -1,7 +1,7 @@
 """What `pyswarm why` and a plan report about networks."""
 
-from lib.builders import a_node, a_service_spec
-from lib.world import World
+from lib.specs.builders import a_node, a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.differences import differences

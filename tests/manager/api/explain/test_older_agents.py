@@ -1,8 +1,8 @@
 """During an upgrade, an update and `doctor` name the nodes whose agents lack the newer checks."""
 
 import pytest
-from lib.builders import a_node, a_port, a_service, a_service_spec
 from lib.shapes.parts import replicas, snapshot_of
+from lib.specs.builders import a_node, a_port, a_service, a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.cli.doctor.backup_findings import older_agent_findings

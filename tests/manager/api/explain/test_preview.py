@@ -5,10 +5,10 @@ from collections import Counter
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import GIB, a_service_spec
-from lib.examples import examples
-from lib.features import apply_stack
-from lib.world import World
+from lib.harness.examples import examples
+from lib.managers.features import apply_stack
+from lib.specs.builders import GIB, a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.differences import differences

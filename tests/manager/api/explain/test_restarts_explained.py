@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_service_spec, a_task
-from lib.world import World
+from lib.specs.builders import a_node, a_revision, a_service, a_service_spec, a_task
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.values.human import iso_time

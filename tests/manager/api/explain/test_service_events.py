@@ -1,6 +1,6 @@
 """Every change of a service's spec is an event."""
 
-from lib.builders import a_service
+from lib.specs.builders import a_service
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.events import UserEvent, user_events

@@ -1,7 +1,7 @@
 """What `pyswarm why` reports for tasks that wait for the node that has their volumes."""
 
-from lib.builders import a_service_spec
-from lib.world import World
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.api.explain.explanation import Explanation

@@ -1,7 +1,7 @@
 """A spec whose tasks could write one volume together gets a warning with the volume, the risk and the remedy."""
 
 import pytest
-from lib.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld, exclusive, mounting, read_only
+from lib.worlds.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld, exclusive, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.proto.model.spec import CronSchedule, Mount, MoveConfig, ReplicatedJob, ServiceSpec

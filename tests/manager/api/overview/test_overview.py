@@ -4,11 +4,11 @@ import random
 from typing import Any
 
 import pytest
-from lib.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of
-from lib.builders import GIB, FakeClock, a_node, a_revision, a_service, a_task
-from lib.elevated import container
+from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of
+from lib.managers.still_cluster import running
 from lib.raft.single_node import SingleNodeConsensus
-from lib.still_cluster import running
+from lib.specs.builders import GIB, FakeClock, a_node, a_revision, a_service, a_task
+from lib.specs.elevated import container
 from msgspec.structs import replace
 
 from pyswarm.cli.dashboard.cluster_state import ClusterState, updated

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.builders import GIB, a_node, a_revision, a_service, a_task
+from lib.specs.builders import GIB, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import REMOTE_BUILDS

@@ -4,7 +4,7 @@ from contextlib import nullcontext
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_node, a_revision, a_service, a_task
 
 from pyswarm.common.rpc.relay import CHUNK_BYTES
 from pyswarm.manager.api.access.relay import check_kept_files_permitted, check_permitted, rule_of_request

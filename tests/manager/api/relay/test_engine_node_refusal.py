@@ -4,8 +4,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.user_cluster import user_cluster
+from lib.managers.user_cluster import user_cluster
 
 from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.tls import channel_credentials

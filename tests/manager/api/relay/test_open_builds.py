@@ -5,8 +5,8 @@ import json
 from typing import Any
 
 import pytest
-from lib.relay_client import RelayCall
-from lib.user_cluster import user_cluster
+from lib.managers.relay_client import RelayCall
+from lib.managers.user_cluster import user_cluster
 
 from pyswarm.manager.api.relay.authorizer import Authorizer
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied

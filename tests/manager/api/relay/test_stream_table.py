@@ -1,6 +1,6 @@
 """Streams that the manager opens for itself."""
 
-from lib.entropy import SeededEntropy
+from lib.util.entropy import SeededEntropy
 
 from pyswarm.common.rpc.identity import is_in_call
 from pyswarm.manager.api.relay.streams import StreamTable

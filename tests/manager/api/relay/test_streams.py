@@ -14,11 +14,11 @@ import grpc.aio
 import pytest
 import pytest_asyncio
 from lib.images.busybox import make_rootfs
-from lib.relay_client import Outcome, opened, run, shell
-from lib.relay_cluster import RelayWorker, relay_worker
-from lib.runtime_host import runtime_host
-from lib.timeouts import eventually
-from lib.user_cluster import user_cluster
+from lib.managers.relay_client import Outcome, opened, run, shell
+from lib.managers.relay_cluster import RelayWorker, relay_worker
+from lib.managers.user_cluster import user_cluster
+from lib.runtime.runtime_host import runtime_host
+from lib.util.timeouts import eventually
 
 from pyswarm.common.rpc.client import open_channel, open_unix_channel
 from pyswarm.common.rpc.relay import CHUNK_BYTES, STREAM_ID_KEY

@@ -16,11 +16,11 @@ from typing import Any, NamedTuple
 import grpc.aio
 import pytest
 from google.protobuf.descriptor import MethodDescriptor
-from lib.access_table import Access, documented_access, every_method, path_of
+from lib.managers.access_table import Access, documented_access, every_method, path_of
+from lib.managers.user_cluster import EnrolledUser, Manager, UserCluster, user_cluster
 from lib.pki.cluster_ca import ClusterCA
 from lib.pki.grpc_servers import Greeter, info, serving
-from lib.timeouts import TIMEOUT_SECONDS
-from lib.user_cluster import EnrolledUser, Manager, UserCluster, user_cluster
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.pki.csr import make_csr

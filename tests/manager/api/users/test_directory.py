@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from lib.builders import FakeClock
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import FakeClock
 
 from pyswarm.common.rpc.handlers import RECHECK_SECONDS
 from pyswarm.manager.api.users import directory

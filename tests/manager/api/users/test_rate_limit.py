@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from lib.user_cluster import user_cluster
+from lib.managers.user_cluster import user_cluster
 
 from pyswarm.manager.api.users import rate_limit
 from pyswarm.manager.api.users.rate_limit import BURST, PER_SECOND, SOURCES_MAX, TokenBuckets, source_of

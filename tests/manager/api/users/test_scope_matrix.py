@@ -14,9 +14,9 @@ import grpc.aio
 import pytest
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
-from lib.access_table import documented_access, every_method, path_of
-from lib.builders import a_service_spec
-from lib.user_cluster import EnrolledUser, UserCluster, user_cluster
+from lib.managers.access_table import documented_access, every_method, path_of
+from lib.managers.user_cluster import EnrolledUser, UserCluster, user_cluster
+from lib.specs.builders import a_service_spec
 
 from pyswarm.manager.api.access.scope import stack_of
 from pyswarm.proto.codec.messages import to_message

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
-from lib.user_cluster import EnrolledUser, UserCluster, user_cluster
+from lib.managers.user_cluster import EnrolledUser, UserCluster, user_cluster
 from msgspec.structs import replace
 
 from pyswarm.common.pki.csr import make_csr, sign_renewal

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.builders import GIB, a_network, a_node, a_revision, a_service, a_task, with_overlay
+from lib.specs.builders import GIB, a_network, a_node, a_revision, a_service, a_task, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.manager.core.allocator import addresses

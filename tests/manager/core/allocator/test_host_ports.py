@@ -1,7 +1,7 @@
 """A host-mode port without a number: the managers leave it to each task's node, and store what the node reports."""
 
 import pytest
-from lib.builders import a_cluster, a_port, a_revision, a_service, a_task
+from lib.specs.builders import a_cluster, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.values.ports import with_host_ports

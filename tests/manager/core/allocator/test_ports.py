@@ -1,7 +1,7 @@
 """Published ports: given once, kept, and refused by name when they are taken."""
 
 import pytest
-from lib.builders import a_port, a_service, a_service_spec
+from lib.specs.builders import a_port, a_service, a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.manager.core.allocator.ports import DYNAMIC_PORTS, allocate_ports

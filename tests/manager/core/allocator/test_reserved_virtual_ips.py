@@ -1,6 +1,6 @@
 """An auxiliary address that names a service is that service's virtual IP."""
 
-from lib.builders import a_network, a_service
+from lib.specs.builders import a_network, a_service
 from msgspec.structs import replace
 
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips

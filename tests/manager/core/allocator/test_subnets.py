@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.builders import a_cluster, a_network, a_node, with_overlay
+from lib.specs.builders import a_cluster, a_network, a_node, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.manager.core.allocator.subnets import ula_prefix

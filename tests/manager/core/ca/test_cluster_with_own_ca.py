@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from lib import backups
-from lib.builders import FakeClock
 from lib.docker_api.raw_client import RawClient, client_context, docker_files, node_of, over_tls
+from lib.managers import backups
 from lib.pki.ca_manager import CAManager
 from lib.pki.cfssl import Cfssl
 from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.pki.grpc_servers import connect
 from lib.pki.imported_cas import KeyPair, make_ca
+from lib.specs.builders import FakeClock
 from msgspec.structs import replace
 
 from pyswarm.common.clients.ca_status import warnings_of

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
-from lib.builders import a_node
 from lib.pki.ca_manager import CAManager
 from lib.pki.cluster_ca import DAY, ClusterCA
+from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.common.pki.csr import make_csr

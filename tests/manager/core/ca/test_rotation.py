@@ -2,9 +2,9 @@
 
 import msgspec
 import pytest
-from lib.builders import a_node
 from lib.pki.imported_cas import make_ca
 from lib.pki.rotation import an_upgraded_cluster, an_upgraded_node, having_reported
+from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.common.pki.join_token import parse_join_token, root_digest

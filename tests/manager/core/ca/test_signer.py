@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from lib.builders import FakeClock
 from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import make_ca, make_tls_pair
+from lib.specs.builders import FakeClock
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

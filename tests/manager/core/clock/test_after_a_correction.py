@@ -1,10 +1,10 @@
 """The leader's behaviour when the cluster time is corrected, and how a manager with a wrong clock yields elections."""
 
-from lib.builders import a_cluster, a_node, a_revision, a_service
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
+from lib.managers.strict_failures import strict_failures
 from lib.scale.sessions import SettableClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.strict_failures import strict_failures
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.rpc.identity import Caller

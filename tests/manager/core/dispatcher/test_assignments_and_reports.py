@@ -2,7 +2,7 @@
 
 import msgspec
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.assignments import (

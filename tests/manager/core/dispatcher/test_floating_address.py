@@ -3,8 +3,8 @@
 from contextlib import nullcontext
 
 import pytest
-from lib.builders import a_cluster, a_network
 from lib.network.expected_views import a_peer_node
+from lib.specs.builders import a_cluster, a_network
 from msgspec.structs import replace
 
 from pyswarm.common.rules.floating_address import floating_problem

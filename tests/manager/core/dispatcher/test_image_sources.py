@@ -8,7 +8,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
+from lib.specs.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.ca.root import key_to_pem, new_key

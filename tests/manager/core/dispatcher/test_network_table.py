@@ -4,7 +4,6 @@ import random
 from collections.abc import Collection
 
 import pytest
-from lib.builders import a_cluster, a_port, a_revision, a_task
 from lib.network.expected_views import (
     ALL_KINDS,
     a_data_path,
@@ -15,6 +14,7 @@ from lib.network.expected_views import (
     same_views,
     update_from,
 )
+from lib.specs.builders import a_cluster, a_port, a_revision, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import IPV6_PORTS

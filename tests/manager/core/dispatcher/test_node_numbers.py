@@ -1,8 +1,8 @@
 """Node numbers are unique, and a removed node's number is not reused soon."""
 
 import pytest
-from lib.builders import a_cluster, a_node
 from lib.network.expected_views import a_peer_node
+from lib.specs.builders import a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.networks import node_numbers

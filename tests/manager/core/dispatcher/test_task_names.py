@@ -5,7 +5,6 @@ from collections.abc import Callable
 from ipaddress import ip_address
 
 import pytest
-from lib.builders import a_cluster, a_revision, a_task
 from lib.network.expected_views import (
     ALL_KINDS,
     a_peer_node,
@@ -16,6 +15,7 @@ from lib.network.expected_views import (
     update_from,
     with_aliases,
 )
+from lib.specs.builders import a_cluster, a_revision, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.specs.replica_alias import replica_alias

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
-from lib.builders import a_node, a_service_spec
-from lib.world import World
+from lib.specs.builders import a_node, a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.rules.health import assess

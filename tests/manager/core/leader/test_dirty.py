@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from lib.builders import a_cluster, a_node, a_service, a_task
+from lib.specs.builders import a_cluster, a_node, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader.dirty import DirtySet

@@ -4,13 +4,13 @@ import asyncio
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_network, a_node, a_service_spec, with_overlay
-from lib.entropy import SeededEntropy
-from lib.features import FEATURES, create_service
-from lib.notifier_cluster import LoopClock
+from lib.managers.features import FEATURES, create_service
+from lib.monitoring.notifier_cluster import LoopClock
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_network, a_node, a_service_spec, with_overlay
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader import loop, scheduler_loop

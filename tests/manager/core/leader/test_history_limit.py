@@ -2,13 +2,13 @@
 
 import asyncio
 
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
-from lib.entropy import SeededEntropy
-from lib.features import FEATURES
-from lib.notifier_cluster import LoopClock
+from lib.managers.features import FEATURES
+from lib.monitoring.notifier_cluster import LoopClock
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader.failures import FailureLog

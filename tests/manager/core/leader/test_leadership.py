@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
-from lib.builders import a_cluster, a_node
+from lib.managers.strict_failures import StrictFailureLog
 from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
-from lib.strict_failures import StrictFailureLog
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_cluster, a_node
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

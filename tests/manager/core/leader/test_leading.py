@@ -5,11 +5,11 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 import pytest
-from lib.builders import GIB, a_cluster, a_node, a_revision, a_service, a_task
-from lib.features import FEATURES, update_service
+from lib.managers.features import FEATURES, update_service
+from lib.managers.stored import until
+from lib.managers.strict_failures import StrictFailureLog, strict_failures
 from lib.raft.single_node import SingleNodeConsensus
-from lib.stored import until
-from lib.strict_failures import StrictFailureLog, strict_failures
+from lib.specs.builders import GIB, a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
+from lib.specs.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader.pending_tasks import PendingTasks

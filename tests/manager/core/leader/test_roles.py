@@ -5,12 +5,12 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_service
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
+from lib.managers.stored import until
+from lib.managers.strict_failures import StrictFailureLog
 from lib.raft.single_node import FAKE_MEMBER, SingleNodeConsensus
-from lib.stored import until
-from lib.strict_failures import StrictFailureLog
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

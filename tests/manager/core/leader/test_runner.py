@@ -3,10 +3,10 @@
 import asyncio
 
 import pytest
-from lib.builders import FakeClock, a_service
-from lib.notifier_cluster import LoopClock
+from lib.monitoring.notifier_cluster import LoopClock
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import FakeClock, a_service
 
 from pyswarm.manager.core.leader.failures import FORGET_SECONDS, OBJECTS_MAX, FailureLog, LoopFailures, Work
 from pyswarm.manager.core.leader.runner import RESTART, Loop, run_loops

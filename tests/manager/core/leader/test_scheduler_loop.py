@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import GIB, a_cluster, a_node, a_port, a_revision, a_service, a_task
-from lib.cluster_volume_world import cluster as cluster_mount
-from lib.examples import examples
+from lib.harness.examples import examples
+from lib.managers.stored import until
+from lib.managers.strict_failures import StrictFailureLog
 from lib.raft.single_node import SingleNodeConsensus
-from lib.stored import until
-from lib.strict_failures import StrictFailureLog
+from lib.specs.builders import GIB, a_cluster, a_node, a_port, a_revision, a_service, a_task
+from lib.worlds.cluster_volume_world import cluster as cluster_mount
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster
+from lib.specs.builders import a_cluster
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.cluster import update_cluster

@@ -1,7 +1,7 @@
 """Images stored in the cluster, and the nodes that hold them."""
 
 import pytest
-from lib.builders import a_cluster, a_node, a_service, a_service_spec
+from lib.specs.builders import a_cluster, a_node, a_service, a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations import cluster_images as decide

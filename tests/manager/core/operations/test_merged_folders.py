@@ -1,8 +1,8 @@
 """What the managers contribute to merged folders: the order of their deploys, and a rollback target with the volume."""
 
-from lib.builders import a_service_spec
-from lib.features import apply_stack, rollback_stack, update_service
-from lib.world import World
+from lib.managers.features import apply_stack, rollback_stack, update_service
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.image_mounts import with_converted_copies

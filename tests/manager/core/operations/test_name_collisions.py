@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.access_api import AccessApi, stack_request
-from lib.builders import a_service_spec
-from lib.elevated import container, template, volume
+from lib.managers.access_api import AccessApi, stack_request
+from lib.specs.builders import a_service_spec
+from lib.specs.elevated import container, template, volume
 
 from pyswarm.manager.core.operations.name_collisions import check_image_name
 from pyswarm.manager.core.ownership.volume_owners import owning_stacks

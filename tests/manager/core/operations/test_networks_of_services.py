@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_port, a_service_spec
-from lib.features import create_service, update_service
-from lib.world import World
+from lib.managers.features import create_service, update_service
+from lib.specs.builders import a_port, a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.attachments import connect, disconnect

@@ -1,7 +1,7 @@
 """Nodes that come, move and go: what their tasks, their certificates and their addresses become."""
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.reports import TEXT_MAX

@@ -2,8 +2,8 @@
 
 import pytest
 from immutables import Map
-from lib.builders import a_cluster, a_revision, a_service, a_service_spec, a_task
-from lib.features import update_service
+from lib.managers.features import update_service
+from lib.specs.builders import a_cluster, a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.values.logins import password_login

@@ -3,10 +3,10 @@
 from typing import Any
 
 import pytest
-from lib.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack
-from lib.builders import a_cluster, a_service_spec
-from lib.features import create_service
-from lib.world import World
+from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack
+from lib.managers.features import create_service
+from lib.specs.builders import a_cluster, a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import rights_of

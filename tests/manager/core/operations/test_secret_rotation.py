@@ -1,9 +1,9 @@
 """Rotation of secrets and configs: services roll over to the new version, and unused old ones are removed."""
 
 import pytest
-from lib.builders import a_service_spec
-from lib.features import apply_stack, rotate_payload, update_service
-from lib.world import World
+from lib.managers.features import apply_stack, rotate_payload, update_service
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.assignments import assignments_of

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 
 import pytest
-from lib.builders import a_service_spec
-from lib.features import FEATURES
-from lib.world import World
+from lib.managers.features import FEATURES
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 
 from pyswarm.manager.core.operations import services, stacks
 from pyswarm.manager.core.operations.payload_removal import remove_payload

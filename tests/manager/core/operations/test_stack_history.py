@@ -1,9 +1,9 @@
 """Partial, failed and concurrent deploys leave a stack's rollback target intact."""
 
 import pytest
-from lib.builders import a_service_spec
-from lib.features import apply_stack, rollback_stack, update_service
-from lib.world import World
+from lib.managers.features import apply_stack, rollback_stack, update_service
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.content_policy import ContentPolicy

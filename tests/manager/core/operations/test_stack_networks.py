@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_service_spec
-from lib.features import apply_stack, rollback_stack
-from lib.world import World
+from lib.managers.features import apply_stack, rollback_stack
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 
 from pyswarm.manager.core.operations.stacks import StackChange, StackDecision, remove_stack
 from pyswarm.proto.errors import InvalidArgument, NotFound

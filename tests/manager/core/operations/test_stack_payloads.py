@@ -1,9 +1,9 @@
 """A deploy refuses, keeps or rotates changed secrets and configs, and a rollback restores what it replaced."""
 
 import pytest
-from lib.builders import a_service_spec
-from lib.features import apply_stack, rollback_stack, rotate_payload
-from lib.world import World
+from lib.managers.features import apply_stack, rollback_stack, rotate_payload
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.content_policy import ContentPolicy

@@ -1,9 +1,9 @@
 """A deploy can move a published port from one service of a stack to another."""
 
 import pytest
-from lib.features import apply_stack
-from lib.kubernetes_objects import a_service, a_workload, stack_of
-from lib.world import World
+from lib.kubernetes.kubernetes_objects import a_service, a_workload, stack_of
+from lib.managers.features import apply_stack
+from lib.worlds.world import World
 
 
 @pytest.mark.parametrize(("old", "new"), [("blue", "green"), ("green", "blue")])

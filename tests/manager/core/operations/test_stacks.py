@@ -1,9 +1,9 @@
 """A stack is deployed, rolled back and removed as one: all of it or nothing."""
 
 import pytest
-from lib.builders import a_port, a_service, a_service_spec
-from lib.features import apply_stack, rollback_stack
-from lib.world import World
+from lib.managers.features import apply_stack, rollback_stack
+from lib.specs.builders import a_port, a_service, a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.stacks import remove_stack

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from lib.builders import a_cluster
+from lib.specs.builders import a_cluster
 from msgspec.structs import replace
 
 from pyswarm.common.pki.invitation import make_invitation, parse_invitation

@@ -1,9 +1,9 @@
 """Dropping a volume's seed image restarts nothing, keeps the rollback target, and frees the image."""
 
 import pytest
-from lib.builders import a_service_spec
-from lib.features import apply_stack
-from lib.world import World
+from lib.managers.features import apply_stack
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import TASK_FEATURES

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 import pytest
-from lib.builders import a_service_spec
-from lib.world import World
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 
 from pyswarm.proto.model.spec import RestartPolicy, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import FailureAction, RestartCondition, TaskState, UpdateOrder, UpdateState

@@ -6,9 +6,9 @@ from itertools import pairwise
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import a_node, a_service_spec
-from lib.examples import examples
-from lib.world import World
+from lib.harness.examples import examples
+from lib.specs.builders import a_node, a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts

@@ -9,9 +9,9 @@ from zoneinfo import ZoneInfo
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import a_service_spec
-from lib.examples import examples
-from lib.world import WORK_SECONDS, World
+from lib.harness.examples import examples
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import WORK_SECONDS, World
 from msgspec.structs import replace
 
 from pyswarm.common.values.cron import check_schedule, last_run_time, next_run_time

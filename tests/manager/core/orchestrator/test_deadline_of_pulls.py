@@ -1,7 +1,7 @@
 """An update's progress deadline counts from a task's last progress, so a long pull does not fail the update."""
 
 import pytest
-from lib.builders import a_service, a_task
+from lib.specs.builders import a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.updates.progress import is_overdue

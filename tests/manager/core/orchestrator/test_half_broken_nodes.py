@@ -4,8 +4,8 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from lib.builders import GIB, a_node, a_port, a_service_spec
-from lib.node_conditions import GrayWorld
+from lib.specs.builders import GIB, a_node, a_port, a_service_spec
+from lib.worlds.node_conditions import GrayWorld
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.moves.overcommit import evict_overcommitted

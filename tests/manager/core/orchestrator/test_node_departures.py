@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_node, a_service, a_task
+from lib.specs.builders import a_cluster, a_node, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.dead_nodes import NEVER_JOINED_SECONDS, remove_if_dead

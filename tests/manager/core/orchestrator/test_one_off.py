@@ -1,8 +1,8 @@
 """The job of `compose run` runs at most once, stays out of its stack's deployments, and is removed in the end."""
 
 import pytest
-from lib.builders import a_service_spec
-from lib.world import World
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.specs.backup_labels import KEEP_LABEL, TARGET_LABEL

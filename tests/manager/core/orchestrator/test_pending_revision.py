@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_service_spec
-from lib.features import update_service
-from lib.world import World
+from lib.managers.features import update_service
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import JobStatus

@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_service_spec
-from lib.world import World
+from lib.specs.builders import a_node, a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.moves.placement_violations import placement_violations

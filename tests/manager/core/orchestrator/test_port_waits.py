@@ -1,8 +1,8 @@
 """An update does not lose a port that the replaced task served, and every other update goes as it always did."""
 
 import pytest
-from lib.builders import a_service_spec
-from lib.port_world import PortWorld, Program
+from lib.specs.builders import a_service_spec
+from lib.worlds.port_world import PortWorld, Program
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, ServiceProgress, Timers, evaluate

@@ -3,7 +3,7 @@
 from collections import Counter
 
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_node, a_revision, a_service, a_task
 
 from pyswarm.manager.core.orchestrator.moves.rebalance import rebalance
 from pyswarm.manager.store.snapshot import Snapshot

@@ -1,8 +1,8 @@
 """When a dead task's slot gets a new one, from what is stored alone."""
 
 import pytest
-from lib.builders import a_service, a_service_spec, a_task
-from lib.world import World
+from lib.specs.builders import a_service, a_service_spec, a_task
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.restart import delay_of, restart_after_exit

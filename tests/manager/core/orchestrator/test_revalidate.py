@@ -1,7 +1,7 @@
 """Revalidating a slow decision drops what others have changed meanwhile, and nothing else."""
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.revalidate import by_slot, first_part, still_valid

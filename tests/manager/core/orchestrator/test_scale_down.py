@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.builders import a_service, a_task
+from lib.specs.builders import a_service, a_task
 
 from pyswarm.manager.core.orchestrator.scaling import slots_to_remove
 from pyswarm.manager.core.orchestrator.slots import Slot, slots_of

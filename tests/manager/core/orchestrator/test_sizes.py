@@ -1,6 +1,6 @@
 """What managers write by themselves fits an entry of consensus, however large what they were given is."""
 
-from lib.builders import a_revision, a_service
+from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.validation.specs import MAX_SERVICE_BYTES, validate_service_spec

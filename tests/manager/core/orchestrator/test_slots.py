@@ -3,7 +3,7 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.builders import a_service, a_task
+from lib.specs.builders import a_service, a_task
 
 from pyswarm.manager.core.orchestrator.slots import SlotTable, slots_of
 from pyswarm.proto.model.objects import Task

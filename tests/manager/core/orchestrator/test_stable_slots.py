@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from lib.builders import a_service_spec
-from lib.features import create_service, update_service
-from lib.world import World
+from lib.managers.features import create_service, update_service
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_service

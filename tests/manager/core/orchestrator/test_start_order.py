@@ -1,8 +1,8 @@
 """A service that depends on others starts once they are there: the first time, and never again."""
 
 import pytest
-from lib.builders import a_service_spec
-from lib.world import World
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_node, explain_service, explain_task

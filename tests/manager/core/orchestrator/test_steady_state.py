@@ -1,7 +1,7 @@
 """The shortcut for services that need no decision never hides one."""
 
 import pytest
-from lib.builders import a_node, a_revision, a_service, a_task, counting_ids
+from lib.specs.builders import a_node, a_revision, a_service, a_task, counting_ids
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.reconcile import reconcile

@@ -1,8 +1,8 @@
 """A stopped service runs nothing and keeps its spec, and gets back what it had when it is started."""
 
 import pytest
-from lib.builders import a_service_spec
-from lib.world import World
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_service

@@ -1,7 +1,7 @@
 """Tasks that shall stop: what waits for them, and for how long, when their node answers and when it does not."""
 
-from lib.builders import a_service_spec
-from lib.world import World
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.services import remove_service

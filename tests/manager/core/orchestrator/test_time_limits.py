@@ -1,8 +1,8 @@
 """A job's run fails when its time limit passes, whichever manager leads."""
 
 import pytest
-from lib.builders import a_node, a_service_spec
-from lib.world import WORK_SECONDS, World
+from lib.specs.builders import a_node, a_service_spec
+from lib.worlds.world import WORK_SECONDS, World
 from msgspec.structs import replace
 
 from pyswarm.common.validation.specs import service_problems

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 import pytest
-from lib.builders import a_service_spec
-from lib.world import World
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations import services

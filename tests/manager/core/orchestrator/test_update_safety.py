@@ -5,9 +5,9 @@ from collections import Counter
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import a_service_spec, counting_ids
-from lib.examples import examples
-from lib.world import World
+from lib.harness.examples import examples
+from lib.specs.builders import a_service_spec, counting_ids
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations import services

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 
 import pytest
-from lib.builders import a_service_spec
-from lib.features import FEATURES
-from lib.world import World
+from lib.managers.features import FEATURES
+from lib.specs.builders import a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations import services

@@ -3,9 +3,9 @@
 import asyncio
 
 import pytest
-from lib.access_api import AccessApi, in_stack
-from lib.builders import a_cluster, a_revision, a_service, a_service_spec
-from lib.elevated import volume
+from lib.managers.access_api import AccessApi, in_stack
+from lib.specs.builders import a_cluster, a_revision, a_service, a_service_spec
+from lib.specs.elevated import volume
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader.offload import run_inline

@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_node, a_port, a_revision, a_service, a_task
-from lib.features import create_service, update_service
+from lib.managers.features import create_service, update_service
+from lib.specs.builders import a_cluster, a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import (

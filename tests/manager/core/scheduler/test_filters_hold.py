@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
-from lib.examples import examples
+from lib.harness.examples import examples
+from lib.specs.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.rules.constraints import matches

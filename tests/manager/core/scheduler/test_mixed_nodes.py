@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_node, a_revision, a_service_spec
-from lib.features import apply_stack
-from lib.world import World
+from lib.managers.features import apply_stack
+from lib.specs.builders import a_node, a_revision, a_service_spec
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_network, a_node, a_revision, a_service, a_task, with_overlay
+from lib.specs.builders import a_network, a_node, a_revision, a_service, a_task, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader.pending_tasks import PendingTasks

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 import pytest
-from lib.builders import GIB, a_node, a_revision, a_service, a_task
+from lib.specs.builders import GIB, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.specs.generic_resources import parse_inventory, parse_reservation

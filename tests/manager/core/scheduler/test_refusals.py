@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
+from lib.specs.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 
 from pyswarm.common.rules.constraints import matches
 from pyswarm.common.specs.constraint import parse_constraint

@@ -4,7 +4,7 @@ import random
 from collections import Counter
 
 import pytest
-from lib.builders import GIB, a_node, a_port, a_revision, a_service, a_task
+from lib.specs.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.rules.constraints import matches

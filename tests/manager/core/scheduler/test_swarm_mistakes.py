@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from lib.builders import GIB, a_node, a_revision, a_service, a_task
+from lib.specs.builders import GIB, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.scheduler.node_table import NodeTable

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 import pytest
-from lib.builders import a_node, a_service_spec
-from lib.volume_world import LOCAL, START_FIRST, VolumeWorld, mounting, read_only
+from lib.specs.builders import a_node, a_service_spec
+from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_service

@@ -1,7 +1,7 @@
 """Alerts for a daemon's memory and open files."""
 
-from lib.alert_world import AlertWorld
-from lib.builders import a_node
+from lib.specs.builders import a_node
+from lib.worlds.alert_world import AlertWorld
 from msgspec.structs import replace
 
 from pyswarm.manager.features.usage.samples import daemon_memory_threshold, decode_sample

@@ -10,7 +10,7 @@ from urllib.parse import parse_qs
 
 import pytest
 from apprise import NotifyBase
-from lib.notification_receivers import SMTP_PASSWORD, HttpReceiver, SmtpReceiver, self_signed_context
+from lib.monitoring.notification_receivers import SMTP_PASSWORD, HttpReceiver, SmtpReceiver, self_signed_context
 from requests.adapters import HTTPAdapter
 
 from pyswarm.manager.features.alerts import delivery

@@ -3,10 +3,10 @@
 import shlex
 
 import pytest
-from lib.alert_world import START, AlertWorld
-from lib.builders import a_node, a_service, a_service_spec, a_task
-from lib.route_api import routed
+from lib.routes.route_api import routed
 from lib.shapes.parts import nodes_for, replicas, snapshot_of
+from lib.specs.builders import a_node, a_service, a_service_spec, a_task
+from lib.worlds.alert_world import START, AlertWorld
 from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import Subject, new_alert

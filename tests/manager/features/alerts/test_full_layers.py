@@ -1,6 +1,6 @@
 """The alert about a full writable layer."""
 
-from lib.alert_world import AlertWorld
+from lib.worlds.alert_world import AlertWorld
 
 from pyswarm.proto.v1.types_pb2 import LayerUsage
 

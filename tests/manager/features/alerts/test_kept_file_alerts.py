@@ -1,6 +1,6 @@
 """The alert about kept files."""
 
-from lib.alert_world import AlertWorld
+from lib.worlds.alert_world import AlertWorld
 
 from pyswarm.common.rules.kept_files import ALERT_SECONDS, alerting_sets
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSet

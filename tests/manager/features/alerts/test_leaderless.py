@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from lib.notifier_cluster import NotifierCluster, notifier_cluster
+from lib.monitoring.notifier_cluster import NotifierCluster, notifier_cluster
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
 

@@ -1,7 +1,7 @@
 """The states of listed alerts, and what a user who is limited to stacks sees of them."""
 
-from lib.access_api import in_stack
-from lib.builders import a_service
+from lib.managers.access_api import in_stack
+from lib.specs.builders import a_service
 from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import Subject, new_alert

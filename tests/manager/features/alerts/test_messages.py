@@ -3,7 +3,7 @@
 from string import Formatter
 
 import pytest
-from lib.builders import a_node
+from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import RULES, TEXT_LENGTH_MAX, Subject, expiry_text, new_alert

@@ -5,7 +5,7 @@ from itertools import groupby, pairwise
 
 import msgspec
 import pytest
-from lib.notifier_cluster import FAILING, NODE_DOWN, notifier_cluster
+from lib.monitoring.notifier_cluster import FAILING, NODE_DOWN, notifier_cluster
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
 

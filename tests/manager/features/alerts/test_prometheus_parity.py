@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.alert_world import DAY, START, AlertWorld, root_ca
-from lib.builders import a_service, a_task
-from lib.route_api import routed
+from lib.routes.route_api import routed
+from lib.specs.builders import a_service, a_task
+from lib.worlds.alert_world import DAY, START, AlertWorld, root_ca
 from msgspec.structs import replace
 
 from pyswarm.cli.metrics.exposition import render

@@ -1,7 +1,7 @@
 """What a silence matches, and which ones are refused."""
 
 import pytest
-from lib.builders import a_cluster, a_node
+from lib.specs.builders import a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.manager.features.alerts.silences import SILENCES_MAX, end_silence, set_silence, silenced_until

@@ -1,8 +1,8 @@
 """Alerts for a scheduled job that hangs, and for a standalone container that keeps restarting."""
 
 import pytest
-from lib.alert_world import DAY, START, AlertWorld
-from lib.builders import a_service
+from lib.specs.builders import a_service
+from lib.worlds.alert_world import DAY, START, AlertWorld
 from msgspec.structs import replace
 
 from pyswarm.common.usage_rows import RESTARTING_CONTAINERS_MAX

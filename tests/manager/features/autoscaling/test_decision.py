@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_service, a_task
+from lib.specs.builders import a_cluster, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.replica_count import change_text

@@ -5,12 +5,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 
 import pytest
-from lib.builders import a_cluster, a_node, a_service_spec
-from lib.features import FEATURES, create_service
+from lib.managers.features import FEATURES, create_service
+from lib.managers.strict_failures import StrictFailureLog, strict_failures
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import NothingLeftToDo, VirtualLoop
-from lib.strict_failures import StrictFailureLog, strict_failures
+from lib.specs.builders import a_cluster, a_node, a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

@@ -5,8 +5,8 @@ import math
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.autoscale_world import AutoscaleWorld
-from lib.examples import examples
+from lib.harness.examples import examples
+from lib.worlds.autoscale_world import AutoscaleWorld
 
 from pyswarm.common.specs.autoscale import TOLERANCE
 from pyswarm.proto.model.spec import Autoscale, UpdateConfig

@@ -12,11 +12,11 @@ from unittest.mock import AsyncMock
 
 import pytest
 import zstandard
-from lib.backup_node import weaken_key
-from lib.builders import FakeClock, a_cluster, a_service
-from lib.entropy import SeededEntropy
 from lib.images.oci_images import digest_of
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import FakeClock, a_cluster, a_service
+from lib.util.entropy import SeededEntropy
+from lib.volumes.backup_node import weaken_key
 from msgspec.structs import replace
 
 from pyswarm.common.backup.backup_file import new_key

@@ -4,11 +4,11 @@ import math
 from pathlib import Path
 
 import pytest
-from lib.backups import CLOCK, NO_HOLDERS, a_backup
-from lib.builders import a_cluster
-from lib.entropy import SeededEntropy
-from lib.features import rotate_payload
+from lib.managers.backups import CLOCK, NO_HOLDERS, a_backup
+from lib.managers.features import rotate_payload
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import a_cluster
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.common.backup.backup_file import BackupReader, new_key, parse_key

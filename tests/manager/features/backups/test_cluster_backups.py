@@ -6,15 +6,15 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
-from lib.backups import NO_HOLDERS
-from lib.builders import a_cluster
-from lib.entropy import SeededEntropy
-from lib.notifier_cluster import LoopClock
+from lib.managers.backups import NO_HOLDERS
+from lib.managers.strict_failures import strict_failures
+from lib.monitoring.notifier_cluster import LoopClock
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.strict_failures import strict_failures
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_cluster
+from lib.util.entropy import SeededEntropy
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.backup.backup_file import new_key

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 import zstandard
-from lib.backup_node import KEY, weaken_key
-from lib.builders import a_cluster, a_node, a_service, a_service_spec
 from lib.images.oci_images import digest_of, entry, layer_tar, make_image
 from lib.images.peer_nodes import layer_node
 from lib.pki.certificates import CertificateMaker
-from lib.ports import free_port
+from lib.specs.builders import a_cluster, a_node, a_service, a_service_spec
+from lib.util.ports import free_port
+from lib.volumes.backup_node import KEY, weaken_key
 from msgspec.structs import replace
 
 from pyswarm.common.backup.image_repository import ImageRepository, blobs_of, has_image, unneeded_snapshots

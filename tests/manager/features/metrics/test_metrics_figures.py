@@ -3,9 +3,9 @@
 from functools import partial
 
 import pytest
-from lib.builders import a_node, a_service, a_task
 from lib.complexity.growth import GROWTH_MAX, growth
 from lib.shapes.parts import nodes_for, replicas, snapshot_of
+from lib.specs.builders import a_node, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import UNRESTRICTED

@@ -1,8 +1,8 @@
 """A rolling reboot with services that were short of replicas before a node's turn."""
 
 import pytest
-from lib.builders import a_service_spec
-from lib.reboot_world import RebootWorld
+from lib.specs.builders import a_service_spec
+from lib.worlds.reboot_world import RebootWorld
 
 from pyswarm.common.rules.slot_health import STARTING_SECONDS
 from pyswarm.manager.features.reboots.checks import degraded_service_ids

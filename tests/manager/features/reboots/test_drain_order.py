@@ -5,10 +5,10 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from lib.builders import a_service_spec
-from lib.cluster_volume_world import cluster
-from lib.reboot_world import APP_START_SECONDS, BOOT_SECONDS, AwkwardWorld
-from lib.volume_world import BIND, LOCAL, START_FIRST, mounting
+from lib.specs.builders import a_service_spec
+from lib.worlds.cluster_volume_world import cluster
+from lib.worlds.reboot_world import APP_START_SECONDS, BOOT_SECONDS, AwkwardWorld
+from lib.worlds.volume_world import BIND, LOCAL, START_FIRST, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.features.reboots.planner import WAIT_SECONDS

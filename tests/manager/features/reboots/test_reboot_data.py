@@ -1,11 +1,11 @@
 """Data stays where it is during a rolling reboot, and the dry run names what is down."""
 
 import pytest
-from lib.builders import a_service_spec
-from lib.cluster_volume_world import cluster
-from lib.reboot_world import RebootWorld
-from lib.sync_world import SyncWorld, in_sync
-from lib.world import World
+from lib.specs.builders import a_service_spec
+from lib.worlds.cluster_volume_world import cluster
+from lib.worlds.reboot_world import RebootWorld
+from lib.worlds.sync_world import SyncWorld, in_sync
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import REBOOTS

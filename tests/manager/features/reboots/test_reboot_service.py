@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 
 import pytest
-from lib.builders import a_node
-from lib.timeouts import TIMEOUT_SECONDS
-from lib.user_cluster import UserCluster, user_cluster
+from lib.managers.user_cluster import UserCluster, user_cluster
+from lib.specs.builders import a_node
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.manager.core.tasks.node_reboots import current_operation
 from pyswarm.manager.store.changes import Create

@@ -6,9 +6,9 @@ from datetime import UTC, datetime
 from itertools import pairwise
 
 import pytest
-from lib.builders import a_service_spec
-from lib.features import FEATURES
-from lib.reboot_world import RebootWorld
+from lib.managers.features import FEATURES
+from lib.specs.builders import a_service_spec
+from lib.worlds.reboot_world import RebootWorld
 from msgspec.structs import replace
 
 from pyswarm.manager.api.control.explain import explain

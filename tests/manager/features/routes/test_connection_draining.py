@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 import pytest
-from lib.route_api import proxy_node, routed
-from lib.world import World
+from lib.routes.route_api import proxy_node, routed
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.assignments import assignments_of, difference

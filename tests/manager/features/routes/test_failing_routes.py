@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from lib.builders import FakeClock
-from lib.route_api import NOW, RouteApi, routed
+from lib.routes.route_api import NOW, RouteApi, routed
+from lib.specs.builders import FakeClock
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

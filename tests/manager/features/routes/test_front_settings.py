@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.route_api import RouteApi, publishing, routed
+from lib.routes.route_api import RouteApi, publishing, routed
 
 from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument

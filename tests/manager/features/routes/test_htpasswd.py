@@ -1,7 +1,7 @@
 """Password files are read as editors write them, and refused without being quoted."""
 
 import pytest
-from lib.password_hashes import BCRYPT, SHA256, SHA512, SLOW_BCRYPT
+from lib.routes.password_hashes import BCRYPT, SHA256, SHA512, SLOW_BCRYPT
 
 from pyswarm.manager.features.routes.htpasswd import parse_htpasswd
 from pyswarm.proto.errors import InvalidArgument

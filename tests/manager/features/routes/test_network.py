@@ -1,7 +1,7 @@
 """The proxy's network on the managers: its subnet, its encryption, the nodes that may join, and what they are sent."""
 
 import pytest
-from lib.builders import a_cluster, a_network, a_node, a_revision, a_service, a_service_spec, a_task
+from lib.specs.builders import a_cluster, a_network, a_node, a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import ROUTES

@@ -4,11 +4,11 @@ import asyncio
 from contextvars import Context
 
 import pytest
-from lib.builders import FakeClock
-from lib.route_api import RouteApi, routed
+from lib.managers.strict_failures import StrictFailureLog
+from lib.routes.route_api import RouteApi, routed
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.strict_failures import StrictFailureLog
+from lib.specs.builders import FakeClock
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.core.leader.runner import run_loops

@@ -4,11 +4,11 @@ from collections.abc import Callable
 
 import msgspec
 import pytest
-from lib.access_api import in_stack
-from lib.builders import a_node
-from lib.features import start_rollback, update_service
-from lib.route_api import NOW, PROXY, certificate_secret, proxy_node, routed
-from lib.world import World
+from lib.managers.access_api import in_stack
+from lib.managers.features import start_rollback, update_service
+from lib.routes.route_api import NOW, PROXY, certificate_secret, proxy_node, routed
+from lib.specs.builders import a_node
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.network_removal import plan_cleanup

@@ -4,8 +4,8 @@ import json
 from collections.abc import AsyncGenerator
 
 import pytest
-from lib.access_api import SHOP_OPERATOR
-from lib.route_api import RouteApi, proxy_node, routed
+from lib.managers.access_api import SHOP_OPERATOR
+from lib.routes.route_api import RouteApi, proxy_node, routed
 from msgspec.structs import replace
 
 from pyswarm.manager.api.caller import caller_rights

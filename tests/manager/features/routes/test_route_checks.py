@@ -3,10 +3,10 @@
 import asyncio
 
 import pytest
-from lib.access_api import SHOP_OPERATOR, in_stack, spec_message, stack_request
-from lib.builders import a_service_spec
-from lib.features import FEATURES
-from lib.route_api import RouteApi, certificate_secret, publishing, routed
+from lib.managers.access_api import SHOP_OPERATOR, in_stack, spec_message, stack_request
+from lib.managers.features import FEATURES
+from lib.routes.route_api import RouteApi, certificate_secret, publishing, routed
+from lib.specs.builders import a_service_spec
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

@@ -4,14 +4,14 @@ import asyncio
 from contextvars import Context
 
 import pytest
-from lib.builders import FakeClock
-from lib.features import apply_stack, start_rollback, update_service
-from lib.password_hashes import BCRYPT
-from lib.route_api import NOW, PROXY, RouteApi, certificate_secret, proxy_node, routed
+from lib.managers.features import apply_stack, start_rollback, update_service
+from lib.managers.strict_failures import StrictFailureLog
+from lib.routes.password_hashes import BCRYPT
+from lib.routes.route_api import NOW, PROXY, RouteApi, certificate_secret, proxy_node, routed
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.strict_failures import StrictFailureLog
-from lib.world import World
+from lib.specs.builders import FakeClock
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

@@ -1,8 +1,8 @@
 """A path inherits its host's protection, is closed if it cannot, and is reported until it says which it means."""
 
 import pytest
-from lib.access_api import in_stack
-from lib.route_api import RouteApi
+from lib.managers.access_api import in_stack
+from lib.routes.route_api import RouteApi
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.values import parse_route

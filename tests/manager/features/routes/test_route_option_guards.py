@@ -1,9 +1,9 @@
 """Route options are not lost to older clients, older managers or automatic rollbacks, and redirects end."""
 
 import pytest
-from lib.access_api import in_stack
-from lib.features import start_rollback
-from lib.route_api import NOW, RouteApi
+from lib.managers.access_api import in_stack
+from lib.managers.features import start_rollback
+from lib.routes.route_api import NOW, RouteApi
 from msgspec.structs import replace
 
 from pyswarm.cli.flags.values import parse_route

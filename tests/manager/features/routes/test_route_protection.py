@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.access_api import SHOP_OPERATOR, in_stack, label_of
-from lib.password_hashes import BCRYPT, OTHER_BCRYPT, SLOW_BCRYPT
-from lib.route_api import RouteApi
+from lib.managers.access_api import SHOP_OPERATOR, in_stack, label_of
+from lib.routes.password_hashes import BCRYPT, OTHER_BCRYPT, SLOW_BCRYPT
+from lib.routes.route_api import RouteApi
 from msgspec.structs import replace
 
 from pyswarm.manager.features.routes.handover import proxy_files

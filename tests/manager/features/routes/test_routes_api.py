@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from lib.access_api import OPERATOR, SHOP_OPERATOR, in_stack, stack_request
-from lib.route_api import NOW, PROXY, RouteApi, certificate_secret, routed
+from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, in_stack, stack_request
+from lib.routes.route_api import NOW, PROXY, RouteApi, certificate_secret, routed
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.relay import check_permitted

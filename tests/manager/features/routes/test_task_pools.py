@@ -5,13 +5,13 @@ import re
 from contextvars import Context
 
 import pytest
-from lib.builders import FakeClock
-from lib.features import apply_stack
-from lib.route_api import PROXY, RouteApi, proxy_node, routed
+from lib.managers.features import apply_stack
+from lib.managers.strict_failures import StrictFailureLog
+from lib.routes.route_api import PROXY, RouteApi, proxy_node, routed
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.strict_failures import StrictFailureLog
-from lib.world import World
+from lib.specs.builders import FakeClock
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from lib.builders import GIB, a_cluster, a_node, a_revision, a_service, a_task
 from lib.scale.sessions import AgentSession, Leader, LoopClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import GIB, a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.view import usage as view

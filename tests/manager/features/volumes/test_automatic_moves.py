@@ -3,8 +3,8 @@
 from itertools import pairwise
 
 import pytest
-from lib.cluster_volume_world import PER_SLOT, ClusterVolumeWorld, cluster
-from lib.volume_world import LOCAL, mounting
+from lib.worlds.cluster_volume_world import PER_SLOT, ClusterVolumeWorld, cluster
+from lib.worlds.volume_world import LOCAL, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.dead_nodes import remove_if_dead

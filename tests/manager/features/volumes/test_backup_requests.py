@@ -1,8 +1,8 @@
 """Which volumes a backup covers, when it lets others expire, and which target later requests use."""
 
 import pytest
-from lib.builders import a_cluster, a_node
-from lib.pool_world import PoolWorld, database
+from lib.specs.builders import a_cluster, a_node
+from lib.worlds.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.events import BACKUPS_MAX, user_events

@@ -3,8 +3,8 @@
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_service
-from lib.pool_world import PoolWorld, database, mounting
+from lib.specs.builders import a_cluster, a_service
+from lib.worlds.pool_world import PoolWorld, database, mounting
 from msgspec.structs import replace
 
 from pyswarm.cli.doctor.backup_findings import target_findings

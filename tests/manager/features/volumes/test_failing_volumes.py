@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from lib.builders import FakeClock, a_cluster, a_node, a_service
+from lib.specs.builders import FakeClock, a_cluster, a_node, a_service
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

@@ -1,7 +1,7 @@
 """What the managers require of a node's `local` volumes, and what they advise when the data cannot be used."""
 
 import pytest
-from lib.volume_world import LOCAL, NFS, VolumeWorld, mounting, read_only
+from lib.worlds.volume_world import LOCAL, NFS, VolumeWorld, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS

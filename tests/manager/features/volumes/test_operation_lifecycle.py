@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 import pytest
-from lib.volume_world import LOCAL, VolumeWorld, mounting
+from lib.worlds.volume_world import LOCAL, VolumeWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.common.restic.repository import repository_password

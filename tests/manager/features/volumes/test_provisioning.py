@@ -3,9 +3,9 @@
 from typing import Any
 
 import pytest
-from lib.cluster_volume_world import PER_SLOT, ClusterVolumeWorld, cluster, with_pool
-from lib.features import SIMULATE_STEPS, create_service, start_rollback, update_service
-from lib.volume_world import LOCAL, START_FIRST, mounting, read_only
+from lib.managers.features import SIMULATE_STEPS, create_service, start_rollback, update_service
+from lib.worlds.cluster_volume_world import PER_SLOT, ClusterVolumeWorld, cluster, with_pool
+from lib.worlds.volume_world import LOCAL, START_FIRST, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.preview import forecast

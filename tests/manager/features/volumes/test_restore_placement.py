@@ -3,8 +3,8 @@
 from itertools import permutations
 
 import pytest
-from lib.cluster_volume_world import ClusterVolumeWorld, cluster
-from lib.volume_world import mounting
+from lib.worlds.cluster_volume_world import ClusterVolumeWorld, cluster
+from lib.worlds.volume_world import mounting
 
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.features.volumes.cluster.explanation import with_cluster_volume_facts

@@ -1,7 +1,7 @@
 """A stack's volumes are known after its removal, and only its own unused ones can be removed."""
 
 import pytest
-from lib.volume_world import OperationWorld, mounting
+from lib.worlds.volume_world import OperationWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.checks import authorize

@@ -1,7 +1,7 @@
 """Restoring a removed volume from its repository, and when a backup can be protected."""
 
 import pytest
-from lib.pool_world import PoolWorld, database
+from lib.worlds.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.services import remove_service

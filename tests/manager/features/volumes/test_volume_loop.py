@@ -6,11 +6,11 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
-from lib.builders import FakeClock, a_cluster, a_node
-from lib.entropy import SeededEntropy
-from lib.features import PARTS
-from lib.pool_world import database
+from lib.managers.features import PARTS
 from lib.raft.single_node import SingleNodeConsensus
+from lib.specs.builders import FakeClock, a_cluster, a_node
+from lib.util.entropy import SeededEntropy
+from lib.worlds.pool_world import database
 from msgspec.structs import replace
 
 from pyswarm.common.rpc.identity import Caller, set_caller

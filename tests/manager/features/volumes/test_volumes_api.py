@@ -1,7 +1,7 @@
 """What the Volumes service lists for users who are limited to stacks."""
 
-from lib.builders import a_node
-from lib.pool_world import PoolWorld, database
+from lib.specs.builders import a_node
+from lib.worlds.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights

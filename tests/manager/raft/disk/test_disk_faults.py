@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from lib.raft.raft_lab import SETTINGS, LabMember, RaftLab, caught_up, leads_on, raft_lab
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.guard import leader as leading

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from lib.raft.raft_lab import SETTINGS, LabMember, Ledger, caught_up, raft_lab
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.snapshots import SnapshotWriter

@@ -4,9 +4,9 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from lib.ports import free_port
 from lib.raft.raft_lab import Ledger, RaftLab, caught_up, ready
-from lib.timeouts import eventually
+from lib.util.ports import free_port
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.raft.disk.recovery import replay_state, write_initial_state

@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from lib.prerequisites_plugin import needs_c_extensions
+from lib.harness.prerequisites_plugin import needs_c_extensions
 from lib.raft.raft_lab import RaftLab, caught_up, leads_on
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.manager.raft.disk import thread as disk_thread
 from pyswarm.manager.raft.disk.files import REAL_DISK, RealDisk

@@ -10,7 +10,7 @@ from pathlib import Path
 import pysyncobj.syncobj as syncobj
 import pytest
 from lib.raft.raft_lab import raft_lab
-from lib.source import ROOT
+from lib.source_checks.source import ROOT
 from pysyncobj.serializer import Serializer
 from pysyncobj.transport import Transport
 from pysyncobj.version import VERSION

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.manager.raft.disk.files import RealDisk
 from pyswarm.manager.raft.disk.snapshots import SnapshotStore

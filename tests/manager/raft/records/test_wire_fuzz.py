@@ -8,9 +8,9 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
-from lib.examples import examples
+from lib.harness.examples import examples
 from lib.raft.raft_lab import RaftLab, raft_lab
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (

@@ -10,7 +10,7 @@ import grpc.aio
 import pytest
 from lib.scale.sessions import SettableClock
 from lib.sim.virtual_time import VirtualLoop
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.heartbeat_timing import STALL_SECONDS

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState

@@ -9,11 +9,11 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
-from lib.builders import FakeClock, a_service, a_task
 from lib.fakes.network import FakeNetwork
 from lib.fakes.runtime import FakeRuntime
-from lib.merged import merged
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.specs.builders import FakeClock, a_service, a_task
+from lib.util.merged import merged
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.backoff import Backoff
 from pyswarm.common.entropy import SYSTEM_ENTROPY

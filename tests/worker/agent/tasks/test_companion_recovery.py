@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from lib.fakes.companion_node import CompanionNode, companion_node, init, sidecar, task_with
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.volume_world import LOCAL
+from lib.worlds.volume_world import LOCAL
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import OutcomeUnknown, Unavailable

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from lib.fakes.companion_node import companion_node, init, sidecar, task_with
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.volume_world import LOCAL, exclusive
+from lib.worlds.volume_world import LOCAL, exclusive
 from msgspec.structs import replace
 
 from pyswarm.common.rules.container_references import container_candidate

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from lib.fakes.task_harness import WEB, TaskHarness
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import AlreadyExists, NotFound, Unavailable

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from lib.fakes.task_harness import TaskHarness
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK

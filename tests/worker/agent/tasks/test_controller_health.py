@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from lib.fakes.task_harness import TaskHarness
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import FailedPrecondition, Unavailable

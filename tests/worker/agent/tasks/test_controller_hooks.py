@@ -2,7 +2,7 @@
 
 import pytest
 from lib.fakes.task_harness import TaskHarness
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.model.spec import Hook, OneOff, PortConfig

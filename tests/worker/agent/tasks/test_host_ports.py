@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from lib.builders import a_port, a_task
 from lib.fakes.task_harness import TaskHarness
+from lib.specs.builders import a_port, a_task
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import AlreadyExists, ResourceExhausted

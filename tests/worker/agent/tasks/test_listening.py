@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 from lib.fakes.task_harness import TaskHarness
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import Listeners, PortWait

@@ -5,9 +5,9 @@ import os
 import socket
 
 import pytest
-from lib.builders import a_service, a_task
 from lib.fakes.task_harness import TaskHarness
-from lib.timeouts import eventually
+from lib.specs.builders import a_service, a_task
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID, NetworkReference, PortMapping

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 from lib.fakes.task_harness import TaskHarness
-from lib.timeouts import TIMEOUT_SECONDS, eventually
+from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import NotFound

@@ -7,8 +7,8 @@ import pytest
 from lib.fakes import agent_on_fakes
 from lib.fakes.agent_on_fakes import Node, running_agent
 from lib.fakes.runtime import FakeRuntime
-from lib.timeouts import eventually
-from lib.volume_world import BIND, LOCAL, exclusive, read_only
+from lib.util.timeouts import eventually
+from lib.worlds.volume_world import BIND, LOCAL, exclusive, read_only
 from msgspec.structs import replace
 
 from pyswarm.proto.codec.messages import to_message

@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from lib import docker_hosts
-from lib.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, WORK, inside
+from lib.docker_api import docker_hosts
+from lib.docker_api.docker_hosts import DEBIANS_CLIENT, IMAGE, SOCKET, WORK, inside
 from lib.fakes.windows_engine import windows_engine
 from lib.images import registry
 from lib.runtime.port_suite import SERVER, ProgramSuite, Subject, take, until, watching
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.common.values.logins import password_login
 from pyswarm.deploy.lab.lab import Lab

@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
-from lib.ports import free_port
-from lib.timeouts import eventually
+from lib.util.ports import free_port
+from lib.util.timeouts import eventually
 
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.worker.docker.network import addresses, relay

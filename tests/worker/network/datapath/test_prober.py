@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from lib.builders import FakeClock
 from lib.network.peer_nodes import PORT, Node, nodes_on_a_switch, peer, views_of
+from lib.specs.builders import FakeClock
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Share
 from pyswarm.proto.model.networks import MTU_OPTION, DataPath

@@ -13,7 +13,7 @@ import dns.query
 import dns.rcode
 import dns.rrset
 import pytest
-from lib.names_node import CONTAINERS, NamesNode, until
+from lib.network.names_node import CONTAINERS, NamesNode, until
 
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.values.resolv_conf import DnsDefaults

@@ -3,7 +3,7 @@
 import pytest
 from lib.network.firewall_probes import is_closed, is_open
 from lib.network.routed_node import LAN, NODE, PRIVATE, RoutedNode, container_id, published
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.worker.kernel import dumps, tc_filters
 from pyswarm.worker.network.firewall import fail_closed

@@ -25,7 +25,7 @@ from lib.network.mesh_machines import (
     reaches,
     socket_in,
 )
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, Share
 from pyswarm.worker.network.firewall.firewall import FirewallSettings

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.complexity.growth import GROWTH_MAX, growth, steps_of
-from lib.examples import examples
+from lib.harness.examples import examples
 
 from pyswarm.proto.model.network_views import (
     Endpoint,

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import pytest
 from lib.network.machine import Machine
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.proto.model.network_views import (

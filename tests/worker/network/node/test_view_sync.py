@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
 
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import NetworkSettings, NetworkViewUpdate

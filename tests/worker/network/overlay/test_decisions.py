@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from lib.complexity.growth import steps_of
-from lib.examples import examples
+from lib.harness.examples import examples
 from lib.network.overlay_nodes import NETWORKS, endpoint
 from msgspec.structs import replace
 

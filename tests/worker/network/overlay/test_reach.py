@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from lib.names_node import until
+from lib.network.names_node import until
 from lib.network.overlay_nodes import PORT, Box, Nodes, endpoint, observed_source, port_of
 
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS

@@ -13,10 +13,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from lib.file_kinds import add_every_kind, metadata
-from lib.pool import job_volume, pool_job
-from lib.replication import ReplicationNode, replication_nodes
-from lib.timeouts import eventually
+from lib.util.timeouts import eventually
+from lib.volumes.file_kinds import add_every_kind, metadata
+from lib.volumes.pool import job_volume, pool_job
+from lib.volumes.replication import ReplicationNode, replication_nodes
 
 from pyswarm.agent_runtime.kernel import btrfs
 from pyswarm.agent_runtime.pool.replication import catalog, jobs, state

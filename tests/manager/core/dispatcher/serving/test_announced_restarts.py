@@ -1,10 +1,10 @@
 """A manager's node that restarts its daemons keeps its tasks, also if that changes the leader."""
 
 import pytest
-from lib.builders import a_cluster, a_node
 from lib.scale.machines import FakeMachine
 from lib.scale.sessions import Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import RESTART_SECONDS

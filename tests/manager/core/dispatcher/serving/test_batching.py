@@ -1,9 +1,9 @@
 """While tasks keep being placed, each message to a node carries more of them."""
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.scale.sessions import leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 
 from pyswarm.manager.core.dispatcher import placement_pressure
 from pyswarm.manager.core.dispatcher.serving import hub

@@ -4,10 +4,10 @@ from collections.abc import Collection
 from contextlib import AbstractAsyncContextManager
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_task
 from lib.network.expected_views import ALL_KINDS, a_peer_node, a_service_on
 from lib.scale.sessions import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node, a_revision, a_task
 from msgspec import defstruct
 from msgspec.structs import replace
 

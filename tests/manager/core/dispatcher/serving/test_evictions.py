@@ -5,11 +5,11 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
 import pytest
-from lib.builders import a_cluster, a_node
-from lib.entropy import SeededEntropy
 from lib.raft.single_node import SingleNodeConsensus
 from lib.scale.sessions import LoopClock, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node
+from lib.util.entropy import SeededEntropy
 
 from pyswarm.common.heartbeat_timing import grace_seconds
 from pyswarm.manager.core.dispatcher.serving.node_watch import NodeWatch

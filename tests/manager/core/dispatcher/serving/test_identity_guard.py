@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
-from lib.builders import a_cluster, a_node
 from lib.scale.machines import FakeMachine
 from lib.scale.sessions import Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import NEW_LEADER_SECONDS, RESTART_SECONDS, grace_seconds

@@ -3,9 +3,9 @@
 from collections.abc import Collection
 from contextlib import AbstractAsyncContextManager
 
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.scale.sessions import Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.values.logins import password_login

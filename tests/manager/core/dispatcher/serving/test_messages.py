@@ -1,7 +1,7 @@
 """Assignment messages: current and older agents are sent the same content, each in its own format."""
 
 import pytest
-from lib.builders import a_revision, a_service, a_task
+from lib.specs.builders import a_revision, a_service, a_task
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.core.dispatcher.assignments import NO_DIFFERENCE, AssignedTask, AssignmentDiff, Dependency

@@ -8,10 +8,10 @@ from collections.abc import Collection
 from contextlib import AbstractAsyncContextManager
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_task
 from lib.network.expected_views import ALL_KINDS, a_data_path, a_peer_node, a_service_on, an_overlay, expected_views
 from lib.scale.sessions import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node, a_revision, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS

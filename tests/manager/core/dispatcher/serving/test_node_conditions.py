@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from lib.builders import a_cluster, a_node
 from lib.scale.sessions import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.conditions import REPORTED_MAX

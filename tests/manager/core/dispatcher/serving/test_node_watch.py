@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_node
 from lib.raft.single_node import SingleNodeConsensus
 from lib.sim.virtual_time import VirtualLoop
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_cluster, a_node
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -5,9 +5,9 @@ import socket
 from collections.abc import Iterator
 
 import pytest
-from lib.builders import a_node
 from lib.raft.single_node import SingleNodeConsensus
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import a_node
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -3,10 +3,10 @@
 import asyncio
 
 import pytest
-from lib.builders import FakeClock, a_cluster, a_task
-from lib.entropy import SeededEntropy
 from lib.raft.single_node import SingleNodeConsensus
-from lib.timeouts import eventually
+from lib.specs.builders import FakeClock, a_cluster, a_task
+from lib.util.entropy import SeededEntropy
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.reports import Report, fold

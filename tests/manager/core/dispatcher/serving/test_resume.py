@@ -9,12 +9,12 @@ from contextlib import asynccontextmanager
 from typing import Any, cast
 
 import pytest
-from lib.builders import a_cluster, a_revision, a_task
-from lib.entropy import SeededEntropy
 from lib.network.expected_views import a_peer_node, a_service_on, an_overlay, same_views
 from lib.scale.direct_pool import DirectPool
 from lib.scale.sessions import Leader, LoopClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_revision, a_task
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.common.rpc.client import ManagerPool

@@ -5,11 +5,11 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from typing import Any, cast
 
 import pytest
-from lib.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
-from lib.features import FEATURES
+from lib.managers.features import FEATURES
+from lib.managers.strict_failures import StrictFailureLog
 from lib.raft.single_node import SingleNodeConsensus
-from lib.strict_failures import StrictFailureLog
-from lib.timeouts import TIMEOUT_SECONDS
+from lib.specs.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_task
+from lib.util.timeouts import TIMEOUT_SECONDS
 from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY

@@ -6,11 +6,11 @@ from contextlib import asynccontextmanager
 from itertools import pairwise
 
 import pytest
-from lib.builders import a_cluster, a_node
-from lib.entropy import SeededEntropy
 from lib.pki.two_roots import TwoRoots
 from lib.scale.sessions import Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.common.pki.trust import bundle_digest, issuer_digest

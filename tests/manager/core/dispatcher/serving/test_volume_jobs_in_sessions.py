@@ -4,9 +4,9 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import pytest
-from lib.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.scale.sessions import Leader, LoopClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS

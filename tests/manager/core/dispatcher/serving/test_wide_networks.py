@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
-from lib.builders import a_cluster, a_revision, a_task
 from lib.network.expected_views import a_peer_node, a_service_on, an_overlay, expected_views
 from lib.scale.sessions import AgentSession, Leader, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
+from lib.specs.builders import a_cluster, a_revision, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS

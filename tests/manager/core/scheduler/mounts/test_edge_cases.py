@@ -1,8 +1,8 @@
 """Volume placement where the data's definition, its service's mode or its node's condition is unusual."""
 
 import pytest
-from lib.node_conditions import with_conditions
-from lib.volume_world import LOCAL, NFS, PLUGIN, VolumeWorld, exclusive, mounting, read_only
+from lib.worlds.node_conditions import with_conditions
+from lib.worlds.volume_world import LOCAL, NFS, PLUGIN, VolumeWorld, exclusive, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.manager.store.changes import Update

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 import pytest
-from lib.volume_world import LOCAL, OperationWorld, mounting, read_only
+from lib.worlds.volume_world import LOCAL, OperationWorld, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_service

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 import pytest
-from lib.builders import GIB, a_node, a_revision, a_service, a_service_spec, a_task
-from lib.world import World
+from lib.specs.builders import GIB, a_node, a_revision, a_service, a_service_spec, a_task
+from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.nodes import remove_node

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.volume_world import OperationWorld, mounting, read_only
+from lib.worlds.volume_world import OperationWorld, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS

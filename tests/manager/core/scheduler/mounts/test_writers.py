@@ -6,12 +6,12 @@ from functools import partial
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from lib.builders import a_node, a_revision, a_service, a_task
 from lib.complexity.growth import growth
-from lib.examples import examples
-from lib.features import update_service
-from lib.node_conditions import GrayWorld
-from lib.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld, exclusive, mounting, read_only
+from lib.harness.examples import examples
+from lib.managers.features import update_service
+from lib.specs.builders import a_node, a_revision, a_service, a_task
+from lib.worlds.node_conditions import GrayWorld
+from lib.worlds.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, VolumeWorld, exclusive, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
@@ -243,7 +243,7 @@ def test_concurrent_tasks_of_a_job_take_turns_on_an_exclusive_mount(mount: Mount
 @pytest.mark.long
 @every_storage
 def test_overlapping_cron_runs_take_turns_on_an_exclusive_mount(mount: Mount, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr("lib.world.WORK_SECONDS", 100.0)
+    monkeypatch.setattr("lib.worlds.world.WORK_SECONDS", 100.0)
     world = VolumeWorld()
     every_minute = CronSchedule("* * * * *", concurrency=Concurrency.ALLOW)
     world.create(replace(mounting(exclusive(mount), job=ReplicatedJob()), schedule=every_minute))

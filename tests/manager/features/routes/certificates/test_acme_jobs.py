@@ -10,8 +10,8 @@ import pytest
 from lib.fakes.http_server import serving
 from lib.fakes.strict_ca.protocol import Problem
 from lib.fakes.strict_ca.server import UNPAUSE_URL, running_strict_ca
-from lib.pebble import running_dns, running_pebble
-from lib.ports import free_port
+from lib.routes.pebble import running_dns, running_pebble
+from lib.util.ports import free_port
 from msgspec.structs import replace
 
 from pyswarm.manager.features.routes.certificates import acme_client, job_process, self_test

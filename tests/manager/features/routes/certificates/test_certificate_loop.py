@@ -4,14 +4,14 @@ import asyncio
 from itertools import pairwise
 
 import pytest
-from lib.builders import a_cluster, a_revision, a_service, a_task
-from lib.entropy import SeededEntropy
 from lib.fakes.strict_ca.limits import Limits
+from lib.managers.strict_failures import strict_failures
 from lib.raft.single_node import SingleNodeConsensus
-from lib.route_api import PROXY
+from lib.routes.route_api import PROXY
 from lib.sim.elapse import elapse
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.strict_failures import strict_failures
+from lib.specs.builders import a_cluster, a_revision, a_service, a_task
+from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures

@@ -5,9 +5,9 @@ import time
 from pathlib import Path
 
 import pytest
-from lib.access_api import label_of
-from lib.haproxy import self_signed
-from lib.route_api import PROXY, RouteApi, certificate_secret, routed
+from lib.managers.access_api import label_of
+from lib.routes.haproxy import self_signed
+from lib.routes.route_api import PROXY, RouteApi, certificate_secret, routed
 from msgspec.structs import replace
 
 from pyswarm.manager.features.routes.certificates import keys

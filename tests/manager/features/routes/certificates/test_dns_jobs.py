@@ -8,9 +8,9 @@ from threading import Timer
 
 import dns.resolver
 import pytest
-from lib.bind import FOREIGN_VALUE, KEY, WRONG_KEY, running_primary, running_secondary
-from lib.pebble import running_pebble
-from lib.route_api import PROXY
+from lib.routes.bind import FOREIGN_VALUE, KEY, WRONG_KEY, running_primary, running_secondary
+from lib.routes.pebble import running_pebble
+from lib.routes.route_api import PROXY
 from msgspec.structs import replace
 
 from pyswarm.manager.features.routes.certificates import acme_client, dns_lookup, job_process, jobs

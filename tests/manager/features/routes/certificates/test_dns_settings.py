@@ -3,8 +3,8 @@
 import sys
 
 import pytest
-from lib.access_api import OPERATOR, SHOP_OPERATOR, in_stack
-from lib.route_api import RouteApi, routed
+from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, in_stack
+from lib.routes.route_api import RouteApi, routed
 from msgspec.structs import replace
 
 from pyswarm.manager.core.references.payloads import newest_secret

@@ -1,7 +1,7 @@
 """The wait between a TXT record and its validation can be set, and grows with each failed order."""
 
 import pytest
-from lib.route_api import RouteApi
+from lib.routes.route_api import RouteApi
 
 from pyswarm.manager.features.routes.certificates.jobs import AcmeAccount, DnsCredentials, DnsJobDone, WriteRecord
 from pyswarm.manager.features.routes.certificates.records import _after_new_settings

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from lib.fakes.http_server import Reply, Request, serving
-from lib.haproxy import self_signed
+from lib.routes.haproxy import self_signed
 
 from pyswarm.manager.features.routes.certificates import self_test
 

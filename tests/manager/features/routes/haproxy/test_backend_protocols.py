@@ -9,10 +9,10 @@ from functools import partial
 
 import grpc
 import pytest
-from lib import grpc_backend
-from lib.grpc_client import Chat, grpc_channel
-from lib.haproxy import LoopbackProxy, certificate_of, self_signed
-from lib.timeouts import eventually
+from lib.routes import grpc_backend
+from lib.routes.grpc_client import Chat, grpc_channel
+from lib.routes.haproxy import LoopbackProxy, certificate_of, self_signed
+from lib.util.timeouts import eventually
 
 from pyswarm.manager.features.routes.haproxy.maps import Backend, PooledTask, TaskPool
 from pyswarm.proto.model.routes import Route, RouteOptions

@@ -12,8 +12,8 @@ from pathlib import Path
 from urllib.parse import unquote
 
 import pytest
-from lib.haproxy import THUMBPRINT, LoopbackProxy, certificate_of, self_signed
-from lib.timeouts import eventually
+from lib.routes.haproxy import THUMBPRINT, LoopbackProxy, certificate_of, self_signed
+from lib.util.timeouts import eventually
 
 from pyswarm.manager.features.routes.haproxy.maps import Backend
 from pyswarm.proto.model.routes import ProxySpec, Route, RouteOptions

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from lib.haproxy import LoopbackProxy, certificate_of, self_signed
+from lib.routes.haproxy import LoopbackProxy, certificate_of, self_signed
 from msgspec.structs import replace
 
 from pyswarm.common.validation.secrets_configs import CONFIG_BYTES_MAX

@@ -9,8 +9,8 @@ from pathlib import Path
 from subprocess import CompletedProcess
 
 import pytest
-from lib.haproxy import LoopbackProxy, self_signed
-from lib.timeouts import eventually
+from lib.routes.haproxy import LoopbackProxy, self_signed
+from lib.util.timeouts import eventually
 
 from pyswarm.manager.features.routes.haproxy.maps import Backend
 from pyswarm.proto.model.routes import Route

@@ -13,8 +13,8 @@ from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
-from lib.haproxy import LoopbackProxy, self_signed
-from lib.timeouts import eventually
+from lib.routes.haproxy import LoopbackProxy, self_signed
+from lib.util.timeouts import eventually
 
 from pyswarm.cli.flags.values import parse_route
 from pyswarm.common.validation.route_inheritance import with_inherited_options

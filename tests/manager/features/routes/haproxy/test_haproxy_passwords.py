@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.haproxy import LoopbackProxy
-from lib.password_hashes import BCRYPT, OTHER_BCRYPT, SHA256, SHA512, SLOW_BCRYPT
-from lib.timeouts import eventually
+from lib.routes.haproxy import LoopbackProxy
+from lib.routes.password_hashes import BCRYPT, OTHER_BCRYPT, SHA256, SHA512, SLOW_BCRYPT
+from lib.util.timeouts import eventually
 
 from pyswarm.manager.features.routes.haproxy.maps import Backend
 from pyswarm.manager.features.routes.haproxy.passwords import FAILURES_MAX

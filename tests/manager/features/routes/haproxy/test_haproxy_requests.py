@@ -10,8 +10,8 @@ from itertools import count, product
 from pathlib import Path
 
 import pytest
-from lib.haproxy import THUMBPRINT, LoopbackProxy, certificate_of, haproxy_command, self_signed
-from lib.timeouts import eventually
+from lib.routes.haproxy import THUMBPRINT, LoopbackProxy, certificate_of, haproxy_command, self_signed
+from lib.util.timeouts import eventually
 
 from pyswarm.manager.features.routes.haproxy.maps import Backend
 from pyswarm.proto.model.routes import Route

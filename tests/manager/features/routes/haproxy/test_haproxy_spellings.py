@@ -9,8 +9,8 @@ from contextlib import closing
 from urllib.parse import unquote
 
 import pytest
-from lib.haproxy import LoopbackProxy, self_signed
-from lib.timeouts import eventually
+from lib.routes.haproxy import LoopbackProxy, self_signed
+from lib.util.timeouts import eventually
 
 from pyswarm.manager.features.routes.haproxy.maps import Backend
 from pyswarm.proto.model.routes import Route, RouteOptions

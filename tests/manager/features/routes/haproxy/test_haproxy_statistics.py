@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import IO
 
 import pytest
-from lib.haproxy import LoopbackProxy
-from lib.timeouts import eventually
+from lib.routes.haproxy import LoopbackProxy
+from lib.util.timeouts import eventually
 
 from pyswarm.manager.features.routes.haproxy import statistics
 from pyswarm.manager.features.routes.haproxy.maps import Backend, route_id

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Iterator
 
 import pytest
-from lib.haproxy import LoopbackProxy, self_signed
-from lib.timeouts import eventually
+from lib.routes.haproxy import LoopbackProxy, self_signed
+from lib.util.timeouts import eventually
 
 from pyswarm.manager.features.routes.haproxy.files import digest
 from pyswarm.manager.features.routes.haproxy.maps import Backend, PooledTask, TaskPool

@@ -1,8 +1,8 @@
 """Operations on cluster volumes, from the request to the data in fake pools."""
 
 import pytest
-from lib.pool_world import PoolWorld, database
-from lib.volume_world import LOCAL, mounting
+from lib.worlds.pool_world import PoolWorld, database
+from lib.worlds.volume_world import LOCAL, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.image_needs import image_needs

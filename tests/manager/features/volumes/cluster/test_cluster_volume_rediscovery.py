@@ -1,8 +1,8 @@
 """Data that nodes have and the store lacks, as after a restore of the managers, becomes reachable again."""
 
 import pytest
-from lib.pool_world import PoolWorld, database
-from lib.volume_world import LOCAL, mounting
+from lib.worlds.pool_world import PoolWorld, database
+from lib.worlds.volume_world import LOCAL, mounting
 
 from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.features.volumes.cluster.reconcile import apply_report

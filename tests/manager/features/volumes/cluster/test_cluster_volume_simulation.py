@@ -9,7 +9,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
-from lib.pool_world import LEADER, PoolWorld, database
+from lib.worlds.pool_world import LEADER, PoolWorld, database
 
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, is_healthy, with_cluster
 from pyswarm.manager.features.volumes.cluster import phases

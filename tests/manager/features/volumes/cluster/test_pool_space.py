@@ -2,7 +2,7 @@
 
 import pytest
 from lib.fakes.pool import CAPACITY_BYTES
-from lib.pool_world import PoolWorld, database
+from lib.worlds.pool_world import PoolWorld, database
 
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.access.scope import Scope

@@ -4,8 +4,8 @@ import re
 from collections.abc import Callable
 
 import pytest
-from lib.features import FEATURES
-from lib.pool_world import PoolWorld, database
+from lib.managers.features import FEATURES
+from lib.worlds.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights

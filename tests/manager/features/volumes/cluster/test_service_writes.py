@@ -1,9 +1,9 @@
 """A service's write creates and configures its cluster volumes, or is refused."""
 
 import pytest
-from lib.cluster_volume_world import PER_SLOT, ClusterVolumeWorld, cluster
-from lib.features import apply_stack
-from lib.volume_world import LOCAL, NFS, mounting
+from lib.managers.features import apply_stack
+from lib.worlds.cluster_volume_world import PER_SLOT, ClusterVolumeWorld, cluster
+from lib.worlds.volume_world import LOCAL, NFS, mounting
 from msgspec.structs import replace
 
 from pyswarm.common.specs.volume_options import EXISTING_VOLUME

@@ -1,7 +1,7 @@
 """A restore in place gives all volumes of a set the data of one moment."""
 
 import pytest
-from lib.pool_world import PoolWorld, database
+from lib.worlds.pool_world import PoolWorld, database
 
 from pyswarm.manager.features.volumes.cluster.requests import take_snapshot
 from pyswarm.manager.features.volumes.operations import operation_volume

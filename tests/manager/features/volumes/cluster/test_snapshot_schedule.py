@@ -1,7 +1,7 @@
 """Scheduled snapshots of cluster volumes: when they are taken, which expire, and how failures are reported."""
 
 import pytest
-from lib.pool_world import PoolWorld, database
+from lib.worlds.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import cluster_options

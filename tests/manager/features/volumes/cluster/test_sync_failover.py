@@ -1,7 +1,7 @@
 """`standby: sync`: what the managers permit, and when the standby takes over."""
 
 import pytest
-from lib.sync_world import SyncWorld, in_sync
+from lib.worlds.sync_world import SyncWorld, in_sync
 
 from pyswarm.manager.features.volumes.cluster.requests import fail_over
 from pyswarm.manager.features.volumes.cluster.standbys import REPLACE_AFTER_SECONDS

@@ -2,9 +2,9 @@
 
 import pytest
 from lib.fakes.pool import CAPACITY_BYTES
-from lib.pool_world import database
-from lib.sync_world import SYNC, SyncWorld, in_sync
-from lib.world import FEATURES
+from lib.worlds.pool_world import database
+from lib.worlds.sync_world import SYNC, SyncWorld, in_sync
+from lib.worlds.world import FEATURES
 from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images

@@ -1,8 +1,8 @@
 """`standby: sync`: where it is refused, how its state is shown, and that it costs nothing unless it is used."""
 
 import pytest
-from lib.pool_world import PoolWorld, database
-from lib.sync_world import SYNC, SyncWorld, in_sync
+from lib.worlds.pool_world import PoolWorld, database
+from lib.worlds.sync_world import SYNC, SyncWorld, in_sync
 from msgspec.structs import replace
 
 from pyswarm.cli.view.volumes.cluster_volumes import failover_notice, standby_summary

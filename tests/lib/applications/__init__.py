@@ -1,0 +1,1 @@
+"""Real programs that tests deploy, and their images."""

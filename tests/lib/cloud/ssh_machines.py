@@ -1,0 +1,147 @@
+"""Throw-away copies of this machine with a real sshd each, on a private network, and packages to deploy to them.
+
+`pyswarm deploy` runs in the namespace of their switch, with an ssh configuration that knows only these machines.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from lib.installation.bare_machine import BareMachine, bare_machine
+from lib.source_checks.source import ROOT
+
+from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
+from pyswarm.deploy.lab.switch import Switch
+from pyswarm.deploy.lab.topology import PREFIX_LENGTH
+from pyswarm.deploy.package import archives, tree
+from pyswarm.deploy.package.programs import Interpreter
+
+PYTHON = f"3.{sys.version_info.minor}"
+CONFIG = "/etc/pyswarm/config.toml"
+_COMMAND_SECONDS = 900.0
+_PREPARE = """
+hostname {name}
+echo '127.0.0.1 localhost {name}' > /etc/hosts
+rm -rf /etc/apt/sources.list* /var/lib/apt/lists/* /etc/pyswarm /opt/pyswarm /usr/local/bin/pyswarm*
+mkdir -p /etc/pyswarm /run/sshd /etc/deploy-test
+echo 'cgroup-parent = "{cgroup}"' > /etc/pyswarm/config.toml
+echo force-unsafe-io > /etc/dpkg/dpkg.cfg.d/deploy-test
+for user in operator1 guest1; do useradd --no-user-group --create-home --password '*' --shell /bin/bash $user; done
+echo 'operator1 ALL=NOPASSWD: ALL' > /etc/sudoers.d/deploy-test
+echo 'Defaults logfile=/var/log/sudo.log, loglinelen=0' >> /etc/sudoers.d/deploy-test
+sed -i '1i echo Welcome to {name}' /home/operator1/.bashrc
+cd /etc/deploy-test
+echo '{key}' > keys
+ssh-keygen -q -t ed25519 -N '' -f host
+printf '%s\\n' 'HostKey /etc/deploy-test/host' 'AuthorizedKeysFile /etc/deploy-test/keys' 'StrictModes no' \\
+  'PasswordAuthentication no' 'KbdInteractiveAuthentication no' 'KexAlgorithms curve25519-sha256' > config
+cat host.pub
+"""
+_CLIENT = """\
+Host *
+  User operator1
+  IdentityFile {folder}/key
+  IdentitiesOnly yes
+  IdentityAgent none
+  UserKnownHostsFile {folder}/known_hosts
+  GlobalKnownHostsFile /dev/null
+"""
+
+
+@dataclass
+class SshMachines:
+    """On each, `operator1` has sudo and a login script that talks, and `guest1` has no sudo."""
+
+    folder: Path
+    switch: Switch
+    machines: dict[str, BareMachine] = field(default_factory=dict)
+
+    def __getitem__(self, name: str) -> BareMachine:
+        return self.machines[name]
+
+    def address(self, name: str) -> str:
+        return f"10.77.3.{list(self.machines).index(name) + 1}"
+
+    @property
+    def config(self) -> Path:
+        return self.folder / "config"
+
+    def start_sshd(self, name: str) -> None:
+        self[name].shell("/usr/sbin/sshd -f /etc/deploy-test/config -o PidFile=/run/sshd.pid")
+
+    def command(self, *words: str | Path) -> list[str]:
+        settings = ("env", "-u", "PYSWARM_ROOT", f"PYSWARM_DEPLOYMENTS={self.folder}/deployments")
+        return self.switch.command(
+            *settings, str(Path(sys.executable).with_name("pyswarm")), "deploy", *map(str, words)
+        )
+
+    def deploy(self, *words: str | Path, input: str = "", status: int = 0) -> str:
+        """Return all that `pyswarm deploy` prints, which must end with this status."""
+        done = subprocess.run(
+            self.command(*words),
+            input=input, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
+            timeout=_COMMAND_SECONDS,
+        )  # fmt: skip
+        assert done.returncode == status, done.stdout
+        return done.stdout
+
+
+@contextmanager
+def ssh_machines(folder: Path, names: Sequence[str]) -> Iterator[SshMachines]:
+    """`folder` is empty. ssh knows each machine by its name, and has its host key."""
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "", "-f", folder / "key"], check=True)
+    made, cgroups = SshMachines(folder, Switch()), f"pyswarm-ssh-{os.getpid()}"
+    key, known, hosts = (folder / "key.pub").read_text().strip(), "", ""
+    with ExitStack() as stack:
+        stack.callback(remove_cgroup_tree, cgroups)
+        made.switch.start()
+        stack.callback(made.switch.stop)
+        for name in names:
+            (folder / name).mkdir()
+            machine = made.machines[name] = stack.enter_context(bare_machine(None, at=folder / name, shown=ROOT))
+            machine.check("ip", "link", "delete", "eth0")
+            made.switch.attach(name, machine.init, f"{made.address(name)}/{PREFIX_LENGTH}")
+            host_key = machine.shell(_PREPARE.format(name=name, cgroup=f"{cgroups}/{name}", key=key))
+            made.start_sshd(name)
+            known += f"{made.address(name)} {host_key}"
+            hosts += f"Host {name}\n  HostName {made.address(name)}\n"
+        (folder / "known_hosts").write_text(known)
+        made.config.write_text(hosts + _CLIENT.format(folder=folder))
+        yield made
+
+
+def thin_tarball(out: Path) -> Path:
+    """Return a tarball with the real scripts, which runs this checkout and so takes no build."""
+    program = out / "pyswarm"
+    site = program / f"lib/python{PYTHON}/site-packages"
+    site.mkdir(parents=True)
+    (site / "checkout.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
+    python = Interpreter.named(sys.executable)
+    tree.lay_out_commands(program, python=python, sources=ROOT)
+    archives.tarball(program, version="0", python=python, out=out)
+    return next(out.glob("*.tar.gz"))
+
+
+def as_version(package: Path, version: str, out: Path) -> Path:
+    """Return a copy of a real package whose daemons and commands report another version."""
+    work, made = out / "work", out / package.name
+    work.mkdir(parents=True)
+    is_deb = package.suffix == ".deb"
+    subprocess.run(["dpkg-deb", "-R", package, work] if is_deb else ["tar", "-xf", package, "-C", work], check=True)
+    (source,) = work.rglob("pyswarm/proto/_version.py")
+    source.write_text(f"BUILT = {version!r}\n")
+    for compiled in source.parent.glob("__pycache__/_version.*"):
+        subprocess.run(
+            [sys.executable, "-m", "compileall", "-qf", "--invalidation-mode=unchecked-hash", source], check=True
+        )
+        assert version.encode() in compiled.read_bytes()
+    pack = ["dpkg-deb", "-Zzstd", "-z1", "-b", work, made] if is_deb else ["tar", "-czf", made, "-C", work, "pyswarm"]
+    subprocess.run(pack, check=True, stdout=subprocess.DEVNULL)
+    shutil.rmtree(work)
+    return made

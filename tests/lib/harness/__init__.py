@@ -1,0 +1,1 @@
+"""How tests are run: pytest plugins, the check for leaks, and the list of programs that tests may use."""

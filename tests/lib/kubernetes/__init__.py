@@ -1,0 +1,1 @@
+"""Kubernetes objects and manifests, and the tools that render them."""

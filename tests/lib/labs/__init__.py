@@ -1,0 +1,1 @@
+"""Real daemons on hosts made of namespaces: starting a lab, driving it, and its faults."""

@@ -1,0 +1,71 @@
+"""A released version beside the present one: built from the repository's history, and installed on a lab's hosts.
+
+Both share this environment's libraries, so nothing is fetched. A host finds its code through a link on PYTHONPATH,
+which an upgrade turns to the present version under the running daemons, as `git pull` does.
+"""
+
+import subprocess
+import sys
+from pathlib import Path
+
+from lib.labs.cluster import Cluster, daemon_pid
+
+from pyswarm.deploy.lab.machine import LabHost
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
+_COMMAND_LINE = "from pyswarm.manager.cli.main import main; main()"
+"""As the console script of every version begins."""
+
+
+def require_commit(commit: str) -> None:
+    """Fail with a remedy in a shallow clone, or in sources without git."""
+    check = subprocess.run(["git", "-C", str(REPOSITORY), "cat-file", "-e", commit], capture_output=True, check=False)
+    assert check.returncode == 0, (
+        f"this test builds an earlier release from commit {commit}, which {REPOSITORY} lacks. In a shallow clone, run "
+        "`git fetch --unshallow`. Sources from an archive have no history: run the test in a clone."
+    )
+
+
+def built(commit: str, folder: Path) -> Path:
+    """Build the version of this commit in an empty folder, and return its entry for PYTHONPATH."""
+    require_commit(commit)
+    archive = subprocess.run(["git", "-C", str(REPOSITORY), "archive", commit], capture_output=True, check=True)
+    subprocess.run(["tar", "-xf", "-", "-C", str(folder)], input=archive.stdout, check=True)
+    packages = [package for package in PACKAGES if (folder / package).is_dir()]
+    for step in (["proto/generate.py"], ["setup.py", "-q", "build_ext", "-i"], ["-m", "compileall", "-q", *packages]):
+        subprocess.run([sys.executable, *step], cwd=folder, check=True)
+    return importable(folder, folder / "importable")
+
+
+def importable(sources: Path, folder: Path) -> Path:
+    """Make `folder` an entry for PYTHONPATH under which `pyswarm` is these sources and nothing else; return it."""
+    (folder / "pyswarm").mkdir(parents=True)
+    (folder / "pyswarm/__init__.py").touch()
+    for package in PACKAGES:
+        if (sources / package).is_dir():
+            (folder / "pyswarm" / package).symlink_to(sources / package)
+    return folder
+
+
+def install(version: Path, host: LabHost) -> None:
+    """Have the host's daemons be of this version from their next start on. The first call comes before its boot."""
+    host.state.mkdir(parents=True, exist_ok=True)
+    temporary = host.state / "installed.new"
+    temporary.symlink_to(version)
+    host.extra_environment["PYTHONPATH"] = str(temporary.rename(host.state / "installed"))
+
+
+def upgrade(version: Path, cluster: Cluster, name: str) -> None:
+    """Install a version on a running host, restart its daemons, and wait until all of them are new."""
+    host = cluster.lab.host(name)
+    daemons = ["pyswarm-runtime", "pyswarm-worker", *(["pyswarm-manager"] if host.plan.is_manager else [])]
+    before = {daemon_pid(host, daemon) for daemon in daemons}
+    install(version, host)
+    host.run("kill", *host.run("pgrep", "--full", "pyswarm.worker.node").stdout.split())
+    cluster.until(lambda: before.isdisjoint(daemon_pid(host, each) for each in daemons), "its new daemons")
+
+
+def command_line(version: Path) -> tuple[str, ...]:
+    """Return what stands for `pyswarm` of this version, whichever the host has."""
+    return ("env", f"PYTHONPATH={version}", sys.executable, "-c", _COMMAND_LINE)

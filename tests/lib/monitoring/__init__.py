@@ -1,0 +1,1 @@
+"""The dashboard in a browser, receivers of notifications, and a log collector."""

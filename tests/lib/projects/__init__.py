@@ -1,0 +1,1 @@
+"""Compose projects in real folders, and labs for `pyswarm up`."""

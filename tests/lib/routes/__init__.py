@@ -1,0 +1,1 @@
+"""The proxy, ACME and DNS servers, backends and labs for tests of routes."""

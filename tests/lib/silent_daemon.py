@@ -1,6 +1,0 @@
-"""A daemon that only runs: `python -m lib.silent_daemon --root ROOT`."""
-
-import signal
-
-if __name__ == "__main__":
-    signal.pause()

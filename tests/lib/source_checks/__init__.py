@@ -1,0 +1,1 @@
+"""The product's source as data, for the architecture tests."""

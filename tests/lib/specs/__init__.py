@@ -1,0 +1,1 @@
+"""Builders of model objects, and sample service specs."""

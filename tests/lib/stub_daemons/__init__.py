@@ -1,0 +1,1 @@
+"""Small daemons that the supervisor's tests start in place of the real ones."""

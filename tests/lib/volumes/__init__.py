@@ -1,0 +1,1 @@
+"""Real pools, backup stores, databases and labs for tests of volumes."""
