@@ -3,12 +3,12 @@
 # The procedures of docs/guides/operating-managers.md after 120 days, on new disks and full ones; needs the git history.
 .PHONY: walks
 walks: test-prerequisites
-	@$(PYTEST) -q tests/e2e/walks.py $(OPTIONS)
+	@$(PYTEST) -q tests/e2e/test_documented_procedures.py $(OPTIONS)
 
 # A lab of the last release, built from the repository's history, is upgraded node by node under load.
 .PHONY: test-upgrade
 test-upgrade: test-prerequisites
-	@$(PYTEST) -q tests/e2e/upgrade.py $(OPTIONS)
+	@$(PYTEST) -q tests/e2e/test_upgrade.py $(OPTIONS)
 
 # The suites that are a directory of tests/e2e. All but identity, operations and unattended need micromamba.
 DIRECTORY_SUITES = test-identity test-operations test-projects test-kubernetes test-volumes test-routes test-unattended test-windows \
@@ -71,7 +71,7 @@ FAULTS ?= 50
 .PHONY: test-sync-faults
 test-sync-faults: test-prerequisites
 	@deploy/install-prerequisites.sh mmdebstrap qemu-system-x86
-	@FAULTS=$(FAULTS) SEED=$(SEED) $(PYTEST) -q -s tests/vm/sync_faults.py $(OPTIONS)
+	@FAULTS=$(FAULTS) SEED=$(SEED) $(PYTEST) -q -s tests/vm/test_sync_faults.py $(OPTIONS)
 
 # The consensus code on a virtual clock, network and disk: SEEDS runs, starting at SEED.
 SEEDS ?= 2000

@@ -1,4 +1,4 @@
-"""A worker that uses Debian's dockerd, from join to leave. The full scenario is `windows/linux_engine_node.py`."""
+"""A worker that uses Debian's dockerd, from join to leave. The full scenario is `windows/test_linux_engine_node.py`."""
 
 from lib.labs.cluster import Cluster
 from lib.windows.engine_node_scenario import WORKER, LinuxNode, Scenario, cluster_with_dockerd

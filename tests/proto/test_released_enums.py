@@ -1,6 +1,6 @@
 """Released clients and agents cannot decode a message that has an enum value which they do not know.
 
-tests/e2e/upgrade.py runs the releases' own decoders.
+tests/e2e/test_upgrade.py runs the releases' own decoders.
 """
 
 import importlib

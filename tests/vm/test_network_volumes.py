@@ -37,7 +37,7 @@ def servers(tmp_path: Path) -> Path:
 
 async def test_volumes_are_mounted_from_real_servers(servers: Path, tmp_path: Path) -> None:
     tests = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--color=no", "--tb=short"]
-    command = ["sh", str(INSIDE / "serve.sh"), str(servers), *tests, str(INSIDE / "cases.py")]
+    command = ["sh", str(INSIDE / "serve.sh"), str(servers), *tests, str(INSIDE / "test_in_guest.py")]
     ran = await uml.run(command, directory=ROOT, scratch=tmp_path, timeout_seconds=900)
     print(ran.output)
     assert ran.status == 0

@@ -1,6 +1,6 @@
 """A volume with `standby: sync` between two nodes with Linux 6.1: its WireGuard tunnel, and a shutdown while it waits.
 
-The tests share one cluster. sync_faults.py has the failovers.
+The tests share one cluster. test_sync_faults.py has the failovers.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""`node reboot` without a cluster: its flags, window and exit status. tests/e2e/unattended/reboots.py runs it."""
+"""`node reboot` without a cluster: its flags, window and exit status. tests/e2e/unattended/test_reboots.py runs it."""
 
 from pathlib import Path
 

@@ -1,4 +1,7 @@
-"""The terminal's WebSocket refuses bad requests and leaves no shell behind. Real shells: e2e/operations/terminal.py."""
+"""The terminal's WebSocket refuses bad requests and leaves no shell behind.
+
+e2e/operations/test_terminal.py has real shells.
+"""
 
 import asyncio
 import json

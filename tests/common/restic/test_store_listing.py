@@ -1,4 +1,4 @@
-"""Listing a target's volumes in S3, against a scripted store. tests/e2e/volumes/stores.py has real ones."""
+"""Listing a target's volumes in S3, against a scripted store. tests/e2e/volumes/test_stores.py has real ones."""
 
 import threading
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""One rotation of the root CA while a service runs. root_rotation.py has the long scenarios."""
+"""One rotation of the root CA while a service runs. test_root_rotation_scenarios.py has the long scenarios."""
 
 from lib.labs.cluster import Cluster
 from lib.pki.rotation_lab import assert_only_root, without_disruption

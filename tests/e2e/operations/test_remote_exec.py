@@ -1,4 +1,4 @@
-"""Reach a task on a worker from a follower. remote_exec.py has the long form."""
+"""Reach a task on a worker from a follower. test_remote_exec_scenarios.py has the long form."""
 
 from lib.labs.cluster import Cluster
 from lib.labs.task_commands import in_background

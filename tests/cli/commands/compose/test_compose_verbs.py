@@ -1,4 +1,4 @@
-"""The parts of `pyswarm compose` that need no cluster. tests/e2e/projects/verbs.py runs the verbs on a lab."""
+"""The parts of `pyswarm compose` that need no cluster. tests/e2e/projects/test_verbs.py runs the verbs on a lab."""
 
 import json
 from pathlib import Path

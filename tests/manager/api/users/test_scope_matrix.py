@@ -158,7 +158,7 @@ NEED_IMAGES = {
     "Relay.LocateImageForClient",
     "Relay.StoreImagesForClient",
 }
-"""tests/e2e/projects/remote_builds.py and relay/test_open_builds.py call them in and out of a scope."""
+"""tests/e2e/projects/test_remote_builds.py and relay/test_open_builds.py call them in and out of a scope."""
 
 NEED_VOLUMES = {
     "Volumes.ListManagedVolumes",
@@ -167,7 +167,7 @@ NEED_VOLUMES = {
     "StackVolumes.QueryFolder",
 }
 """tests/manager/features/volumes/test_volumes_api.py, tests/manager/api/access/test_folder_access.py and
-tests/e2e/projects/data.py call them in and out of a scope.
+tests/e2e/projects/test_data.py call them in and out of a scope.
 """
 
 NEED_BACKUPS = {
