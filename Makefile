@@ -153,15 +153,15 @@ TESTS ?= tests
 .PHONY: test test-long test-quick lint
 test: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests and one journey on a lab; TESTS=PATH selects some
 	@deploy/install-prerequisites.sh --node --lab --tests
-	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "not long"; status=$$?; $(or $(RETURN_FILES),true); exit $$status
+	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m quick; status=$$?; $(or $(RETURN_FILES),true); exit $$status
 
 # Tests that are slow or need large packages, the end-to-end tests, and the property tests with all their examples.
 test-long: long-prerequisites  ## Run the slower tests, which CI runs too
-	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "(long or hypothesis) and not thorough"
+	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "long or (quick and hypothesis)"
 
 # Skips the tests whose programs are not installed.
 test-quick: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests that need no root
-	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "not kernel and not e2e and not long"
+	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "quick and not kernel and not e2e"
 
 # The suites of tests/all_suites.toml. OPTIONS=--help lists the options.
 .PHONY: test-all
@@ -170,7 +170,7 @@ test-all: long-prerequisites  ## Run every suite and write a report; ONLY=NAME s
 
 # Measured code is slower, so a test that fails does not keep the report from being written.
 # coverage.py itself imports what test_idle_memory.py forbids.
-COVERAGE_MARKERS ?= not thorough
+COVERAGE_MARKERS ?= quick or long
 .PHONY: coverage
 coverage: long-prerequisites  ## Report branch coverage by package; TESTS=PATH selects tests
 	@rm -rf build/coverage && mkdir -p -m 1777 build/coverage

@@ -11,7 +11,16 @@ from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import HealthCheck, settings
-from lib.harness import examples, ownership, prerequisites_plugin, progress_plugin, quick_tier_plugin, sharding_plugin
+from lib.harness import (
+    examples,
+    ownership,
+    prerequisites_plugin,
+    progress_plugin,
+    sampling_plugin,
+    sharding_plugin,
+    skip_summary_plugin,
+    tier_plugin,
+)
 from lib.harness.declared_programs import declare_group
 from lib.harness.leaks import census, leaks
 
@@ -69,10 +78,8 @@ def _is_worker(config: pytest.Config) -> bool:
     return hasattr(config, "workerinput")
 
 
-def _is_quick_tier(config: pytest.Config) -> bool:
-    """Whether `-m` excludes all long tests, as in `make test`."""
-    expression = config.option.markexpr
-    return "not long" in expression.split(" and ") and " or " not in expression
+def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(sampling_plugin)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -84,24 +91,34 @@ def pytest_configure(config: pytest.Config) -> None:
         if not _is_worker(config):
             ownership.start_run()
         ownership.claim_this_process()
+    if config.args_source is pytest.Config.ArgsSource.TESTPATHS and not config.option.markexpr:
+        config.option.markexpr = "quick"  # all tiers together take a day
+    tiers = tier_plugin.selected_tiers(config.option.markexpr)
+    config.pluginmanager.register(tier_plugin)
     config.pluginmanager.register(progress_plugin)
     config.pluginmanager.register(sharding_plugin)
-    if _is_quick_tier(config):
-        config.pluginmanager.register(quick_tier_plugin)
+    if tiers == {"quick"}:
+        config.pluginmanager.register(skip_summary_plugin)
         settings.load_profile("quick")
         config.stash[MISSING_REQUIREMENT] = missing_requirement()
     else:
         declare_group("--long-tests")
     # Schedule in the order of `_priority`, not by the number of tests.
     config.option.loadscopereorder = False
-    # The suites that run apart install what they need by their own targets.
-    if not any(_is_named(suite, config) for suite in _APART):
+    if not (tiers <= _UNRESTRICTED_TIERS or _named_tiers(config) & _UNRESTRICTED_TIERS):
         config.pluginmanager.register(prerequisites_plugin)
         prerequisites_plugin.restrict_programs(config)
 
 
-_APART = [Path(__file__).parent / name for name in ("vm", "package", "platforms", "release", "cloud", "e2e/windows")]
+def _named_tiers(config: pytest.Config) -> set[str]:
+    """Return the tiers of the files that the command line names, and of those directly in the folders that it names."""
+    paths = [Path(config.invocation_params.dir, word.partition("::")[0]) for word in config.args]
+    files = [file for path in paths for file in ([path] if path.is_file() else path.glob("test_*.py"))]
+    return {tier_plugin.tier_of_file(file.read_text()) for file in files}
 
+
+_UNRESTRICTED_TIERS = {"platform", "vm", "cloud"}
+"""Their targets install what they need, and their tests see all of this machine's programs."""
 
 _TIMEOUT_SECONDS = {
     "e2e": 240,
@@ -110,16 +127,6 @@ _TIMEOUT_SECONDS = {
     "platforms": 3600,  # a test may install a system and run `make test` on it
 }
 """The time limits of the folders whose tests need more than the default. A test's own marker takes precedence."""
-
-
-def _is_named(folder: Path, config: pytest.Config) -> bool:
-    named = [Path(config.invocation_params.dir, word.partition("::")[0]) for word in config.args]
-    return any(path.is_relative_to(folder) for path in named)
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Skip collecting the suites in `_APART` unless they are named explicitly: they take minutes."""
-    return True if collection_path in _APART and not _is_named(collection_path, config) else None
 
 
 @pytest.hookimpl(trylast=True)

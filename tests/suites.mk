@@ -27,7 +27,7 @@ test-operations test-kubernetes: long-prerequisites
 test-routes: test-haproxy
 $(DIRECTORY_SUITES): test-%: test-prerequisites
 	@$(PREPARE_$*)
-	@$(PYTEST) -q tests/e2e/$*/*.py $(OPTIONS)
+	@$(PYTEST) -q tests/e2e/$* $(OPTIONS)
 
 # The migration suite with Debian 13's Docker and Compose.
 .PHONY: test-migration-trixie

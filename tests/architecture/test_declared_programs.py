@@ -118,7 +118,7 @@ def test_a_skip_for_a_privilege_or_a_program_fails_only_in_ci(ci: str, outcome: 
 @all_installed
 def test_this_run_is_restricted(pytestconfig: pytest.Config) -> None:
     assert Path(shutil.which("git") or "").parent == Path(os.environ[LINKS_VARIABLE])
-    if pytestconfig.option.markexpr == "not long":
+    if pytestconfig.option.markexpr == "quick":
         heavy = ("chromium", "docker", "iptables", "nft", "psql", "redis-server", "sshd")
         assert list(filter(shutil.which, heavy)) == []
 

@@ -1,4 +1,4 @@
-"""`make test` imports each file once and no long one, runs each test once, and sums up its skips in one line."""
+"""`make test` imports each file once, runs each test once, and sums up its skips in one line."""
 
 import os
 import subprocess
@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lib.harness import quick_tier_plugin
+from lib.harness import skip_summary_plugin
 from lib.source_checks.source import ROOT
 
 LOGGING_TEST = """
@@ -62,22 +62,8 @@ def test_a_shard_that_crashes_or_cannot_be_collected_fails_the_run(suite: Path, 
     assert run_sharded(suite).returncode == pytest.ExitCode.TESTS_FAILED
 
 
-@pytest.mark.parametrize(
-    ("source", "is_ignored"),
-    [
-        ("pytestmark = pytest.mark.long", True),
-        ("pytestmark = [\n    pytest.mark.kernel,\n    pytest.mark.long,\n]", True),
-        ("pytestmark = [pytest.mark.kernel]\n@pytest.mark.long\ndef test_it(): pass", False),
-        ("class TestIt:\n    pytestmark = pytest.mark.long", False),
-    ],
-)
-def test_a_file_is_ignored_only_if_all_of_it_is_long(source: str, is_ignored: bool, tmp_path: Path, pytestconfig):
-    (tmp_path / "test_it.py").write_text(source)
-    assert bool(quick_tier_plugin.pytest_ignore_collect(tmp_path / "test_it.py", pytestconfig)) == is_ignored
-
-
 def test_skips_are_counted_by_cause():
     reasons = ["not installed: zstd", "the kernel lacks WireGuard", "not installed: curl", *["needs root"] * 3]
-    assert quick_tier_plugin.summarize_skips(reasons) == (
+    assert skip_summary_plugin.summarize_skips(reasons) == (
         "Tests that could not run: 3 (needs root); 2 (not installed: curl, zstd); 1 (the kernel lacks WireGuard)"
     )

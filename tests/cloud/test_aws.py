@@ -12,7 +12,7 @@ from lib.cloud.fleet import Administrator, report_progress, until
 from lib.cloud.workload import PORT, answer, deploy_web, later_deb
 from lib.installation.packages import BuiltPackages
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(7200)]
+pytestmark = [pytest.mark.cloud, pytest.mark.e2e, pytest.mark.timeout(7200)]
 
 MANAGERS = int(os.environ.get("CLOUD_MANAGERS", "3"))
 

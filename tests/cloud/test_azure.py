@@ -11,7 +11,7 @@ from lib.fake_azure.world import SUBSCRIPTION
 from lib.installation.packages import BuiltPackages
 from lib.runtime.own_node import IMAGE
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(5400)]
+pytestmark = [pytest.mark.cloud, pytest.mark.e2e, pytest.mark.timeout(5400)]
 
 _QUERY_METADATA = (
     "busybox",

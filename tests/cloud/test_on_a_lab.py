@@ -12,7 +12,7 @@ from pyswarm.cli.main import cli
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.machines import lab as provider
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.cloud, pytest.mark.e2e, pytest.mark.timeout(900)]
 
 NAME = f"d{os.getpid():x}"
 

@@ -15,7 +15,7 @@ from lib.vm.vm_node import until
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import CommandFailed
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.cloud, pytest.mark.e2e, pytest.mark.timeout(900)]
 
 
 @dataclass

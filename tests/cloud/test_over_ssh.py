@@ -15,7 +15,7 @@ from lib.installation.packages import BuiltPackages, built, files_of_ours, proce
 from lib.runtime.own_node import IMAGE
 from lib.vm.vm_node import until
 
-pytestmark = [pytest.mark.kernel, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.cloud, pytest.mark.kernel, pytest.mark.timeout(1800)]
 
 NAMES = ("m1", "m2", "m3", "w1")
 

@@ -14,12 +14,9 @@ LAB = pytest.StashKey[ExitStack]()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Only the test marked `journey` is part of `make test`; all others here are `long`."""
     for item in items:
         if "/e2e/" in str(item.path):
             item.add_marker(pytest.mark.e2e)
-            if not item.get_closest_marker("journey"):
-                item.add_marker(pytest.mark.long)
 
 
 @pytest.hookimpl(wrapper=True)

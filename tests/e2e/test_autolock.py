@@ -6,6 +6,8 @@ from collections.abc import Iterator
 import pytest
 from lib.labs.cluster import REGISTRY, Cluster, daemon_pid
 
+pytestmark = pytest.mark.long
+
 FIRST, SECOND = "w2", "w1"
 
 

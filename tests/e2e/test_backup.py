@@ -3,6 +3,8 @@
 import pytest
 from lib.labs.cluster import SERVICE, Cluster
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def machine(web: Cluster):

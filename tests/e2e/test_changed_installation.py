@@ -14,7 +14,7 @@ from lib.routes.route_lab import RouteLab
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.version import VERSION
 
-pytestmark = [pytest.mark.e2e, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 NEWER = "99.0.0"
 

@@ -4,11 +4,14 @@ import json
 import time
 from pathlib import Path
 
+import pytest
 from lib.images.oci_images import entry, folder, layer_tar, make_image, oci_layout
 from lib.labs.cluster import Cluster, by_host
 
 from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.deploy.lab.topology import REGISTRY
+
+pytestmark = pytest.mark.long
 
 NAME = f"{REGISTRY}/nowhere:1"
 

@@ -8,6 +8,8 @@ from lib.volumes.volume_lab import Databases, cluster_status, mount_flags, wait_
 
 from pyswarm.deploy.lab.lab import running_lab
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.timeout(420)
 def test_databases_survive_a_conversion_a_drain_and_a_failover(tmp_path_factory: pytest.TempPathFactory):

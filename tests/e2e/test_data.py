@@ -2,7 +2,10 @@
 
 from pathlib import Path
 
+import pytest
 from lib.labs.cluster import Cluster, Replica, daemon_pid
+
+pytestmark = pytest.mark.long
 
 WRITES = "echo started >> /data/starts; exec sleep 1000000"
 

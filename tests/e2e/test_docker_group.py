@@ -17,6 +17,8 @@ from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import CommandFailed, LabHost
 from pyswarm.proto.paths import NodePaths
 
+pytestmark = pytest.mark.long
+
 GROUP = "daemon"
 """Stands in for `docker`, because every machine has it."""
 NOBODY = 65534

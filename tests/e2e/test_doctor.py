@@ -11,6 +11,8 @@ from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import records
 
+pytestmark = pytest.mark.long
+
 Found = list[dict[str, Any]]
 
 DOCTOR = "pyswarm doctor --format json"

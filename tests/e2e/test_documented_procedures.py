@@ -23,7 +23,7 @@ from pyswarm.deploy.lab import images
 from pyswarm.deploy.lab.lab import API_PORT, Lab
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH, REGISTRY
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 RELEASE = "7de8cba"
 

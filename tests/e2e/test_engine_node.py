@@ -1,7 +1,10 @@
 """A worker that uses Debian's dockerd, from join to leave. The full scenario is `windows/test_linux_engine_node.py`."""
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.windows.engine_node_scenario import WORKER, LinuxNode, Scenario, cluster_with_dockerd
+
+pytestmark = pytest.mark.long
 
 
 def test_a_worker_runs_tasks_on_dockerd_and_leaves_its_other_containers_alone():

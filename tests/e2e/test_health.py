@@ -5,6 +5,8 @@ from lib.labs.cluster import Cluster, Replica
 
 from pyswarm.deploy.lab import demo
 
+pytestmark = pytest.mark.long
+
 NAME = "probed"
 OFTEN = ("--health-interval", "200ms", "--health-retries", "2", "--health-timeout", "5s")
 

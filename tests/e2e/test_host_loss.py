@@ -6,7 +6,10 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import pytest
 from lib.labs.cluster import SERVICE, Cluster, by_host, daemon_pid
+
+pytestmark = pytest.mark.long
 
 
 def test_replicas_of_a_killed_worker_move_and_are_not_duplicated_on_its_return(web: Cluster, record_property):

@@ -7,8 +7,9 @@ from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import running_lab
 
+pytestmark = pytest.mark.long
 
-@pytest.mark.long
+
 @pytest.mark.timeout(240)
 def test_a_node_hands_its_cluster_volume_over_before_it_leaves(tmp_path_factory: pytest.TempPathFactory):
     with running_lab(f"l{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("l")) as lab:

@@ -7,7 +7,7 @@ from lib.lifecycle.plan import Plan, Step
 from lib.lifecycle.run import run_plan
 from lib.lifecycle.terminal import Actor
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 
 def plan(storage: str, *actions: str, operator: tuple[str, ...] = ()) -> Plan:

@@ -2,7 +2,10 @@
 
 from pathlib import Path
 
+import pytest
 from lib.labs.cluster import Cluster
+
+pytestmark = pytest.mark.long
 
 STACK = """services:
   lost: {{image: "{image}", volumes: ["/run/nowhere.sock:/var/run/docker.sock"]}}

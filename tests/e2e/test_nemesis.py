@@ -14,6 +14,8 @@ from lib.nemesis.host import NemesisHost
 from lib.nemesis.run import NemesisOptions, nemesis_lab, run_nemesis
 from lib.util.timeouts import TIMEOUT_SECONDS
 
+pytestmark = pytest.mark.long
+
 SECONDS = 18.0
 
 

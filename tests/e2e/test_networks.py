@@ -11,6 +11,8 @@ from lib.network.connectivity import PORT, ConnectivityProbe
 
 from pyswarm.deploy.lab.topology import GATEWAY
 
+pytestmark = pytest.mark.long
+
 BLOG = f"""
 services:
   wordpress:

@@ -8,6 +8,8 @@ from lib.labs.cluster import Cluster, by_host, daemon_pid
 
 from pyswarm.deploy.lab.lab import running_lab
 
+pytestmark = pytest.mark.long
+
 REPORT_SECONDS = 30.0
 
 

@@ -6,7 +6,10 @@ The stack also runs before that.
 import json
 from pathlib import Path
 
+import pytest
 from lib.labs.cluster import Cluster, daemon_pid
+
+pytestmark = pytest.mark.long
 
 STACK = """services:
   watch: {{image: "{image}", pid: host, shm_size: 1m, devices: ["/dev/zero:/dev/more"]}}

@@ -2,12 +2,15 @@
 
 import json
 
+import pytest
 from lib.labs.cluster import REGISTRY, SERVICE, Cluster
 from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.lab import records
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH
 from pyswarm.proto.version import VERSION
+
+pytestmark = pytest.mark.long
 
 
 def _status(cluster: Cluster, host: str) -> str:

@@ -1,6 +1,9 @@
 """A manager cut off from the others."""
 
+import pytest
 from lib.labs.cluster import SERVICE, Cluster
+
+pytestmark = pytest.mark.long
 
 
 def test_a_cut_off_manager_refuses_writes_and_rejoins_without_disturbing_the_majority(web: Cluster):

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 import pytest
 from lib.labs.cluster import REGISTRY, SERVICE, Cluster, by_host
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def solo(web: Cluster) -> Iterator[Cluster]:

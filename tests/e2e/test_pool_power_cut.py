@@ -16,6 +16,8 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import VolumeDataStub
 
+pytestmark = pytest.mark.long
+
 
 async def create_copy(host: LabHost) -> None:
     async with open_unix_channel(host.manager_socket.with_name(NodePaths(host.state).runtime_socket.name)) as channel:

@@ -1,10 +1,13 @@
 """What a node opens to the network."""
 
+import pytest
 from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
 from pyswarm.proto.paths import LAYERS_PORT, PORTS
+
+pytestmark = pytest.mark.long
 
 
 def listening(host: LabHost) -> set[str]:

@@ -12,6 +12,8 @@ from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import running_lab
 
+pytestmark = pytest.mark.long
+
 VOLUME = "var/lib/pyswarm/runtime/volumes/pg/_data"
 START_FIRST = ("--update-order", "start-first", "--rollback-order", "start-first")
 QUICKLY = ("--update-monitor", "1s", "--rollback-monitor", "1s", "--restart-delay", "1s")

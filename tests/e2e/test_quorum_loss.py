@@ -2,7 +2,10 @@
 
 import json
 
+import pytest
 from lib.labs.cluster import SERVICE, Cluster
+
+pytestmark = pytest.mark.long
 
 
 def _rejoin(cluster: Cluster, host: str, first: str) -> None:

@@ -9,6 +9,8 @@ from lib.labs.cluster import SERVICE, Cluster
 
 from pyswarm.deploy.lab.lab import records
 
+pytestmark = pytest.mark.long
+
 STALE_UPDATE = """
 import asyncio, sys
 from pyswarm.proto.errors import OutOfSequence

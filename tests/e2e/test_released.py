@@ -21,6 +21,8 @@ from lib.volumes.volume_lab import wait_for_standby
 
 from pyswarm.deploy.lab.lab import LABS, Lab
 
+pytestmark = pytest.mark.long
+
 RELEASED = Path(__file__).with_name("released")
 IMAGE = f"{REGISTRY}/web:1"
 REPLICAS = {"everywhere": "2/2", "full": "3/3", "keeper": "1/1", "web_web": "6/6"}

@@ -3,10 +3,13 @@
 import re
 from pathlib import Path
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.labs.laptop import Laptop, sshd_on
 
 from pyswarm.deploy.lab.topology import REGISTRY
+
+pytestmark = pytest.mark.long
 
 
 def test_a_laptop_and_a_ci_job_deploy_until_their_keys_are_revoked(cluster: Cluster, tmp_path: Path) -> None:

@@ -9,11 +9,14 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
+import pytest
 from lib.labs import http_load, observe
 from lib.labs.cluster import REGISTRY, SERVICE, Cluster, daemon_pid
 
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.machine import LabHost
+
+pytestmark = pytest.mark.long
 
 REPLICAS = 6
 PARALLELISM = 2

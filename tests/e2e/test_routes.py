@@ -10,6 +10,8 @@ from lib.routes.route_lab import CLIENT_ADDRESS, RouteClient, RouteLab, route_la
 
 from pyswarm.proto.model.routes import PROXY_NAME
 
+pytestmark = pytest.mark.long
+
 STACK = """\
 services:
   web:

@@ -1,6 +1,9 @@
 """Secret rotation on a cluster, for a service whose secrets are updated in place."""
 
+import pytest
 from lib.labs.cluster import Cluster
+
+pytestmark = pytest.mark.long
 
 # Prints the secret at startup, and again on every SIGHUP.
 SCRIPT = 'say() { echo "holds $(cat /run/secrets/key)"; }; trap say HUP; say; while :; do sleep 1; done'

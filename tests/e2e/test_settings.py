@@ -1,6 +1,9 @@
 """What an administrator writes into `config.toml` of a node that runs containers."""
 
+import pytest
 from lib.labs.cluster import Cluster, daemon_pid
+
+pytestmark = pytest.mark.long
 
 
 def test_a_mistake_in_the_file_is_reported_and_stops_no_container(web: Cluster):

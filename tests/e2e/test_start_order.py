@@ -1,6 +1,9 @@
 """A stack starts in the order that its file asks for, although its client has gone and the leader is lost meanwhile."""
 
+import pytest
 from lib.labs.cluster import REGISTRY, Cluster
+
+pytestmark = pytest.mark.long
 
 STACK = f"""
 services:

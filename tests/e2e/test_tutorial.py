@@ -4,10 +4,13 @@ import re
 import shutil
 from pathlib import Path
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.lab import demo
+
+pytestmark = pytest.mark.long
 
 TUTORIAL = ROOT / "docs/tutorial.md"
 

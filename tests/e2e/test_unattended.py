@@ -10,6 +10,8 @@ import pytest
 from lib.labs.bare_lab import bare_lab, firewall
 from lib.labs.cluster import Cluster
 
+pytestmark = pytest.mark.long
+
 UNUSED_ADDRESS = "10.77.1.9"
 """In the lab's own network."""
 

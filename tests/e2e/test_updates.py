@@ -6,6 +6,8 @@ from collections.abc import Iterator
 import pytest
 from lib.labs.cluster import Cluster
 
+pytestmark = pytest.mark.long
+
 NAME = "rolled"
 
 

@@ -142,7 +142,7 @@ print(subprocess.Popen(command, env=environment, pass_fds=[3], **quiet).pid)
 FIREWALL = "table ip firewall { chain input { type filter hook input priority -10; udp dport 4789 drop; }; }"
 """The release needed no port for tunnels."""
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 
 class UpgradeScenario:

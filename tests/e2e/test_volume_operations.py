@@ -8,6 +8,8 @@ from lib.volumes.volume_lab import Databases
 
 from pyswarm.deploy.lab.lab import running_lab
 
+pytestmark = pytest.mark.long
+
 
 def test_databases_survive_a_drain_and_the_loss_of_their_node(tmp_path_factory: pytest.TempPathFactory):
     with running_lab(f"o{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("o")) as lab:

@@ -11,6 +11,8 @@ from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.package import xterm
 
+pytestmark = pytest.mark.platform
+
 
 @pytest.mark.parametrize("pattern", ["*-cp3*.whl", "*-any.whl", "pyswarm_cluster-*.tar.gz", "*-py3.*.tar.gz", "*.deb"])
 def test_a_package_has_all_data_files_of_the_client(pattern: str, packages: BuiltPackages):

@@ -18,7 +18,7 @@ from lib.vm.vm_node import records, until
 
 from pyswarm.deploy.package.locked import node_requirements
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.platform, pytest.mark.kernel]
 
 OLD, NEW = "3.11", "3.13"
 APT = "DEBIAN_FRONTEND=noninteractive apt-get -y -qq -o Dpkg::Use-Pty=0 -o Dpkg::Options::=--force-confold"

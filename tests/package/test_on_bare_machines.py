@@ -14,7 +14,7 @@ from lib.runtime.own_node import IMAGE
 from lib.vm.vm_image import ADDRESS
 from lib.vm.vm_node import records, until
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.platform, pytest.mark.kernel]
 
 PYTHON_OF = {**fresh_machine.PYTHON_OF, "copy": f"3.{sys.version_info.minor}"}
 CONFIG = "/etc/pyswarm/config.toml"

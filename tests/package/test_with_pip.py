@@ -10,7 +10,7 @@ import pytest
 from lib.installation.packages import BuiltPackages
 from lib.source_checks.source import ROOT
 
-pytestmark = pytest.mark.e2e
+pytestmark = [pytest.mark.platform, pytest.mark.e2e]
 
 PYTHONS = [
     python

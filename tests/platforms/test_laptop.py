@@ -19,7 +19,7 @@ from lib.vm.vm_node import until
 
 from pyswarm.worker.kernel import namespaces
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.platform, pytest.mark.kernel]
 
 LAB = f"sudo {CLONE}/.venv/bin/pyswarm lab"
 SMALL = "MANAGERS=1 WORKERS=0"

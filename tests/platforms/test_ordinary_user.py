@@ -8,7 +8,7 @@ from lib.installation.fresh_machine import CLONE as ROOTS_CLONE
 from lib.installation.fresh_machine import System, fresh_machine
 from lib.source_checks.source import ROOT
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.platform, pytest.mark.kernel]
 
 CLONE = "home/dev/pyswarm"
 PREPARE = f"""

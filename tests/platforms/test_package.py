@@ -9,7 +9,7 @@ from lib.installation.fresh_machine import ADDRESS, CLONE, PYTHON_OF, System, fr
 from lib.installation.packages import BuiltPackages, listening
 from lib.installation.routed_stack import check_stack, write_stack
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.platform, pytest.mark.kernel]
 
 _APT_INSTALL = "DEBIAN_FRONTEND=noninteractive apt-get install --yes --quiet=2"
 

@@ -6,7 +6,7 @@ import pytest
 from lib.installation.fresh_machine import CLONE, FreshMachine, System, fresh_machine
 from lib.installation.packages import listening
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.platform, pytest.mark.kernel]
 
 SYSTEMS = [
     *(System(suite, has_systemd) for suite in ("trixie", "bookworm") for has_systemd in (False, True)),

@@ -16,7 +16,7 @@ from lib.vm.vm_node import records, until
 
 from pyswarm.deploy.lab import images
 
-pytestmark = [pytest.mark.kernel, pytest.mark.timeout(3600)]  # the first test builds the releases
+pytestmark = [pytest.mark.platform, pytest.mark.kernel, pytest.mark.timeout(3600)]  # the first test builds the releases
 
 INSTALL = f"curl -fsSL {URL}/install.sh | sh"
 APT = "DEBIAN_FRONTEND=noninteractive apt-get --yes --quiet=2"

@@ -20,6 +20,8 @@ from lib.vm.vm_node import ARCHIVE, ROOTFS, TOOL, TREE
 
 from pyswarm.deploy.lab.images import BUSYBOX
 
+collect_ignore = ["network_volumes"]  # test_network_volumes.py runs these in a guest
+
 _COMMANDS = ("sh", "sleep", "cat", "echo", "id", "true", "mkdir", "chmod", "yes", "head", "httpd")
 _MODULES = ("overlay", "bridge", "veth", "vxlan", "nft_chain_nat", "nft_masq", "nft_ct", "nft_compat")
 _OF_THIS_MACHINE = sorted({TREE, Path(sys.base_prefix).resolve()} - {Path("/usr")})

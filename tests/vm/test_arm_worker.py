@@ -20,6 +20,8 @@ from lib.vm.vm_node import WAIT_SECONDS, until
 from pyswarm.deploy.lab.lab import API_PORT, Lab, records, running_lab
 from pyswarm.deploy.lab.topology import REGISTRY, REGISTRY_PORT
 
+pytestmark = pytest.mark.vm
+
 BOTH, AMD64_ONLY, ARMHF_ONLY = (f"{REGISTRY}/web:{tag}" for tag in ("both", "amd64", "armhf"))
 VARIANTS = {"m1": "amd64", "arm": "arm64"}
 PYTHON = "/opt/pyswarm/bin/python3"

@@ -18,6 +18,8 @@ from lib.vm.vm_node import TREE, container_of, records, until
 
 from pyswarm.deploy.lab.images import write_layout
 
+pytestmark = pytest.mark.vm
+
 IMAGE = "registry.test/postgres:1"
 POOL = "/var/lib/pyswarm/runtime/pool"
 POOL_FILE = f"{POOL}.img"

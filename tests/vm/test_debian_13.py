@@ -20,6 +20,8 @@ from lib.vm.machine import Machine
 from lib.vm.pair import CabledMachine, one_machine
 from lib.vm.vm_node import container_of, in_cgroup, records, until
 
+pytestmark = pytest.mark.vm
+
 PROFILE = "pyswarm-default"
 ENFORCED = f"{PROFILE} (enforce)\n"
 LABEL = "/proc/self/attr/apparmor/current"

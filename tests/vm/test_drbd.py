@@ -13,7 +13,7 @@ from lib.drbd_contract.cases import SIZE_BYTES, BlockCases, FileSystemCases, sta
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.proto.errors import FailedPrecondition
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.vm, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(scope="module")

@@ -8,6 +8,8 @@ import pytest
 from lib.vm.machine import CommandFailed, Machine
 from lib.vm.vm_node import ROOTFS
 
+pytestmark = pytest.mark.vm
+
 PROGRAM = "/usr/local/bin/pyswarm-oci"
 PODMAN = ("podman", "--cgroup-manager", "systemd", "--runtime", PROGRAM)
 DOCKER_SETTINGS = {

@@ -20,6 +20,8 @@ from lib.vm.vm_node import until
 
 from pyswarm.deploy.lab.images import write_layout
 
+pytestmark = pytest.mark.vm
+
 IMAGE = "registry.test/awkward:1"
 
 

@@ -4,12 +4,15 @@ import re
 import shlex
 from pathlib import Path
 
+import pytest
 from lib.docker_migration.migration import plan_commands
 from lib.docker_migration.migration_lab import RUNS_ON_PYSWARM, docker_archive, serving
 from lib.runtime.own_node import busybox_image
 from lib.vm.cluster import HEARTBEAT
 from lib.vm.pair import CabledMachine
 from lib.vm.vm_node import TOOL, until
+
+pytestmark = pytest.mark.vm
 
 _LOG_START = f"if {RUNS_ON_PYSWARM}; then echo pyswarm; else echo docker; fi >> /data/starts"
 _CLIENT = """

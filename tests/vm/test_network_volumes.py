@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 from lib.vm import uml
 
+pytestmark = pytest.mark.vm
+
 ROOT = Path(__file__).parents[2]
 INSIDE = Path(__file__).with_name("network_volumes")
 UNPACKED = ROOT / "build" / "file-servers"

@@ -6,6 +6,8 @@ from lib.vm.cluster import CLIENT_ADDRESS, LONG_ANSWER_BYTES, Cluster, web_serve
 from lib.vm.pair import CARD, CabledMachine
 from lib.vm.vm_node import ARCHIVE, TREE, until
 
+pytestmark = pytest.mark.vm
+
 PLAIN_WORD, SECRET_WORD = "readable-on-the-cable", "for-the-vault-alone"
 NO_WIREGUARD = "/etc/modprobe.d/no-wireguard.conf"
 TRACES = """

@@ -18,6 +18,8 @@ from lib.vm.machine import Machine
 from lib.vm.uml_kernel import library
 from lib.vm.vm_node import TREE, records, until
 
+pytestmark = pytest.mark.vm
+
 RELEASE = "7de8cba"
 CONFIG, SETTINGS = "/etc/pyswarm/config.toml", 'labels = ["disk=ssd"]\n'
 

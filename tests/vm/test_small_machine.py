@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+import pytest
 from lib.images.debian_image import debian_image
 from lib.routes.route_lab import ECHO
 from lib.vm.cluster import HEARTBEAT
@@ -10,6 +11,8 @@ from lib.vm.pair import CabledMachine
 from lib.vm.vm_node import until
 
 from pyswarm.deploy.lab import images
+
+pytestmark = pytest.mark.vm
 
 REGISTRY = "registry.test"
 """No such registry exists: the images are loaded from archives."""

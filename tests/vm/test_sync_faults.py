@@ -19,6 +19,8 @@ from lib.vm.postgres_client import ClientOfAllNodes
 from lib.vm.sync_cluster import VmCluster, vm_cluster
 from lib.vm.vm_node import until
 
+pytestmark = pytest.mark.vm
+
 VOLUME = "db"
 LOAD_SECONDS = 4.0
 """The client commits as fast as it can before each fault, and for this long after its beginning."""

@@ -19,6 +19,8 @@ from lib.vm.postgres_client import PostgresClient
 from lib.vm.sync_cluster import POSTGRES_IMAGE, VmCluster, vm_cluster
 from lib.vm.vm_node import until
 
+pytestmark = pytest.mark.vm
+
 VOLUME = "db"
 CAPTURE = """
 import socket, sys

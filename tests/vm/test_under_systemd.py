@@ -7,6 +7,8 @@ from lib.vm.vm_node import CGROUPS, TOOL, container_of, first_process, in_cgroup
 
 from pyswarm.proto.paths import PORTS
 
+pytestmark = pytest.mark.vm
+
 GOING_DOWN_SECONDS = 90.0
 """How long systemd itself waits for a process that ignores SIGTERM. A reboot takes 25 s on an idle machine."""
 BECAUSE = "the machine was shut down while it was running"

@@ -11,6 +11,8 @@ from lib.labs.cluster import Cluster, daemon_pid
 
 from pyswarm.deploy.lab.lab import Lab
 
+pytestmark = pytest.mark.exhaustive
+
 STACK = """
 services:
   web:

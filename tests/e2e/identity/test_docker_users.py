@@ -15,7 +15,7 @@ from pyswarm.deploy.lab.demo import push_web_image
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.paths import NodePaths
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.exhaustive
 
 STACK = """
 version: "3.9"

@@ -9,6 +9,8 @@ from lib.pki.rotation_lab import assert_only_root
 
 from pyswarm.common.rpc.tls import read_certificates
 
+pytestmark = pytest.mark.exhaustive
+
 COUNTER = "n=0; while :; do n=$((n+1)); echo $n; sleep 0.2; done"
 
 

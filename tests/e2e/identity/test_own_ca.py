@@ -18,6 +18,8 @@ from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.topology import GATEWAY, REGISTRY
 from pyswarm.proto.paths import NodePaths
 
+pytestmark = pytest.mark.exhaustive
+
 PARENT = make_ca("Example Root CA")
 
 

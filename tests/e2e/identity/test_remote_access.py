@@ -20,6 +20,8 @@ from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.lab import running_lab
 
+pytestmark = pytest.mark.exhaustive
+
 _READ_ONLY = 'mount --bind -o ro "$HOME" "$HOME" && exec pyswarm "$@"'
 
 

@@ -8,9 +8,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
 
+import pytest
 from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import records
+
+pytestmark = pytest.mark.exhaustive
 
 REVOKED_SECONDS = 1.0
 ISOLATED_SECONDS = 10.0

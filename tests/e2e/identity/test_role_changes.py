@@ -10,6 +10,8 @@ from lib.pki.cfssl import Cfssl
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.topology import GATEWAY
 
+pytestmark = pytest.mark.exhaustive
+
 
 @pytest.mark.timeout(300)
 def test_role_changes_are_awaited(tmp_path_factory: pytest.TempPathFactory, tmp_path: Path):

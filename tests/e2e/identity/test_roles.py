@@ -2,7 +2,10 @@
 
 from pathlib import Path
 
+import pytest
 from lib.labs.cluster import Cluster
+
+pytestmark = pytest.mark.exhaustive
 
 STACK = """\
 services:

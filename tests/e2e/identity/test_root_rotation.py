@@ -1,7 +1,10 @@
 """One rotation of the root CA while a service runs. test_root_rotation_scenarios.py has the long scenarios."""
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.pki.rotation_lab import assert_only_root, without_disruption
+
+pytestmark = pytest.mark.long
 
 
 def test_a_rotation_replaces_every_certificate_and_restarts_nothing(web: Cluster) -> None:

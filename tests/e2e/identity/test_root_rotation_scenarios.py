@@ -15,6 +15,8 @@ from pyswarm.common.pki.join_token import root_digest
 from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.proto.paths import NodePaths
 
+pytestmark = pytest.mark.exhaustive
+
 ROTATION_SECONDS = 90.0
 
 

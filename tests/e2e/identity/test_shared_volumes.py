@@ -9,6 +9,8 @@ from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import Lab
 
+pytestmark = pytest.mark.exhaustive
+
 STACK = """\
 services:
   db:

@@ -18,7 +18,7 @@ from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.proto.paths import NodePaths
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.exhaustive
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import running_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 MANIFESTS = Path(__file__).with_name("manifests")
 ETCD = ImageRecipe(packages=("etcd-server", "etcd-client"))

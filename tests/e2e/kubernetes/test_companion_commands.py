@@ -14,6 +14,8 @@ from lib.runtime.own_node import busybox_image
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.paths import NodePaths
 
+pytestmark = pytest.mark.exhaustive
+
 STACK = """
 services:
   web:

@@ -12,7 +12,7 @@ from lib.labs.cluster import Cluster, daemon_pid
 
 from pyswarm.deploy.lab.lab import records, running_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 SHOP = """
 services:

@@ -15,7 +15,7 @@ from lib.network.connectivity import ConnectivityProbe
 
 from pyswarm.deploy.lab.lab import running_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 DOMAIN = "a-service-with-a-long-name.in-a-namespace-with-a-long-name.svc.cluster.local"
 

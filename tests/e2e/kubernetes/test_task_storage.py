@@ -11,7 +11,7 @@ from lib.labs.cluster import Cluster, daemon_pid
 
 from pyswarm.deploy.lab.lab import running_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 PASSWORD = "correct-horse-battery"
 

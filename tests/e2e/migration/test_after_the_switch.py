@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, DockerSite, migration_lab, serving
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 def pyswarm(site: DockerSite, *arguments: str) -> str:

@@ -17,7 +17,7 @@ from lib.images.debian_image import debian_image
 
 from pyswarm.deploy.lab.topology import REGISTRY
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 SHOP_IMAGE = f"{REGISTRY}/shop:1"
 SITE_PORT, ADMIN_PORT = 8080, 8081

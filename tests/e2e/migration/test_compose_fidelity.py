@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, WEB_IMAGE, DockerSite, migration_lab, serving
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 PROJECT = {
     "services": {

@@ -15,7 +15,7 @@ from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.topology import REGISTRY
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 STORE_IMAGE = f"{REGISTRY}/store:latest"
 STACK = {

@@ -19,7 +19,7 @@ from peers.docker_api import clients
 
 from pyswarm.deploy.lab.topology import REGISTRY
 
-pytestmark = pytest.mark.timeout(1200)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(1200)]
 
 SHOP_IMAGE, TRAEFIK_IMAGE = f"{REGISTRY}/shop:1", f"{REGISTRY}/traefik:3"
 SITES = ("shop.test", "blog.test", "wiki.test")

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 from lib.docker_migration.migration import DOCKER, PYSWARM, Migration, running_migration
 
-pytestmark = pytest.mark.timeout(3600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(3600)]
 
 _SYSTEM_AFTER = {"switch": PYSWARM, "back": DOCKER}
 

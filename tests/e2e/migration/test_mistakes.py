@@ -4,7 +4,7 @@ import pytest
 from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, NOTES_PORT, migration_lab, serving
 from lib.runtime.own_node import busybox_image
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 def test_after_a_prune_back_refuses_and_the_volumes_are_held_again() -> None:

@@ -16,6 +16,8 @@ from lib.labs.cluster import Cluster
 from pyswarm.deploy.lab.lab import Lab, records
 from pyswarm.deploy.lab.machine import LabHost
 
+pytestmark = pytest.mark.exhaustive
+
 OTHER_PORTS = ("--advertise-addr", ":3377", "--raft-port", "8946")
 DEFAULT_PORTS = ("--advertise-addr", ":2377", "--raft-port", "7946")
 CLOSE = ("node", "update", "--close-former-ports", "self")

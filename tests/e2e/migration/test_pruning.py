@@ -6,7 +6,7 @@ import time
 import pytest
 from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, WAIT_SECONDS, WEB_IMAGE, migration_lab, serving
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 STACK = {
     "version": "3.8",

@@ -15,7 +15,7 @@ import pytest
 from lib.docker_migration.migration import DOCKER, PYSWARM, Migration, running_migration
 from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, RUNS_ON_PYSWARM, SECRETS, WAIT_SECONDS, serving
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

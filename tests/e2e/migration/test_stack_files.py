@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+import pytest
 from lib.docker_migration.migration_lab import (
     BUSYBOX_IMAGE,
     WAIT_SECONDS,
@@ -11,6 +12,8 @@ from lib.docker_migration.migration_lab import (
     migration_lab,
     serving,
 )
+
+pytestmark = pytest.mark.exhaustive
 
 TEXTS = ["PRICE=$5 ${HOME} $$", "LINES=one\n  # two\n", "EMPTY=", "NUMBER=010", "ESCAPE=\x1b[2J\x85é"]
 

@@ -15,7 +15,7 @@ from lib.labs.cluster import Cluster
 from pyswarm.deploy.lab.demo import fetch
 from pyswarm.deploy.lab.lab import running_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 STACK = """
 services:

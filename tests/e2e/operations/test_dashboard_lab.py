@@ -9,6 +9,8 @@ from playwright.sync_api import expect
 
 from pyswarm.deploy.lab.lab import LABS
 
+pytestmark = pytest.mark.exhaustive
+
 COUNT = r"n=0; while :; do n=$((n+1)); printf 'count \033[32m%d\033[0m\n' $n; sleep 0.5; done"
 
 

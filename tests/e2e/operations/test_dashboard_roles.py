@@ -23,6 +23,8 @@ from pyswarm.proto.model.states import Availability, MountType, NodeState, Updat
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1.control_pb2_grpc import ControlStub
 
+pytestmark = pytest.mark.exhaustive
+
 SERVICE_ACTIONS = ("scale", "restart", "rollback", "pause", "resume")
 NODE_ACTIONS = ("drain", "activate")
 USERS = {

@@ -14,6 +14,8 @@ from lib.specs.builders import a_node
 
 from pyswarm.proto.model.states import NodeState
 
+pytestmark = pytest.mark.exhaustive
+
 DOM_NODES_MAX = 10_000
 UNTIL_SHOWN = """text => new Promise(done => {
     const check = () => document.getElementById("app").textContent.includes(text) ? done() : setTimeout(check, 20);

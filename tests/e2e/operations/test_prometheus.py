@@ -6,9 +6,12 @@ import re
 from pathlib import Path
 from urllib.parse import urlencode
 
+import pytest
 from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import running_lab
+
+pytestmark = pytest.mark.exhaustive
 
 STACK = """\
 services:

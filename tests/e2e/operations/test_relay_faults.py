@@ -8,6 +8,8 @@ from contextlib import contextmanager
 import pytest
 from lib.labs.cluster import Cluster, daemon_pid
 
+pytestmark = pytest.mark.exhaustive
+
 BROKEN = 125
 SERVICE = "relay_box"
 

@@ -1,7 +1,10 @@
 """Reach a task on a worker from a follower. test_remote_exec_scenarios.py has the long form."""
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.labs.task_commands import in_background
+
+pytestmark = pytest.mark.long
 
 SERVE = "mkdir /www; hostname | tee /www/index.html; exec busybox httpd -f -p 127.0.0.1:81 -h /www"
 

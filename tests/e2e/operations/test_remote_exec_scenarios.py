@@ -19,6 +19,8 @@ from lib.runtime.own_node import busybox_image
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
 
+pytestmark = pytest.mark.exhaustive
+
 SERVE = "mkdir /www; hostname | tee /www/index.html; exec busybox httpd -f -p 127.0.0.1:80 -h /www"
 ON_WORKER = ("--constraint=node.hostname==w1", "--stop-grace-period=0s", "--hostname={{.Task.ID}}")
 SHELL_STACK = """

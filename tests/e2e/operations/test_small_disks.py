@@ -14,7 +14,7 @@ from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab.lab import Lab
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 MB = 10**6
 LAYER_BYTES = 12 * MB

@@ -10,7 +10,7 @@ from lib.monitoring.dashboard import chromium, dashboard, lab_root, visit, wait_
 
 from pyswarm.deploy.lab.lab import running_lab
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.exhaustive
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from lib.images.debian_image import USER_ID, debian_image, push_to_lab
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 
 @pytest.fixture(scope="session")

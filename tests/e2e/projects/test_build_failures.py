@@ -18,6 +18,8 @@ from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.paths import NodePaths
 
+pytestmark = pytest.mark.exhaustive
+
 LARGE_BYTES = 40 << 20
 
 

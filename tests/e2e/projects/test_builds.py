@@ -3,8 +3,11 @@
 import re
 import shutil
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
+
+pytestmark = pytest.mark.exhaustive
 
 COMPOSE = """\
 services:

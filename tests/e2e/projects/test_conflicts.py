@@ -11,7 +11,7 @@ from lib.labs.task_commands import Running
 from lib.projects.folder_project import FolderProject, folder_service
 from lib.projects.project_lab import Developer
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 FIRST = {"a.conf": "first", "b.conf": "first", "other.conf": "first"}
 

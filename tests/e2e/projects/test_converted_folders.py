@@ -30,7 +30,7 @@ cd /config; mkdir state; echo program > state/db; chown -R 33:33 state; chmod 70
 echo program > rewritten.yml; rm deleted.yml; echo program > /data/rows
 """
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 
 @pytest.fixture

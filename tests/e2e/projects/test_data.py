@@ -2,10 +2,13 @@
 
 import json
 
+import pytest
 from lib.images.debian_image import push_to_lab
 from lib.labs.cluster import Cluster, by_host
 from lib.projects.project_lab import BUSYBOX, Developer
 from lib.runtime.own_node import busybox_image
+
+pytestmark = pytest.mark.exhaustive
 
 COUNT_STARTS = "echo start >> /data/starts; sync; exec httpd -f -p 80 -h /data"
 

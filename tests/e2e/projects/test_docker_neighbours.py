@@ -14,6 +14,8 @@ from pyswarm.common.specs.compose_labels import NAME_LABEL, SERVICE_LABEL
 from pyswarm.common.values.container_name import EXPOSE_LABEL
 from pyswarm.proto.paths import NodePaths
 
+pytestmark = pytest.mark.exhaustive
+
 PROGRAMS = clients.PROGRAMS["29"].parent
 SOCKET, ROOT = "/var/run/docker.sock", "/var/lib/docker"
 

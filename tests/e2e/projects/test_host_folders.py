@@ -9,6 +9,8 @@ import pytest
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
 
+pytestmark = pytest.mark.exhaustive
+
 COUNTER = "echo start >> /data/starts; trap 'exit 0' TERM; httpd -f -p 80 -h /data & wait"
 
 

@@ -2,8 +2,11 @@
 
 import sys
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
+
+pytestmark = pytest.mark.exhaustive
 
 STACK = """\
 services:

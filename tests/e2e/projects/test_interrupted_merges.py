@@ -7,7 +7,7 @@ from lib.labs.cluster import Cluster, daemon_pid
 from lib.projects.folder_project import FolderProject, folder_service
 from lib.projects.project_lab import Developer
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 FILES = 4000
 RECOVERY_SECONDS = 120

@@ -11,7 +11,7 @@ from lib.images.debian_image import debian_image, push_to_lab
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 
 def as_root(host, script: str) -> str:

@@ -11,7 +11,7 @@ from lib.images.debian_image import debian_image, push_to_lab
 from lib.labs.cluster import Cluster, daemon_pid
 from lib.projects.project_lab import BUSYBOX, Developer
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 WRITER = "hostname > /config/db; httpd -h /config; until [ -e /tmp/crash ]; do sleep 0.2; done; exit 1"
 

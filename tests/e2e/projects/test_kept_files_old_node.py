@@ -17,7 +17,7 @@ from pyswarm.proto.paths import NodePaths
 
 RELEASE = "6106a13d"
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

@@ -8,6 +8,8 @@ from lib.lifecycle.project import PROJECT
 from lib.lifecycle.run import run_plan
 from lib.lifecycle.terminal import Actor
 
+pytestmark = pytest.mark.exhaustive
+
 STEPS = (
     Step("up_edited", Actor.OPERATOR, 0),
     Step("protect_route", Actor.OPERATOR, 0),

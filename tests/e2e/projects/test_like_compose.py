@@ -32,7 +32,7 @@ STEPS = int(os.environ.get("COMPARE_STEPS", "60"))
 SERVER = "cat /proc/sys/kernel/random/uuid > /tmp/start; httpd -f & echo $$! > /tmp/pid; wait $$!"
 LISTING = "find . -exec stat -c '%N: %F, %a, %u:%g' {} +; find . -type f -exec grep -H '' {} +"
 
-pytestmark = pytest.mark.timeout(300 + 10 * STEPS)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300 + 10 * STEPS)]
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ from lib.projects.project_lab import BUSYBOX, Developer
 
 from pyswarm.deploy.lab.topology import GATEWAY
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 LOKI_PORT = 3100
 NODE = "w1"

@@ -1,9 +1,12 @@
 """What `up` does about a new user's mistakes."""
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
 
 from pyswarm.deploy.lab.topology import REGISTRY
+
+pytestmark = pytest.mark.exhaustive
 
 
 def write(developer: Developer, script: str, *, name: str = "web", image: str = BUSYBOX) -> None:

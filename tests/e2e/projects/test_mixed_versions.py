@@ -31,7 +31,7 @@ FEATURES: dict[str, dict[str, Any]] = {
 MOUNTS = [mount for keys in FEATURES.values() for mount in keys.get("volumes", ())]
 EVERYTHING = FEATURES["build"] | FEATURES["loopback"] | {"volumes": MOUNTS}
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")

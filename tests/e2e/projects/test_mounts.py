@@ -2,7 +2,10 @@
 
 import json
 
+import pytest
 from lib.projects.project_lab import BUSYBOX, Developer
+
+pytestmark = pytest.mark.exhaustive
 
 COMPOSE = f"""
 services:

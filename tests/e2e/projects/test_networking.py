@@ -2,10 +2,13 @@
 
 import json
 
+import pytest
 from lib.labs.cluster import Cluster, daemon_pid
 from lib.projects.project_lab import BUSYBOX, Developer
 
 from pyswarm.deploy.lab.machine import LabHost
+
+pytestmark = pytest.mark.exhaustive
 
 
 def httpd(text: str, port: int = 80) -> str:

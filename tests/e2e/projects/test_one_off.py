@@ -15,6 +15,8 @@ from lib.labs.cluster import Cluster, daemon_pid
 from lib.projects.project_lab import BUSYBOX, Developer
 from lib.runtime.own_node import busybox_image
 
+pytestmark = pytest.mark.exhaustive
+
 SERVER = {
     "image": BUSYBOX,
     "command": "httpd -f -p 80 -h /etc",

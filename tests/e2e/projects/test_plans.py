@@ -2,7 +2,10 @@
 
 import json
 
+import pytest
 from lib.projects.project_lab import BUSYBOX, Developer
+
+pytestmark = pytest.mark.exhaustive
 
 
 def test_a_service_with_shipped_files_is_planned_with_a_digest_and_no_warning(developer: Developer) -> None:

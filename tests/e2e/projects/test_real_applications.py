@@ -21,7 +21,7 @@ from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
 from lib.labs.cluster import Cluster, Replica
 from lib.projects.project_lab import Developer
 
-pytestmark = pytest.mark.timeout(1200)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(1200)]
 
 EXAMPLES = Path(__file__).with_name("examples")
 PICTURE = Path("/usr/share/wordpress/wp-admin/images/w-logo-blue.png")

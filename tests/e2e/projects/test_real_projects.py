@@ -25,7 +25,7 @@ from peers.docker_api.clients import PROGRAMS
 
 from pyswarm.deploy.lab.lab import running_lab
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 EXAMPLES = Path(__file__).with_name("examples")
 COMPOSE = PROGRAMS["29"].with_name("docker-compose")

@@ -4,10 +4,13 @@ import json
 import os
 from pathlib import Path
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
 
 from pyswarm.proto.model.objects import STACK_LABEL
+
+pytestmark = pytest.mark.exhaustive
 
 
 def build(developer: Developer, name: str, dockerfile: str) -> str:

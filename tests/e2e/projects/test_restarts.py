@@ -1,7 +1,10 @@
 """Services without `restart`: a server always comes back, and a completed step stays completed."""
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
+
+pytestmark = pytest.mark.exhaustive
 
 
 def compose(*, step: str) -> str:

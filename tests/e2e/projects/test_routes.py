@@ -5,6 +5,8 @@ from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
 from lib.routes.route_lab import RouteLab
 
+pytestmark = pytest.mark.exhaustive
+
 
 def test_the_first_request_after_up_is_served(
     cluster: Cluster, developer: Developer, request: pytest.FixtureRequest

@@ -3,8 +3,11 @@
 import json
 from pathlib import Path
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
+
+pytestmark = pytest.mark.exhaustive
 
 SLEEPER = f"image: {BUSYBOX}, command: httpd -f, stop_grace_period: 0s"
 

@@ -6,7 +6,7 @@ import pytest
 from lib.projects.folder_project import FolderProject, folder_service
 from lib.projects.project_lab import Developer
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 
 def test_no_recreate_does_not_bring_back_the_files_of_a_service_that_was_left_out(developer: Developer) -> None:

@@ -4,8 +4,11 @@ import json
 import re
 import signal
 
+import pytest
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
+
+pytestmark = pytest.mark.exhaustive
 
 QUICK = "stop_grace_period: 0s\n    deploy: {update_config: {monitor: 1s}}"
 

@@ -15,7 +15,7 @@ from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, COMMAND_TIMEOUT_SECONDS, Developer
 from lib.source_checks.source import ROOT
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 _GUIDE = (ROOT / "docs/guides/secrets-and-configs.md").read_text()
 _RECIPE = _GUIDE.partition("## Read secrets from a vault")[2].partition("\n## ")[0].replace("\n   ", "\n")

@@ -17,7 +17,7 @@ from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
 from lib.runtime.own_node import busybox_image
 
-pytestmark = pytest.mark.timeout(500)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(500)]
 
 IN_TERMINAL = f"{sys.executable} -c 'import pty, sys; pty.spawn(sys.argv[1:])'"
 LONG = "a.service-with-a-name-that-is-much-too-long-for-a-single-label"

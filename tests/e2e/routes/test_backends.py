@@ -25,7 +25,7 @@ from lib.routes.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
 
 from pyswarm.proto.model.routes import PROXY_NAME
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 NODES = ("m1", "w1")
 URL = "https://shop.test/"

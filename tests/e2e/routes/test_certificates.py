@@ -18,7 +18,7 @@ from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.topology import GATEWAY
 
-pytestmark = [pytest.mark.e2e, pytest.mark.thorough, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 with_each_ca = pytest.mark.parametrize("kind", ["strict", "pebble"])
 

@@ -12,7 +12,7 @@ from lib.routes.route_lab import RouteLab, route_lab
 
 from pyswarm.deploy.lab.topology import GATEWAY
 
-pytestmark = [pytest.mark.e2e, pytest.mark.thorough, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 SECONDARY = GATEWAY.rpartition(".")[0] + ".250"
 """The address of slow.example's second name server, at the gateway too."""

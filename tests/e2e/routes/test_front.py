@@ -15,7 +15,7 @@ from lib.routes.route_lab import RouteLab, route_lab
 
 from pyswarm.deploy.lab.topology import GATEWAY
 
-pytestmark = [pytest.mark.e2e, pytest.mark.thorough, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 CLIENT = "127.0.0.7"
 

@@ -14,7 +14,7 @@ from lib.routes.route_lab import ECHO, RouteClient, RouteLab, route_lab
 
 from pyswarm.proto.model.routes import PROXY_NAME
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 URL = "https://shop.test/api/orders"
 

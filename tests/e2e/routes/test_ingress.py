@@ -12,7 +12,7 @@ from lib.routes.haproxy import certificate_of, self_signed
 from lib.routes.password_hashes import BCRYPT
 from lib.routes.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 SERVICE = "site_demo-site"
 

@@ -15,7 +15,7 @@ from lib.routes.route_lab import RouteLab, route_lab
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.switch import BRIDGE
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 RELEASE = "f4c4e27c"
 CLIENT = "fd77::1"

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from lib.routes.route_lab import RouteLab, route_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 SERVICES = {"shop": ("m1", "front"), "vault": ("w1", "closed"), "blog": ("w1", ""), "wiki": ("m1", "bridge")}
 """The node and the network of each."""

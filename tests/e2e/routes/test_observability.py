@@ -11,7 +11,7 @@ from lib.routes.route_lab import CLIENT_ADDRESS, RouteLab, route_lab
 from pyswarm.manager.features.routes.haproxy.statistics import COMMAND_PORT
 from pyswarm.proto.model.routes import PROXY_NAME
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 
 def keeps_counters_at_reloads(routes: RouteLab) -> bool:

@@ -30,7 +30,7 @@ async def main():
 asyncio.run(main())
 """
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 class Site:

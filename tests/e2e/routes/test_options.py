@@ -9,7 +9,7 @@ from lib.routes.route_load import lossless_load
 
 from pyswarm.proto.model.routes import PROXY_NAME
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 URL = "https://shop.test/api/items"
 ROUTE = "host=shop.test,path=/api,target=8000"

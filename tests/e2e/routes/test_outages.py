@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from lib.routes.route_lab import route_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 
 def test_routes_without_a_task_alert_and_a_finished_step_does_not(tmp_path_factory: pytest.TempPathFactory) -> None:

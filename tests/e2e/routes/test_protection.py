@@ -10,7 +10,7 @@ from lib.routes.route_lab import CLIENT_ADDRESS, route_lab
 
 from pyswarm.proto.model.routes import PROXY_NAME
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 
 def test_protection_is_added_rotated_and_kept_by_an_automatic_rollback(

@@ -9,7 +9,7 @@ import pytest
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
 from lib.routes.route_lab import ECHO, RouteLab, route_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 PYTHON = ECHO.command[0]
 HTTP_SERVER = ImageRecipe(

@@ -12,7 +12,7 @@ from lib.routes.route_load import lossless_load
 
 from pyswarm.proto.model.routes import PROXY_NAME
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 NODES = ("m1", "w1")
 URL = "https://shop.test/"

@@ -23,7 +23,7 @@ from pyswarm.deploy.lab.lab import records, running_lab
 from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.manager.features.alerts.notifier import HEARTBEAT_SECONDS
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(1200)]
 
 LOST_WORKER, FAILED_BACKUP, CRASH_LOOP = FAULTS = (
     "PyswarmNodeDown",

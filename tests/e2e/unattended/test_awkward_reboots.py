@@ -24,6 +24,8 @@ from lib.routes.route_lab import RouteLab
 from pyswarm.proto.v1 import reboots_pb2 as pb
 from pyswarm.proto.v1 import reboots_pb2_grpc
 
+pytestmark = pytest.mark.exhaustive
+
 RELEASE = "6106a13d"
 SERVICES = ("shop_db", "shop_web", "shop_proxy")
 URL = "http://shop.test/rows"

@@ -14,7 +14,7 @@ from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import GATEWAY
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 ADDRESS = "10.77.9.9"
 WORKERS = ("w1", "w2")

@@ -11,7 +11,7 @@ from pyswarm.agent_runtime.kernel import numbers, syscalls
 from pyswarm.deploy.lab.lab import Lab, records, running_lab
 from pyswarm.deploy.lab.topology import GATEWAY
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 def receiver_on_switch(lab: Lab) -> HttpReceiver:

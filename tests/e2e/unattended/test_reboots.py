@@ -28,6 +28,8 @@ from pyswarm.proto.model.states import Availability, NodeState
 from pyswarm.proto.v1 import control_pb2, control_pb2_grpc
 from pyswarm.worker.kernel import namespaces
 
+pytestmark = pytest.mark.exhaustive
+
 URL = "http://shop.test/"
 REBOOT = ("node", "reboot")
 

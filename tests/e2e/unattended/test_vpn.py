@@ -14,7 +14,7 @@ from lib.routes.route_lab import RouteLab
 
 from pyswarm.deploy.lab.switch import BRIDGE
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
 PAYLOAD = "0123456789" * 200_000
 CLIENT6, HUB6 = "fd77::1", "fd77::2"

@@ -20,7 +20,7 @@ from lib.runtime.own_node import busybox_image
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.topology import REGISTRY
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(1500)]
 
 RELEASE = "6106a13d"
 SITE = "https://shop.test"

@@ -11,7 +11,7 @@ from lib.volumes.volume_lab import Databases
 
 from pyswarm.deploy.lab.lab import running_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 
 def shown(cluster: Cluster, host: str, *command: str) -> str:

@@ -12,7 +12,7 @@ from lib.volumes.volume_lab import Databases, SqliteRowWriter, cluster_status, v
 from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.v1 import volumes_pb2 as pb
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 VOLUMES = ("pg", "lite")
 

@@ -19,7 +19,7 @@ from lib.volumes.backup_node import weaken_key
 from pyswarm.common.restic.repository import repository_password
 from pyswarm.deploy.lab.lab import Lab
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 RELEASE = "f4c4e27c"
 DRIVERS = ("local", "cluster")

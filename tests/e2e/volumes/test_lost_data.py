@@ -11,7 +11,7 @@ from lib.volumes.volume_lab import cluster_status
 
 from pyswarm.deploy.lab.lab import running_lab
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 STACK = """
 services:

@@ -11,6 +11,8 @@ from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.model.volumes import OperationPhase
 from pyswarm.proto.v1 import volumes_pb2 as pb
 
+pytestmark = pytest.mark.exhaustive
+
 MOVES = 20
 HANDOVER = (OperationPhase.STOPPING, OperationPhase.SEALING, OperationPhase.COPYING, OperationPhase.ACTIVATING)
 PHASES = {"local": HANDOVER, "cluster": (OperationPhase.FETCHING, *HANDOVER)}

@@ -11,6 +11,8 @@ from lib.volumes.volume_lab import cluster_status
 
 from pyswarm.deploy.lab.lab import Lab, records
 
+pytestmark = pytest.mark.exhaustive
+
 FILL = "dd if=/dev/zero of=/logs/a bs=1M count=840 conv=fsync"
 
 STACK = """

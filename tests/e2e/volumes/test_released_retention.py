@@ -15,6 +15,8 @@ from pyswarm.common.restic.output import ResticSnapshot
 from pyswarm.common.restic.retention import expired_snapshots
 from pyswarm.common.values.keep_policy import DEFAULT_KEEP, parse_keep
 
+pytestmark = pytest.mark.exhaustive
+
 HOUR, DAY = 3600, 86_400
 START = datetime(2026, 12, 1, tzinfo=UTC).timestamp()
 GAPS_SECONDS = (0, 60, HOUR, 7 * HOUR, DAY, 3 * DAY, 20 * DAY, 200 * DAY, -HOUR, -3 * DAY)

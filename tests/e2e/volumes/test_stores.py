@@ -24,7 +24,7 @@ from pyswarm.common.restic.repository import Repository, repository_password
 from pyswarm.manager.features.backups.object_stores.listing import list_volume_directories
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, ResourceExhausted
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 CONTENT = os.urandom(3 << 20)
 

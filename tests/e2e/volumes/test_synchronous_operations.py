@@ -11,7 +11,7 @@ from lib.volumes.sync_databases import VOLUMES, SyncDatabases
 from lib.volumes.sync_lab import SyncCluster, sync_lab
 from lib.volumes.volume_lab import cluster_status
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 WORKERS = {"w1", "w2", "w3"}
 

@@ -12,7 +12,7 @@ from lib.labs.cluster import daemon_pid
 from lib.volumes.sync_databases import SyncDatabases
 from lib.volumes.sync_lab import SyncCluster, sync_lab
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from lib.volumes.backup_node import weaken_key
 from pyswarm.common.restic.repository import repository_password
 from pyswarm.deploy.lab.lab import running_lab
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

@@ -20,6 +20,8 @@ from lib.windows.wine_node import Result, WineNode
 
 from pyswarm.proto.version import VERSION
 
+pytestmark = pytest.mark.platform
+
 DATA = r"C:\ProgramData\pyswarm"
 
 

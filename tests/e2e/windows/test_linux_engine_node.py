@@ -12,6 +12,8 @@ from lib.windows.engine_node_scenario import SECRET, WORKER, LinuxNode, Scenario
 
 from pyswarm.deploy.lab.topology import cgroup_parent, config_toml
 
+pytestmark = pytest.mark.platform
+
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Cluster]:

@@ -13,6 +13,8 @@ from lib.docker_api.docker_hosts import IMAGE
 from lib.labs import http_load
 from lib.windows.engine_node_scenario import WORKER, LinuxNode, Scenario, cluster_with_dockerd
 
+pytestmark = pytest.mark.platform
+
 # Requests that were accepted before the signal are still answered: httpd serves each in its own process.
 WEB = """
 trap 'sleep 0.2; exit 0' TERM

@@ -15,7 +15,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.vm, pytest.mark.asyncio(loop_scope="module")]
 
 SERVED = Path("/run/served")
 LOGIN = "username=alice,password=s3cret=x,,y"

@@ -1,23 +1,9 @@
-"""A pytest plugin for `-m "not long"`, as in `make test`: import no long test file, and sum up the skips in a line."""
+"""A pytest plugin for `make test`: sum up in one line the tests that could not run."""
 
-import re
 from collections import Counter
-from pathlib import Path
 
 import pytest
 from lib.harness.prerequisites_plugin import KERNEL_LACKS, NOT_INSTALLED, skip_reason
-
-_LONG_MODULE = re.compile(r"^pytestmark = (\[[^\]]*)?pytest\.mark\.long\b", re.MULTILINE)
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Leave out the files that have only long tests. They may import packages that `make test` does not install."""
-    if not collection_path.match("test_*.py"):
-        return None
-    source = collection_path.read_text()
-    if collection_path.is_relative_to(config.rootpath / "tests/e2e") and "pytest.mark.journey" not in source:
-        return True
-    return True if _LONG_MODULE.search(source) else None
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -1,0 +1,70 @@
+"""A pytest plugin that puts each test in exactly one tier, so that `-m TIER` selects it. docs/testing.md has the tiers.
+
+The closest marker counts: a parameter's, then the test's, then its file's. A test without one is `quick`. A file that
+can have no selected test is not imported, because it may need packages that only its own tier installs.
+"""
+
+import itertools
+import re
+from pathlib import Path
+
+import pytest
+
+TIERS = ("quick", "long", "thorough", "exhaustive", "platform", "vm", "cloud")
+
+_TIER_MARKER = re.compile(rf"\bpytest\.mark\.({'|'.join(TIERS)})\b")
+_FILE_MARKERS = re.compile(r"^pytestmark = (\[[^\]]*|.*)", re.MULTILINE)
+_OPERATORS = frozenset({"and", "or", "not"})
+_SELECTED = pytest.StashKey[frozenset[str]]()
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.stash[_SELECTED] = selected_tiers(config.option.markexpr)
+
+
+def selected_tiers(expression: str) -> frozenset[str]:
+    """Return the tiers in which a test can match this value of `-m`. All, unless it is only names and operators."""
+    if not re.fullmatch(r"[\w ()]+", expression):
+        return frozenset(TIERS)
+    others = sorted(set(re.findall(r"\w+", expression)) - _OPERATORS - set(TIERS))
+
+    def can_match(tier: str) -> bool:
+        tiers = {each: each == tier for each in TIERS}
+        choices = itertools.product((True, False), repeat=len(others))
+        return any(eval(expression, tiers | dict(zip(others, choice, strict=True))) for choice in choices)
+
+    try:
+        return frozenset(filter(can_match, TIERS))
+    except SyntaxError as error:
+        raise pytest.UsageError(f"-m {expression!r}: {error.msg}") from None
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if collection_path.match("test_*.py") and not tiers_in(collection_path.read_text()) & config.stash[_SELECTED]:
+        return True
+    return None
+
+
+def tiers_in(source: str) -> set[str]:
+    """Return the tiers that the tests of a file can be in."""
+    return {tier_of_file(source), *_TIER_MARKER.findall(source)}
+
+
+def tier_of_file(source: str) -> str:
+    marker = _TIER_MARKER.search("".join(_FILE_MARKERS.findall(source)))
+    return marker[1] if marker else "quick"
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Replace the markers of files and classes by one on each test, before pytest applies `-m`."""
+    tiers = [tier_of(item) for item in items]
+    for node in {node for item in items for node in item.listchain()}:
+        node.own_markers[:] = [marker for marker in node.own_markers if marker.name not in TIERS]
+    for item, tier in zip(items, tiers, strict=True):
+        item.add_marker(tier)
+
+
+def tier_of(item: pytest.Item) -> str:
+    names = [marker.name for node in item.listchain() for marker in node.own_markers if marker.name in TIERS]
+    return names[-1] if names else "quick"
