@@ -163,10 +163,10 @@ test-long: long-prerequisites  ## Run the slower tests, which CI runs too
 test-quick: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests that need no root
 	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "quick and not kernel and not e2e"
 
-# The suites of tests/all_suites.toml. OPTIONS=--help lists the options.
+# The suites of tests/suites.toml. OPTIONS=--help lists the options.
 .PHONY: test-all
 test-all: long-prerequisites  ## Run every suite and write a report; ONLY=NAME selects some
-	@set -f; exec $(PY) tests/run_all.py $(ONLY) $(OPTIONS)
+	@set -f; exec $(PY) tests/run_suites.py $(ONLY) $(OPTIONS)
 
 # Measured code is slower, so a test that fails does not keep the report from being written.
 # coverage.py itself imports what test_idle_memory.py forbids.

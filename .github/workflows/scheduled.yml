@@ -19,7 +19,7 @@ jobs:
       - uses: actions/checkout@v7
       - id: list
         run: |
-          suites=$(python3 tests/run_all.py --list)
+          suites=$(python3 tests/run_suites.py --list)
           echo "suites=$suites" >> "$GITHUB_OUTPUT"
 
   suite:

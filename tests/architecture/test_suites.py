@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 from lib.source_checks.source import ROOT
-from run_all import Suite, load_suites
+from run_suites import Suite, load_suites
 
 _TEST = re.compile(r"^(async )?def test_", re.MULTILINE)
 _SUITES = load_suites(ROOT)

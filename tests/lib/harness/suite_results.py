@@ -1,4 +1,4 @@
-"""What `make test-all` stores about one commit, and its report. Uses only the standard library, as run_all.py does."""
+"""What `make test-all` stores about one commit, and its report. Uses only the standard library, as run_suites.py does."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Run the suites of all_suites.toml, and write a report. Suites that have passed on this commit are not run again.
+"""Run the suites of suites.toml, and write a report. Suites that have passed on this commit are not run again.
 
     make test-all [ONLY='NAME_OR_PATTERN…'] [OPTIONS='--jobs 2']
 
@@ -43,7 +43,7 @@ _POLL_SECONDS = 1.0
 
 @dataclass(frozen=True)
 class Suite:
-    """An entry of all_suites.toml, which describes the fields."""
+    """An entry of suites.toml, which describes the fields."""
 
     name: str
     minutes: float
@@ -61,7 +61,7 @@ class Suite:
 
 
 def load_suites(root: Path) -> list[Suite]:
-    table = tomllib.loads((root / "tests/all_suites.toml").read_text())["suites"]
+    table = tomllib.loads((root / "tests/suites.toml").read_text())["suites"]
     return [Suite(name, **fields) for name, fields in table.items()]
 
 

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-import run_all
+import run_suites
 from lib.util.timeouts import TIMEOUT_SECONDS
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
@@ -53,7 +53,7 @@ def test_ends():
 def root(tmp_path: Path) -> Path:
     for folder in ("tests", "build"):
         (tmp_path / folder).mkdir()
-    files = {"Makefile": MAKEFILE, "tests/all_suites.toml": SUITES, ".gitignore": "build\n__pycache__\n.hypothesis\n"}
+    files = {"Makefile": MAKEFILE, "tests/suites.toml": SUITES, ".gitignore": "build\n__pycache__\n.hypothesis\n"}
     for name, text in (files | {"test_a.py": FIRST_FILE, "test_b.py": SECOND_FILE}).items():
         (tmp_path / name).write_text(text)
     commit = "git init -q && git add . && git -c user.name=t -c user.email=t@example.test commit -qm first"
@@ -62,8 +62,8 @@ def root(tmp_path: Path) -> Path:
 
 
 def start(root: Path, *arguments: str) -> subprocess.Popen[str]:
-    environment = {**os.environ, "PYTHONPATH": str(run_all.TESTS), "TESTS": "a part"}
-    command = [sys.executable, run_all.__file__, "--root", root, *arguments]
+    environment = {**os.environ, "PYTHONPATH": str(run_suites.TESTS), "TESTS": "a part"}
+    command = [sys.executable, run_suites.__file__, "--root", root, *arguments]
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
 
 
