@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from lib.harness.leaks import is_in_container
 from lib.runtime import runtime_process
 from lib.runtime.runtime_host import RuntimeHost
 
@@ -17,6 +18,7 @@ from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRe
 from pyswarm.agent_runtime.container.recovery import RecoveredState, classify
 from pyswarm.agent_runtime.container.state_directory import ProcessRecord, StateDirectory, StoredContainer
 from pyswarm.agent_runtime.kernel import syscalls
+from pyswarm.agent_runtime.kernel.process import supports_pidfd_exit_status
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -67,6 +69,8 @@ async def test_an_exit_without_a_daemon_keeps_its_exit_code_and_last_output(host
 async def test_a_container_that_outlives_its_spawner_keeps_its_exit_code(
     host: RuntimeHost, environment: dict[str, str]
 ) -> None:
+    if (environment or not supports_pidfd_exit_status()) and is_in_container():
+        pytest.skip("the kernel lacks process events in a container")
     await host.kill_daemon()
     host.environment = environment
     await host.start_daemon()

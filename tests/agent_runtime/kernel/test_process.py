@@ -8,6 +8,7 @@ import sys
 import threading
 
 import pytest
+from lib.harness.leaks import is_in_container
 from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.container.spawner.exit_watch import ExitWatch
@@ -21,8 +22,6 @@ from pyswarm.agent_runtime.kernel.process import (
 )
 from pyswarm.agent_runtime.kernel.process_table import LONGEST_COMMAND_BYTES, read_processes
 from pyswarm.common.procfs import machine_identity
-
-INITIAL_PID_NAMESPACE = "pid:[4026531836]"
 
 
 def started(script: str) -> subprocess.Popen[bytes]:
@@ -87,7 +86,7 @@ async def test_the_exit_of_a_foreign_child_is_detected_once_it_is_reaped(
     ending: str, code: int, version: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(process, "kernel_version", lambda: version)
-    if not process.supports_pidfd_exit_status() and os.readlink("/proc/self/ns/pid") != INITIAL_PID_NAMESPACE:
+    if not process.supports_pidfd_exit_status() and is_in_container():
         pytest.skip("the kernel lacks process events in a container")
     child = started(f"input(); {ending}")
     reported: asyncio.Future[int | None] = asyncio.get_running_loop().create_future()

@@ -91,7 +91,7 @@ def test_a_mount_namespace_that_was_made_for_the_container_is_joined(oci: OciCom
             config["root"]["path"] = str(rootfs)
             next(each for each in config["linux"]["namespaces"] if each["type"] == "mount")["path"] = made
 
-        done = oci.run("a", "/bin/sh", "-c", "cat /here; readlink /proc/self/ns/mnt; ls /proc/acpi", edit=edit)
+        done = oci.run("a", "/bin/sh", "-c", "cat /here; readlink /proc/self/ns/mnt; cat /proc/timer_list", edit=edit)
         assert (done.stdout.split(), done.stderr) == ([name, os.readlink(made)], "")
         maker.communicate()
 

@@ -57,10 +57,14 @@ def leaks(before: Census, after: Census) -> list[str]:
         own, others, in_use = ownership.claims_of(run), ownership.claims_of_others(run), _used_by_others()
         for kind, name in unowned:
             # Loop devices have no namespace: a container sees those of its host, but not who uses them.
-            may_be_hosts = kind == "loop device" and os.readlink("/proc/self/ns/pid") != _INITIAL_PID_NAMESPACE
+            may_be_hosts = kind == "loop device" and is_in_container()
             if not own.cover(name) and (may_be_hosts or name.split()[0] in in_use or others.cover(name)):
                 new[kind] -= {name}
     return [f"{kind}: {thing}" for kind in new for thing in sorted(new[kind])]
+
+
+def is_in_container() -> bool:
+    return os.readlink("/proc/self/ns/pid") != _INITIAL_PID_NAMESPACE
 
 
 def mounts() -> frozenset[str]:
