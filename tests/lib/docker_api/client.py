@@ -80,8 +80,13 @@ class EngineClient:
             return found
 
         async def chunks() -> AsyncIterator[bytes]:
+            """One read may end in the middle of a chunk."""
+            is_chunked, pending = (b"transfer-encoding", b"chunked") in head.headers, b""
             while isinstance(found := await event(), h11.Data):
-                yield bytes(found.data)
+                pending += found.data
+                if found.chunk_end or not is_chunked:
+                    yield pending
+                    pending = b""
 
         try:
             writer.write(parser.send(h11.Request(method=method, target=target, headers=list(sent.items()))) + data)
