@@ -7,15 +7,13 @@ takes a minute or two, so they have a separate target: `make walks`.
 import os
 import re
 import shutil
-import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 from lib.labs.machine_room import Site
-from lib.labs.release import require_commit
+from lib.labs.release import built
 from lib.runtime.own_node import busybox_image
 from lib.source_checks.source import ROOT
 
@@ -82,11 +80,8 @@ def test_the_tour_of_commands_can_be_typed_in_order(site: Callable[..., Site], t
 
 
 def test_a_released_cluster_whose_certificates_have_expired_is_upgraded(site: Callable[..., Site], tmp_path: Path):
-    require_commit(RELEASE)
-    here, release = site(managers=2, workers=1), tmp_path / "release"
-    release.mkdir()
-    subprocess.run(f"git -C {ROOT} archive {RELEASE} | tar -x -C {release}", shell=True, check=True)
-    subprocess.run([sys.executable, release / "proto/generate.py"], check=True, capture_output=True)
+    release = built(RELEASE).parent
+    here = site(managers=2, workers=1)
     for name, host in here.lab.hosts.items():
         (tmp_path / name).mkdir()
         (tmp_path / name / "pyswarm").symlink_to(release)

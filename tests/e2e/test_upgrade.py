@@ -216,8 +216,7 @@ class UpgradeScenario:
 @pytest.fixture(scope="module")
 def versions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
     commit = request.param
-    old, new = (tmp_path_factory.mktemp(name) for name in ("old", "new"))
-    return release.built(commit, old), release.importable(release.REPOSITORY, new)
+    return release.built(commit), release.importable(release.REPOSITORY, tmp_path_factory.mktemp("new"))
 
 
 @pytest.fixture
@@ -412,7 +411,7 @@ def test_a_release_decodes_a_service_with_every_newer_setting(versions: tuple[Pa
 
 
 @pytest.mark.parametrize("versions", [FORMAT_2_RELEASE], indirect=True)
-def test_kubernetes_workloads_run_beside_released_nodes_and_clients(walk: UpgradeScenario, tmp_path: Path) -> None:
+def test_kubernetes_workloads_run_beside_released_nodes_and_clients(walk: UpgradeScenario) -> None:
     cluster, before = walk.cluster, walk.containers()
     deploy = ("stack", "deploy", "-q", "-c", "-", "shop")
     for name in ("m1", "m2"):
@@ -428,7 +427,7 @@ def test_kubernetes_workloads_run_beside_released_nodes_and_clients(walk: Upgrad
     walk.typed(NEW, "stack", "deploy", "-d", "-c", "-", "pinned", input=PINNED)
     cluster.until(lambda: "pgrade" in _why(walk, "pinned_pod"), "`why` to name the old agent")
     _check_old_worker_reaches_pods(walk)
-    first_release = release.command_line(release.built(FORMAT_1_RELEASE, tmp_path))
+    first_release = release.command_line(release.built(FORMAT_1_RELEASE))
     _check_old_clients_list_and_keep_pods(walk, first_release)
     assert walk.containers() == before, walk.typed(NEW, "stack", "ps", "--no-trunc", "web")
     _check_old_runtime_gets_no_task_volume(walk)

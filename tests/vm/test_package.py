@@ -1,6 +1,7 @@
 """The Debian package and the tarball under systemd, in one boot. Each test goes on with the machine as the one before
 left it: it begins as a node of the first release, installed by that release's README."""
 
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -33,7 +34,9 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> BuiltPackages:
 def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The release after `make build`, with this environment's libraries."""
     clone = tmp_path_factory.mktemp("release")
-    importable = release.built(RELEASE, clone)
+    original = release.built(RELEASE)
+    shutil.copytree(original.parent, clone, symlinks=True, dirs_exist_ok=True)
+    importable = clone / original.name
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", clone / ".venv"], check=True)
     (site,) = clone.glob(".venv/lib/*/site-packages")
     (site / "release.pth").write_text(f"{importable}\n{sysconfig.get_path('purelib')}\n")

@@ -34,8 +34,8 @@ pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 
 @pytest.fixture
-def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return release.built(RELEASE, tmp_path_factory.mktemp("old"))
+def old() -> Path:
+    return release.built(RELEASE)
 
 
 @pytest.fixture

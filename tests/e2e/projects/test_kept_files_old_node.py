@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 def mixed_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     lab = Lab.create(f"k{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("k"))
     try:
-        release.install(release.built(RELEASE, tmp_path_factory.mktemp("old")), lab.host("w1"))
+        release.install(release.built(RELEASE), lab.host("w1"))
         lab.start_network()
         lab.form_cluster()
         push_to_lab(lab, busybox_image(), "busybox:1")

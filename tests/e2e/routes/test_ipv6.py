@@ -109,9 +109,9 @@ def test_a_node_can_turn_ipv6_off(routes: RouteLab) -> None:
 
 
 @pytest.fixture
-def old_routes(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
+def old_routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
     """A manager and a worker of the last release, which has no IPv6 for these ports."""
-    old = release.built(RELEASE, tmp_path)
+    old = release.built(RELEASE)
     lab = Lab.create(f"v{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("v"))
     try:
         for host in lab.hosts.values():

@@ -77,7 +77,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    old = release.built(RELEASE, tmp_path_factory.mktemp("old"))
+    old = release.built(RELEASE)
     new = release.importable(release.REPOSITORY, tmp_path_factory.mktemp("new") / "new")
     lab = Lab.create(f"o{os.getpid():x}", managers=2, workers=1, labs=tmp_path_factory.mktemp("o"))
     try:

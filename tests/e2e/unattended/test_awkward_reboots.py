@@ -144,7 +144,7 @@ def test_the_site_is_down_no_longer_than_the_restarts_of_the_node_and_the_applic
 def test_a_new_leader_completes_the_reboot_of_an_old_node_that_release_0_4_left_stuck(
     tmp_path_factory: pytest.TempPathFactory,
 ):
-    old = release.built(RELEASE, tmp_path_factory.mktemp("old"))
+    old = release.built(RELEASE)
     with rebooting_lab(tmp_path_factory.mktemp("b"), managers=1, workers=1, version=old) as cluster:
         lab, image = cluster.lab, push_to_lab(cluster.lab, debian_image(IMAGE), "awkward:1")
         curl = lab.switch.command("curl", "-fsm2", "--noproxy", "*", f"http://{lab.host('m1').address}:{PORT}/starts")

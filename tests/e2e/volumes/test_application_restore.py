@@ -170,8 +170,7 @@ def test_the_site_comes_back_on_new_machines_with_its_data_and_can_be_rolled_bac
 
 def test_the_last_releases_backup_restores_and_its_workers_provide_and_fetch_images(lab: Lab, tmp_path: Path) -> None:
     cluster, target, key_file = Cluster(lab), str(lab.directory / "target"), str(lab.directory / "backup.key")
-    (tmp_path / "old").mkdir()
-    old = release.built(RELEASE, tmp_path / "old")
+    old = release.built(RELEASE)
 
     def restore_with_old_worker(manager: str, worker: str) -> None:
         """The manager is drained, so only the worker builds, holds and runs images."""

@@ -91,8 +91,7 @@ class Site:
 
 @pytest.fixture(scope="module")
 def versions(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    old, new = (tmp_path_factory.mktemp(name) for name in ("old", "new"))
-    return release.built(RELEASE, old), release.importable(release.REPOSITORY, new)
+    return release.built(RELEASE), release.importable(release.REPOSITORY, tmp_path_factory.mktemp("new"))
 
 
 @pytest.fixture

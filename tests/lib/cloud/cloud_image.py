@@ -1,14 +1,13 @@
 """The disk that cloud machines start from: Debian 12 with its cloud kernel and cloud-init, and nothing of pyswarm.
 
-It is made once and kept beside the disk of vm_image.py. It has the libraries that pyswarm needs: there is no mirror.
+It is cached like the disks of vm_image.py. It has the libraries that pyswarm needs: there is no mirror.
 """
 
-import hashlib
 import shutil
 import subprocess
-import tempfile
 from pathlib import Path
 
+from lib.util.cache import cached_download, file_digests
 from lib.vm import vm_image
 
 _PACKAGES = (
@@ -38,19 +37,11 @@ printf '%s\\n' virtio_pci virtio_blk virtio_net > "$1/usr/share/initramfs-tools/
 
 def debian() -> Path:
     """Return the disk, making it if there is none. Needs root; takes minutes the first time."""
-    recipe = hashlib.sha256(repr((_PACKAGES, _FILES, _SMALL_INITRD)).encode()).hexdigest()[:12]
-    disk = vm_image._cache() / f"cloud-{recipe}.ext4"
-    if not disk.exists():
-        disk.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=disk.parent) as folder:
-            _make(Path(folder, "root"), Path(folder, disk.name))
-            for name, kept in zip(("vmlinuz", "initrd.img"), vm_image.boot_files(disk), strict=True):
-                shutil.copyfile(Path(folder, "root", name), kept)
-            Path(folder, disk.name).rename(disk)
-    return disk
+    return cached_download("disk-cloud", file_digests([__file__, vm_image.__file__]), _make) / vm_image.DISK_NAME
 
 
-def _make(root: Path, disk: Path) -> None:
+def _make(folder: Path) -> None:
+    root, disk = folder / "root", folder / vm_image.DISK_NAME
     leave_out = [f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("man", "doc", "locale")]
     command = ["mmdebstrap", "--variant=minbase", f"--include={','.join(_PACKAGES)}", "--mode=root", *leave_out]
     command += [f"--setup-hook={_SMALL_INITRD}", vm_image.SUITE, str(root)]
@@ -65,3 +56,6 @@ def _make(root: Path, disk: Path) -> None:
     with disk.open("wb") as file:
         file.truncate(vm_image.DISK_BYTES)
     subprocess.run(["mkfs.ext4", "-q", "-F", "-d", root, disk], check=True)
+    for name, copy in zip(("vmlinuz", "initrd.img"), vm_image.boot_files(disk), strict=True):
+        shutil.copyfile(root / name, copy)
+    shutil.rmtree(root)

@@ -13,14 +13,16 @@ import os
 import subprocess
 import tarfile
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, fields
 from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path, PurePosixPath
 
 from lib.harness.declared_programs import declared_packages, installed_with
+from lib.util.cache import cached, file_digests
 
-from pyswarm.deploy.lab.images import Image, busybox_files, image_of_layer, shared_libraries, write_layout
+from pyswarm.deploy.lab import images
+from pyswarm.deploy.lab.images import BUSYBOX, Image, busybox_files, image_of_layer, shared_libraries, write_layout
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.topology import REGISTRY, REGISTRY_PORT
 
@@ -51,9 +53,38 @@ USER_ID = 999
 
 @cache
 def debian_image(recipe: ImageRecipe) -> Image:
-    """Return the image; each recipe is built once in a process. Raises LookupError for an undeclared package."""
+    """Return the image, from the cache if possible. Raises LookupError for an undeclared package."""
     if missing := set(recipe.packages) - installed_with(declared_packages()):
         raise LookupError(f"{', '.join(sorted(missing))}: not installed, or not in deploy/install-prerequisites.sh")
+
+    def build(folder: Path) -> None:
+        for name, content in asdict(_build(recipe)).items():
+            (folder / name).write_bytes(content)
+
+    entry = cached("image", _inputs(recipe), build)
+    return Image(**{field.name: (entry / field.name).read_bytes() for field in fields(Image)})
+
+
+def push_to_lab(lab: Lab, image: Image, name: str) -> str:
+    """Push the image to the lab's registry as `name`, a repository and tag, and return its reference."""
+    archive = lab.directory / "debian-image.tar"
+    write_layout(image, archive, "image")
+    destination = f"docker://127.0.0.1:{REGISTRY_PORT}/{name}"
+    copy = ("skopeo", "--insecure-policy", "copy", "--dest-tls-verify=false", f"oci-archive:{archive}", destination)
+    _output(*lab.switch.command(*copy))
+    archive.unlink()
+    return f"{REGISTRY}/{name}"
+
+
+def _inputs(recipe: ImageRecipe) -> object:
+    """The versions of all installed packages count, because any of them may provide a library."""
+    files = [str(BUSYBOX), *recipe.paths]
+    files += sorted(shared_libraries(filter(_is_elf, files)))
+    metadata = [(os.path.realpath(path), os.stat(path).st_mode) for path in files]
+    return recipe, _output("dpkg-query", "--show"), metadata, file_digests([*files, __file__, images.__file__])
+
+
+def _build(recipe: ImageRecipe) -> Image:
     listed = _output("dpkg-query", "--listfiles", *recipe.packages).splitlines() if recipe.packages else []
     excluded = (*_DOCUMENTATION, *recipe.exclude)
     paths = {path for path in listed if os.path.isfile(path) and not any(fnmatch(path, each) for each in excluded)}
@@ -74,17 +105,6 @@ def debian_image(recipe: ImageRecipe) -> Image:
     if recipe.volumes:
         config["Volumes"] = {path: {} for path in recipe.volumes}
     return image_of_layer(archive.getvalue(), config, compression_level=1)
-
-
-def push_to_lab(lab: Lab, image: Image, name: str) -> str:
-    """Push the image to the lab's registry as `name`, a repository and tag, and return its reference."""
-    archive = lab.directory / "debian-image.tar"
-    write_layout(image, archive, "image")
-    destination = f"docker://127.0.0.1:{REGISTRY_PORT}/{name}"
-    copy = ("skopeo", "--insecure-policy", "copy", "--dest-tls-verify=false", f"oci-archive:{archive}", destination)
-    _output(*lab.switch.command(*copy))
-    archive.unlink()
-    return f"{REGISTRY}/{name}"
 
 
 def _entries(recipe: ImageRecipe, paths: set[str]) -> Iterator[tuple[tarfile.TarInfo, bytes]]:

@@ -17,7 +17,7 @@ from lib.vm.machine import CommandFailed
 
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree
 
-_PACKAGES = "python3,libnftables1,libseccomp2,mount"
+_PACKAGES = ("python3", "libnftables1", "libseccomp2", "mount")
 _SECONDS = 300.0
 _NAMESPACES = ("--mount", "--pid", "--uts", "--ipc")
 _ENVIRONMENT = ("env", "-i", "HOME=/root", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
@@ -54,14 +54,7 @@ read -r
 
 def debian(suite: str) -> Path:
     """Return the archive of a bare Debian, making it if there is none. Needs root and mirrors; takes a minute."""
-    archive = Path.home() / f".cache/pyswarm-bare/{suite}.tar"
-    if not archive.exists():
-        archive.parent.mkdir(parents=True, exist_ok=True)
-        temporary = archive.with_suffix(".new.tar")
-        command = ["mmdebstrap", "--quiet", "--mode=root", "--variant=apt", "--dpkgopt=force-unsafe-io"]
-        subprocess.run([*command, f"--include={_PACKAGES}", suite, temporary], check=True)
-        temporary.rename(archive)
-    return archive
+    return vm_image.root_archive(suite, _PACKAGES)
 
 
 class BareMachine:

@@ -1,6 +1,6 @@
 """A newly installed, fully updated, minimal Debian that can download packages, with or without systemd.
 
-mmdebstrap builds the root on disk. It runs in namespaces and cgroups of its own, and reaches the network through
+Its root is on disk, from mmdebstrap. It runs in namespaces and cgroups of its own, and reaches the network through
 slirp4netns, so nothing that it installs or starts is visible on this machine. It shares only the kernel and /dev.
 """
 
@@ -17,7 +17,7 @@ from pathlib import Path
 from lib.installation.bare_machine import BareMachine
 from lib.source_checks.source import ROOT
 from lib.vm.guest_agent import CommandResult
-from lib.vm.vm_image import ACCEPT_LAGGING_MIRROR
+from lib.vm.vm_image import root_archive
 from lib.vm.vm_node import until
 
 from pyswarm.deploy.lab.cgroups import hierarchies, remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree
@@ -120,10 +120,9 @@ def fresh_machine(system: System, *, at: Path) -> Iterator[FreshMachine]:
 def install(system: System, root: Path) -> None:
     """Install apt, what the README asks for, and systemd if the system has it."""
     packages = ["git", "make", *(["systemd-sysv", "dbus"] if system.has_systemd else [])]
-    command = ["mmdebstrap", "--quiet", "--mode=root", "--variant=apt", "--dpkgopt=force-unsafe-io"]
-    if system.suite == "testing":
-        command.append(ACCEPT_LAGGING_MIRROR)
-    subprocess.run([*command, f"--include={','.join(packages)}", system.suite, root], check=True)
+    archive = root_archive(system.suite, packages, refresh_days=1)  # so that it has Debian's latest updates
+    root.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "-xf", archive, "-C", root, "--numeric-owner", "--xattrs", "--xattrs-include=*"], check=True)
     (root / "etc/resolv.conf").write_text(f"nameserver {_RESOLVER}\n")
     (root / "etc/hostname").write_text("fresh\n")
     (root / "etc/hosts").write_text("127.0.0.1 localhost\n127.0.1.1 fresh\n::1 localhost\n")

@@ -4,16 +4,20 @@ Both share this environment's libraries, so nothing is fetched. A host finds its
 which an upgrade turns to the present version under the running daemons, as `git pull` does.
 """
 
+import os
 import subprocess
 import sys
+from importlib import metadata
 from pathlib import Path
 
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.util.cache import cached, file_digests
 
 from pyswarm.deploy.lab.machine import LabHost
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
+_BUILD_LIBRARIES = ("grpcio", "grpcio-tools", "protobuf", "setuptools")
 _COMMAND_LINE = "from pyswarm.manager.cli.main import main; main()"
 """As the console script of every version begins."""
 
@@ -27,24 +31,33 @@ def require_commit(commit: str) -> None:
     )
 
 
-def built(commit: str, folder: Path) -> Path:
-    """Build the version of this commit in an empty folder, and return its entry for PYTHONPATH."""
+def built(commit: str) -> Path:
+    """Return the entry for PYTHONPATH of this commit's version. Its parent is the cached tree; change only a copy."""
     require_commit(commit)
+    full_id = subprocess.check_output(["git", "-C", str(REPOSITORY), "rev-parse", commit], text=True).strip()
+    libraries = [metadata.version(name) for name in _BUILD_LIBRARIES]
+    inputs = (full_id, sys.version, os.uname().machine, libraries, file_digests([__file__]))
+    return cached(f"release-{full_id[:8]}", inputs, lambda folder: _build(full_id, folder)) / "importable"
+
+
+def _build(commit: str, folder: Path) -> None:
     archive = subprocess.run(["git", "-C", str(REPOSITORY), "archive", commit], capture_output=True, check=True)
     subprocess.run(["tar", "-xf", "-", "-C", str(folder)], input=archive.stdout, check=True)
     packages = [package for package in PACKAGES if (folder / package).is_dir()]
     for step in (["proto/generate.py"], ["setup.py", "-q", "build_ext", "-i"], ["-m", "compileall", "-q", *packages]):
         subprocess.run([sys.executable, *step], cwd=folder, check=True)
-    return importable(folder, folder / "importable")
+    importable(folder, folder / "importable")
 
 
 def importable(sources: Path, folder: Path) -> Path:
     """Make `folder` an entry for PYTHONPATH under which `pyswarm` is these sources and nothing else; return it."""
     (folder / "pyswarm").mkdir(parents=True)
     (folder / "pyswarm/__init__.py").touch()
+    # Links within one tree are relative, so that the tree can be renamed or copied.
+    target = Path(os.path.relpath(sources, folder / "pyswarm")) if folder.parent == sources else sources
     for package in PACKAGES:
         if (sources / package).is_dir():
-            (folder / "pyswarm" / package).symlink_to(sources / package)
+            (folder / "pyswarm" / package).symlink_to(target / package)
     return folder
 
 

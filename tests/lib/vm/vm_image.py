@@ -1,23 +1,22 @@
 """The disks that virtual machines start from: Debian as mmdebstrap makes it, with nothing of pyswarm.
 
-Each is made once and cached. The recipe's digest names the file, so that a changed recipe makes another one. A disk
-serves user-mode Linux, which brings its own kernel, and QEMU, for which Debian's kernel lies beside it.
+Each is cached by its recipe, and made again every 30 days. A disk serves user-mode Linux, which brings its own kernel,
+and QEMU, for which Debian's kernel lies beside it.
 """
 
-import hashlib
-import os
 import shutil
 import subprocess
-import tempfile
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from lib.util.locks import creating
+from lib.util.cache import cached_download, file_digests
 from lib.vm.user_emulation import run_with_arm64_emulation
 
 ADDRESS = "10.78.0.11"
 SUITE = "bookworm"
 DISK_BYTES = 4 << 30
+DISK_NAME = "disk.ext4"
 ACCEPT_LAGGING_MIRROR = '--aptopt=Acquire::Check-Valid-Until "false"'
 """The index of Debian testing expires after a week, which a mirror can lag behind. The signature is still checked."""
 
@@ -106,51 +105,41 @@ WantedBy=sysinit.target
 
 def debian(recipe: Recipe = DEBIAN_12) -> Path:
     """Return the disk, making it if there is none. Needs root; takes minutes the first time."""
-    disk = _cache() / f"debian-{recipe.suite}-{recipe.architecture}-{_digest(recipe)}.ext4"
-    with creating(disk):
-        if not disk.exists():
-            with tempfile.TemporaryDirectory(dir=disk.parent) as folder:
-                _make(recipe, root=Path(folder, "root"), disk=Path(folder, disk.name))
-                for made, kept in zip(boot_files(Path(folder, disk.name)), boot_files(disk), strict=True):
-                    made.rename(kept)
-                Path(folder, disk.name).rename(disk)
-    return disk
+    entry = cached_download(
+        f"disk-{recipe.suite}-{recipe.architecture}",
+        (recipe, file_digests([__file__])),
+        lambda folder: _make(recipe, root=folder / "root", disk=folder / DISK_NAME),
+    )
+    return entry / DISK_NAME
 
 
 def unpacked(recipe: Recipe) -> Path:
     """Return a cached folder with the files of the packages and of their dependencies. No program of theirs runs."""
-    root = _cache() / f"files-{recipe.suite}-{recipe.architecture}-{'-'.join(recipe.packages)}"
-    with creating(root):
-        if not root.exists():
-            with tempfile.TemporaryDirectory(dir=root.parent) as folder:
-                options = [
-                    "--quiet",
-                    "--variant=extract",
-                    "--skip=check/qemu",
-                    f"--architectures={recipe.architecture}",
-                ]
-                options.append(f"--include={','.join(recipe.packages)}")
-                if recipe.suite == "testing":
-                    options.append(ACCEPT_LAGGING_MIRROR)
-                subprocess.run(["mmdebstrap", *options, recipe.suite, Path(folder, "root")], check=True)
-                Path(folder, "root").rename(root)
-    return root
+    command = ["mmdebstrap", "--quiet", "--variant=extract", "--skip=check/qemu"]
+    command += [f"--architectures={recipe.architecture}", f"--include={','.join(recipe.packages)}"]
+    if recipe.suite == "testing":
+        command.append(ACCEPT_LAGGING_MIRROR)
+    command.append(recipe.suite)
+    name = f"files-{recipe.suite}-{recipe.architecture}"
+    return cached_download(name, command, lambda root: subprocess.run([*command, root], check=True))
+
+
+def root_archive(suite: str, packages: Sequence[str], *, refresh_days: int = 30) -> Path:
+    """Return a cached tar archive of a minimal Debian with apt and these packages. Needs root and a mirror."""
+    command = ["mmdebstrap", "--quiet", "--mode=root", "--variant=apt", "--dpkgopt=force-unsafe-io"]
+    if suite == "testing":
+        command.append(ACCEPT_LAGGING_MIRROR)
+    command += [f"--include={','.join(packages)}", suite]
+
+    def build(folder: Path) -> None:
+        subprocess.run([*command, folder / "root.tar"], check=True)
+
+    return cached_download(f"root-{suite}", command, build, refresh_days=refresh_days) / "root.tar"
 
 
 def boot_files(disk: Path) -> tuple[Path, Path]:
     """Return the kernel that is installed on a disk, and its initrd."""
     return disk.with_suffix(".vmlinuz"), disk.with_suffix(".initrd")
-
-
-def _cache() -> Path:
-    """Return where disks are kept: `PYSWARM_VM_CACHE`, or a folder in the user's cache."""
-    named = os.environ.get("PYSWARM_VM_CACHE")
-    return Path(named) if named else Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "pyswarm-vm"
-
-
-def _digest(recipe: Recipe) -> str:
-    inputs = (recipe, FILES, DISK_BYTES, _SMALL_INITRD)
-    return hashlib.sha256(repr(inputs).encode()).hexdigest()[:12]
 
 
 def _make(recipe: Recipe, *, root: Path, disk: Path) -> None:
