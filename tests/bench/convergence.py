@@ -23,10 +23,11 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.docker_api.docker_swarm import DockerSwarm
+from lib.labs.startup import formed_lab
 
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.deploy.lab import demo, images
-from pyswarm.deploy.lab.lab import Lab, running_lab
+from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.spec import ContainerSpec, ReplicatedMode, ServiceMode, ServiceSpec, TaskSpec
@@ -79,7 +80,7 @@ class PyswarmCluster:
 async def measure(
     stack: AsyncExitStack, folder: Path, counts: list[int], rounds: int, network: str
 ) -> dict[str, float]:
-    lab = stack.enter_context(running_lab(f"conv{os.getpid():x}", managers=1, workers=0, labs=folder / "labs"))
+    lab = stack.enter_context(formed_lab(managers=1, workers=0, labs=folder / "labs"))
     image = demo.push_web_image(lab, "1")
     channel = await stack.enter_async_context(open_unix_channel(lab.host("m1").manager_socket))
     ours = PyswarmCluster(lab, control_pb2_grpc.ControlStub(channel), network)

@@ -18,7 +18,6 @@ import json
 import os
 import statistics
 import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
@@ -29,11 +28,12 @@ from typing import TypeVar
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.labs.cluster import daemon_pid
+from lib.labs.startup import formed_lab
 from lib.nemesis.host import NemesisHost
 
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.deploy.lab import demo
-from pyswarm.deploy.lab.lab import Lab, running_lab
+from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -270,10 +270,7 @@ def main() -> None:
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("failover: needs root: the lab makes namespaces, mounts and cgroups")
-    with (
-        tempfile.TemporaryDirectory() as labs,
-        running_lab(f"fail{os.getpid():x}", managers=3, workers=3, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=3, workers=3) as lab:
         figures = asyncio.run(measure(lab, chosen.kills, chosen.blips, has_network=chosen.network))
     print(json.dumps(figures))
 

@@ -11,13 +11,14 @@ import argparse
 import json
 import os
 import sys
-import tempfile
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+from lib.labs.startup import formed_lab
+
 from pyswarm.deploy.lab import demo
-from pyswarm.deploy.lab.lab import Lab, running_lab
+from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
 
 TARGET_MB_PER_S = 50
@@ -113,10 +114,7 @@ def main() -> None:
     chosen = options.parse_args()
     if os.geteuid() != 0:
         raise SystemExit("logs: needs root: the lab makes namespaces, mounts and cgroups")
-    with (
-        tempfile.TemporaryDirectory(prefix="lg-") as folder,
-        running_lab(f"logs{os.getpid():x}", managers=1, workers=1, labs=Path(folder)) as lab,
-    ):
+    with formed_lab(managers=1, workers=1) as lab:
         figures = measure(lab, chosen.mb)
     print(json.dumps(figures))
 

@@ -28,10 +28,9 @@ import network_joining
 import network_rules
 from lib.applications import talker
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import formed_lab
 from lib.network.connectivity import PORT, ConnectivityProbe
 from network_peer import Peer
-
-from pyswarm.deploy.lab.lab import running_lab
 
 HOSTS = ("m1", "w1")
 REQUESTS = {"keep": 4_000, "new": 600}
@@ -52,8 +51,7 @@ class PyswarmCluster:
     """The same verbs as `Peer`."""
 
     def __init__(self, stack: ExitStack, folder: Path) -> None:
-        name = f"netw{os.getpid():x}"
-        self.lab = stack.enter_context(running_lab(name, managers=1, workers=1, labs=folder / "labs"))
+        self.lab = stack.enter_context(formed_lab(managers=1, workers=1, labs=folder / "labs"))
         self.tasks = ConnectivityProbe(Cluster(self.lab))
         self.pyswarm = self.tasks.cluster.pyswarm
 

@@ -11,7 +11,6 @@ import json
 import os
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -19,8 +18,7 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.labs.cluster import Cluster
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 CLIENT = str(Path(__file__).with_name("operations_client.py"))
 USAGE_COST = str(Path(__file__).with_name("usage_cost.py"))
@@ -119,10 +117,7 @@ class RelayBench:
 
 def measure(subjects: list[str], *, quick: bool) -> Iterator[Figure]:
     if relayed := [subject for subject in subjects if subject != "samples"]:
-        with (
-            tempfile.TemporaryDirectory(prefix="op-") as folder,
-            running_lab(f"o{os.getpid():x}", managers=3, workers=1, labs=Path(folder)) as lab,
-        ):
+        with formed_lab(managers=3, workers=1) as lab:
             bench = RelayBench(Cluster(lab), QUICK if quick else Sizes())
             for subject in relayed:
                 yield from getattr(bench, subject)()

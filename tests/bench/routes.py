@@ -13,7 +13,6 @@ import json
 import re
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 from statistics import median
 
@@ -88,10 +87,7 @@ def main() -> int:
     options = parser.parse_args()
     if not all(install_packages(CLIENTS / name, [f"{name}={version}"]) for name, version in VERSIONS.items()):
         return 1
-    with (
-        tempfile.TemporaryDirectory(prefix="pyswarm-routes-") as directory,
-        route_lab(Path(directory), workers=0) as lab,
-    ):
+    with route_lab(workers=0) as lab:
         deploy(lab)
         rounds = [{name: measure(lab, name) for name in PORTS} for _ in range(1 + options.rounds)][1:]
     rates = {name: [round(each[name]) for each in rounds] for name in PORTS}

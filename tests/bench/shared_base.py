@@ -13,7 +13,6 @@ import json
 import os
 import random
 import sys
-import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -22,6 +21,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.images.oci_images import entry, folder, layer_tar, make_image, oci_layout
+from lib.labs.startup import formed_lab
 
 from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.deploy.lab.lab import Lab
@@ -39,19 +39,13 @@ _DEPLOY_SECONDS = 300.0
 
 def measure(megabytes: int) -> dict[str, float]:
     figures: dict[str, float] = {}
-    with tempfile.TemporaryDirectory(prefix="psw-") as name:
-        lab = Lab.create(f"b{os.getpid():x}", managers=1, workers=2, labs=Path(name))
-        try:
-            lab.start_network()
-            lab.form_cluster()
-            for origin in ("cluster", "registry"):
-                names, wire_bytes, tar_bytes = _add_images(lab, origin, megabytes)
-                received, used, peak = _deploy(lab, origin, names)
-                figures[f"{origin}_received"] = round(received / wire_bytes, 3)
-                figures[f"{origin}_disk"] = round(used / tar_bytes, 3)
-                figures[f"{origin}_disk_peak"] = round(peak / tar_bytes, 3)
-        finally:
-            lab.down()
+    with formed_lab(managers=1, workers=2) as lab:
+        for origin in ("cluster", "registry"):
+            names, wire_bytes, tar_bytes = _add_images(lab, origin, megabytes)
+            received, used, peak = _deploy(lab, origin, names)
+            figures[f"{origin}_received"] = round(received / wire_bytes, 3)
+            figures[f"{origin}_disk"] = round(used / tar_bytes, 3)
+            figures[f"{origin}_disk_peak"] = round(peak / tar_bytes, 3)
     return figures
 
 

@@ -19,19 +19,17 @@ import argparse
 import json
 import os
 import sys
-import tempfile
 from pathlib import Path
 from statistics import median
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from volumes_backups import backup_and_restore, busy_backup, cluster_restore
 from volumes_database import commit_rate, move_outage
 from volumes_lab import Comparison, VolumeBench, scale_for
 from volumes_replication import first_copy, snapshot_freeze, standby_rounds
-
-from pyswarm.deploy.lab.lab import running_lab
 
 # In the order of execution: a move leaves snapshots that would shorten a first copy, and `cluster` ends the lab.
 MEASUREMENTS = {
@@ -63,12 +61,7 @@ def main() -> None:
         parser.error("--scale and --rounds must be at least 1, and --megabytes at least 70")
     if os.geteuid() != 0:
         raise SystemExit("volumes: needs root: the lab makes namespaces, mounts and cgroups")
-    with (
-        tempfile.TemporaryDirectory(prefix="vb-") as folder,
-        running_lab(
-            f"volu{os.getpid():x}", managers=1, workers=4 if "cluster" in selected else 2, labs=Path(folder)
-        ) as lab,
-    ):
+    with formed_lab(managers=1, workers=4 if "cluster" in selected else 2) as lab:
         bench = VolumeBench(Cluster(lab), scale=options.scale, rounds=options.rounds)
         figures: dict[str, float] = {"megabytes": bench.megabytes()}
         try:

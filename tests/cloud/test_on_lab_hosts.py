@@ -1,7 +1,6 @@
 """Real daemons on namespace hosts that act as cloud instances: scenarios that would take too long on real machines."""
 
 import json
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
@@ -9,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from lib.labs.startup import new_lab
 from lib.source_checks.source import ROOT
 from lib.vm.vm_node import until
 
@@ -60,15 +60,14 @@ class Cloud:
 
 @pytest.fixture
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cloud]:
-    lab = Lab.create(f"cl{os.getpid():x}", managers=4, workers=1, labs=tmp_path_factory.mktemp("l"))
+    folder = tmp_path_factory.mktemp("c")
     with ExitStack() as programs:
-        made = Cloud(lab, tmp_path_factory.mktemp("c"), programs)
         try:
-            lab.start_network()
-            yield made
+            with new_lab(managers=4, workers=1) as lab:
+                lab.start_network()
+                yield Cloud(lab, folder, programs)
         finally:
-            lab.down()
-            print(*(log.read_text() for log in sorted(made.folder.glob("*/log"))), sep="\n")
+            print(*(log.read_text() for log in sorted(folder.glob("*/log"))), sep="\n")
 
 
 def test_a_cluster_forms_itself_and_outlives_its_machines(cloud: Cloud) -> None:

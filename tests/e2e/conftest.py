@@ -6,8 +6,7 @@ from contextlib import ExitStack
 
 import pytest
 from lib.labs.cluster import Cluster
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 LAB = pytest.StashKey[ExitStack]()
 """On the last test that uses the shared lab: closing it takes the lab down."""
@@ -28,15 +27,13 @@ def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> 
 
 
 @pytest.fixture(scope="session")
-def lab_cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def lab_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     if os.geteuid() != 0:
         pytest.skip("needs root: makes namespaces, mounts and cgroups")
     last_test = [item for item in request.session.items if "lab_cluster" in item.fixturenames][-1]
     with ExitStack() as stack:
         last_test.stash[LAB] = stack
-        # Its cgroups are named after it, and several test runs may be active at once.
-        lab = running_lab(f"e{os.getpid():x}", managers=3, workers=2, labs=tmp_path_factory.mktemp("l"))
-        yield Cluster(stack.enter_context(lab))
+        yield Cluster(stack.enter_context(formed_lab(managers=3, workers=2)))
 
 
 @pytest.fixture

@@ -1,6 +1,5 @@
 """A node's files change under its running daemons, as in a `git pull`."""
 
-import os
 import re
 import shutil
 from collections.abc import Iterator
@@ -9,9 +8,9 @@ from pathlib import Path
 import pytest
 from lib.labs import release
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import new_lab
 from lib.routes.route_lab import RouteLab
 
-from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.version import VERSION
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
@@ -26,16 +25,13 @@ def sources(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def cluster(sources: Path, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(sources: Path, tmp_path: Path) -> Iterator[Cluster]:
     """One manager, whose daemons were started from `sources`."""
-    lab = Lab.create(f"c{os.getpid():x}", managers=1, workers=0, labs=tmp_path_factory.mktemp("labs"))
-    try:
+    with new_lab(managers=1, workers=0) as lab:
         release.install(release.importable(sources, tmp_path / "importable"), lab.host("m1"))
         lab.start_network()
         lab.form_cluster()
         yield Cluster(lab)
-    finally:
-        lab.down()
 
 
 def copy_sources(folder: Path) -> None:

@@ -1,15 +1,12 @@
 """A machine that boots from a copy of another's disk, and clocks that jump: no healthy task is touched."""
 
-import os
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from lib.labs.cluster import Cluster, daemon_pid
 from lib.labs.host_faults import clone_host, enable_clock_offset, remove_host, set_clock_offset
-
-from pyswarm.deploy.lab.lab import Lab
+from lib.labs.startup import new_lab
 
 pytestmark = pytest.mark.thorough
 
@@ -18,11 +15,9 @@ MANAGERS = ["m1", "m2", "m3"]
 
 
 @pytest.fixture(scope="module")
-def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def faulty() -> Iterator[Cluster]:
     """Three managers and a worker with one replica each, and clocks that can be set."""
-    labs: Path = tmp_path_factory.mktemp("l")
-    lab = Lab.create(f"c{os.getpid():x}", managers=3, workers=1, labs=labs)
-    try:
+    with new_lab(managers=3, workers=1) as lab:
         for host in lab.hosts.values():
             enable_clock_offset(host)
             # So that on a busy machine only the faults change the leader.
@@ -34,8 +29,6 @@ def faulty(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         cluster.pyswarm("update", "--dispatcher-heartbeat=2s")
         cluster.deploy_web(4)
         yield cluster
-    finally:
-        lab.down()
 
 
 def has_condition(cluster: Cluster, host: str, type: str, *, on: str) -> bool:

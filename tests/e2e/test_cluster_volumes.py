@@ -1,19 +1,16 @@
 """Real databases are converted to cluster volumes, follow a drain, fail over, and return to a snapshot."""
 
-import os
-
 import pytest
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.volumes.volume_lab import Databases, cluster_status, mount_flags, wait_for_standby
-
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = pytest.mark.long
 
 
 @pytest.mark.timeout(420)
-def test_databases_survive_a_conversion_a_drain_and_a_failover(tmp_path_factory: pytest.TempPathFactory):
-    with running_lab(f"c{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("c")) as lab:
+def test_databases_survive_a_conversion_a_drain_and_a_failover():
+    with formed_lab(managers=1, workers=2) as lab:
         cluster = Cluster(lab)
         databases = Databases(cluster, "m1", "--constraint", "node.role==worker")
         with databases.writing():

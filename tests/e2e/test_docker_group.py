@@ -5,11 +5,10 @@ import json
 import os
 import shlex
 from collections.abc import Iterator
-from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pytest
 from lib.labs.cluster import daemon_pid
+from lib.labs.startup import new_lab
 from lib.runtime.own_node import IMAGE, busybox_image
 
 from pyswarm.deploy.lab import images
@@ -31,17 +30,13 @@ def lab() -> Iterator[Lab]:
     """A manager and a worker, whose cluster a member of the group has formed."""
     if os.geteuid() != 0:
         pytest.skip("needs root: makes namespaces and switches to another user")
-    with TemporaryDirectory() as directory:  # other users cannot enter pytest's directories
-        Path(directory).chmod(0o755)
-        lab = Lab.create(f"g{os.getpid():x}", managers=1, workers=1, labs=Path(directory))
-        try:
-            lab.switch.start()
-            manager, worker = boot(lab, "m1"), boot(lab, "w1")
-            as_user(manager, f"init --if-needed --advertise-addr {manager.address}")
-            as_user(worker, join_command(manager))
-            yield lab
-        finally:
-            lab.down()
+    with new_lab(managers=1, workers=1) as lab:
+        lab.directory.parent.chmod(0o755)  # for the other user
+        lab.switch.start()
+        manager, worker = boot(lab, "m1"), boot(lab, "w1")
+        as_user(manager, f"init --if-needed --advertise-addr {manager.address}")
+        as_user(worker, join_command(manager))
+        yield lab
 
 
 def boot(lab: Lab, name: str) -> LabHost:

@@ -19,8 +19,8 @@ DOCTOR = "pyswarm doctor --format json"
 
 
 @pytest.fixture(scope="module")
-def two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with bare_lab("d", tmp_path_factory.mktemp("d")) as lab:
+def two() -> Iterator[Cluster]:
+    with bare_lab() as lab:
         lab.host("m1").run("pyswarm", "init")
         yield Cluster(lab)
 

@@ -4,21 +4,22 @@ The procedures run after 120 days without power, on reinstalled disks and on ful
 takes a minute or two, so they have a separate target: `make walks`.
 """
 
-import os
 import re
 import shutil
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from lib.labs.machine_room import Site
 from lib.labs.release import built
+from lib.labs.startup import new_lab
 from lib.runtime.own_node import busybox_image
 from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.lab import images
-from pyswarm.deploy.lab.lab import API_PORT, Lab
+from pyswarm.deploy.lab.lab import API_PORT
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH, REGISTRY
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
@@ -27,20 +28,16 @@ RELEASE = "7de8cba"
 
 
 @pytest.fixture
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., Site]]:
+def site() -> Iterator[Callable[..., Site]]:
     """A factory for labs whose machines are off and belong to no cluster."""
-    labs: list[Lab] = []
+    with ExitStack() as stack:
 
-    def make(*, managers: int, workers: int) -> Site:
-        labs.append(
-            Lab.create(f"walk{os.getpid():x}", managers=managers, workers=workers, labs=tmp_path_factory.mktemp("labs"))
-        )
-        labs[-1].start_network()
-        return Site(labs[-1])
+        def make(*, managers: int, workers: int) -> Site:
+            lab = stack.enter_context(new_lab(managers=managers, workers=workers))
+            lab.start_network()
+            return Site(lab)
 
-    yield make
-    for lab in labs:
-        lab.down()
+        yield make
 
 
 def test_the_tour_of_commands_can_be_typed_in_order(site: Callable[..., Site], tmp_path: Path):

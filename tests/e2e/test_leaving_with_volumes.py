@@ -1,18 +1,15 @@
 """A node with a cluster volume leaves only after the volume has."""
 
-import os
-
 import pytest
 from lib.labs.cluster import Cluster
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 pytestmark = pytest.mark.long
 
 
 @pytest.mark.timeout(240)
-def test_a_node_hands_its_cluster_volume_over_before_it_leaves(tmp_path_factory: pytest.TempPathFactory):
-    with running_lab(f"l{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("l")) as lab:
+def test_a_node_hands_its_cluster_volume_over_before_it_leaves():
+    with formed_lab(managers=1, workers=1) as lab:
         cluster = Cluster(lab)
         cluster.pyswarm("node", "update", "--availability", "pause", "m1")
         options = ("--stop-grace-period", "1s", "--mount", "source=data,target=/data,volume-driver=cluster")

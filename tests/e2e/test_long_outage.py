@@ -1,20 +1,18 @@
 """A cluster that was powered off until its certificates expired."""
 
-import os
 from pathlib import Path
 
 import pytest
 from lib.labs.cluster import Cluster
 from lib.labs.host_faults import advance_clock_at_boot
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 pytestmark = pytest.mark.thorough
 
 
 def test_recovers_from_expired_certificates_even_with_one_manager_left(disk_path: Path):
     """All are away for 120 days; after 240 more only the first manager and the worker come back."""
-    with running_lab(f"late{os.getpid():x}", managers=2, workers=1, labs=disk_path) as lab:
+    with formed_lab(managers=2, workers=1, labs=disk_path) as lab:
         cluster = Cluster(lab)
         for days, back in ((120, ("m1", "m2", "w1")), (360, ("m1", "w1"))):
             for name in lab.hosts:

@@ -1,7 +1,6 @@
 """Network faults: blocked ports, a low-MTU uplink, and nodes that are cut off, lost, readdressed, or leave."""
 
 import json
-import os
 import re
 import socket
 import subprocess
@@ -12,10 +11,10 @@ from pathlib import Path
 import pytest
 from lib.applications import talker
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import formed_lab
 from lib.network.connectivity import PORT, ConnectivityProbe
 from lib.network.machine import await_local_address
 
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.switch import BRIDGE
 from pyswarm.deploy.lab.topology import GATEWAY
@@ -39,9 +38,9 @@ networks:
 
 
 @pytest.fixture
-def app(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConnectivityProbe]:
+def app() -> Iterator[ConnectivityProbe]:
     """A lab of its own: `web` on w1 is published, `db` is on w2, and the manager runs nothing."""
-    with running_lab(f"faul{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("labs")) as lab:
+    with formed_lab(managers=1, workers=2) as lab:
         made = ConnectivityProbe(Cluster(lab))
         talker.push(lab)
         lab.host("m1").run("pyswarm", "stack", "deploy", "-d", "-c", "-", "app", input=APP)
@@ -114,8 +113,8 @@ def test_killing_the_manager_loses_no_dns_query_and_no_request(app: Connectivity
     assert (asked["lost"], loaded["failed"]) == (0, 0)
 
 
-def test_a_cluster_with_its_own_pool_port_and_data_addresses_uses_them_alone(tmp_path_factory: pytest.TempPathFactory):
-    with running_lab(f"ownp{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("labs")) as lab:
+def test_a_cluster_with_its_own_pool_port_and_data_addresses_uses_them_alone():
+    with formed_lab(managers=1, workers=1) as lab:
         app, m1, w1 = ConnectivityProbe(Cluster(lab)), lab.host("m1"), lab.host("w1")
         talker.push(lab)
         for number, host in enumerate((w1, m1), start=1):

@@ -1,12 +1,10 @@
 """A worker that is half broken reports it, gets no tasks meanwhile, and does not pass dead tasks off as running."""
 
-import os
 from collections.abc import Iterator
 
 import pytest
 from lib.labs.cluster import Cluster, by_host, daemon_pid
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 pytestmark = pytest.mark.long
 
@@ -14,8 +12,8 @@ REPORT_SECONDS = 30.0
 
 
 @pytest.fixture
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running_lab(f"nc{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("nc")) as lab:
+def pair() -> Iterator[Cluster]:
+    with formed_lab(managers=1, workers=1) as lab:
         yield Cluster(lab)
 
 

@@ -1,16 +1,15 @@
 """A lab host loses power with its volume pool mounted and a container frozen, as during a snapshot."""
 
 import asyncio
-import os
 
 import pytest
 from lib.harness.leaks import census
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.util.timeouts import TIMEOUT_SECONDS
 from lib.volumes.pool import pool_job
 
 from pyswarm.common.rpc.client import open_unix_channel
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
@@ -24,8 +23,8 @@ async def create_copy(host: LabHost) -> None:
         await VolumeDataStub(channel).RunVolumeJob(pool_job(VolumeJob.CREATE), timeout=TIMEOUT_SECONDS)
 
 
-def test_the_loop_device_goes_with_the_host_and_the_pool_returns(tmp_path_factory: pytest.TempPathFactory):
-    with running_lab(f"p{os.getpid():x}", managers=1, workers=0, labs=tmp_path_factory.mktemp("p")) as lab:
+def test_the_loop_device_goes_with_the_host_and_the_pool_returns():
+    with formed_lab(managers=1, workers=0) as lab:
         cluster, host = Cluster(lab), lab.host("m1")
         pool = NodePaths(host.state).runtime / "pool"
         cluster.pyswarm("run", "--detach", "--name", "frozen", cluster.web_image("v1"))

@@ -9,8 +9,7 @@ import pytest
 from lib.applications.postgres import DATA, PORT, POSTGRES, RowWriter
 from lib.images.debian_image import USER_ID, debian_image, push_to_lab
 from lib.labs.cluster import Cluster
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 pytestmark = pytest.mark.long
 
@@ -52,9 +51,9 @@ class Database:
 
 
 @pytest.fixture
-def database(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Database]:
+def database(request: pytest.FixtureRequest) -> Iterator[Database]:
     workers = getattr(request, "param", 2)
-    with running_lab(f"p{os.getpid():x}", managers=1, workers=workers, labs=tmp_path_factory.mktemp("p")) as lab:
+    with formed_lab(managers=1, workers=workers) as lab:
         yield Database(Cluster(lab))
 
 

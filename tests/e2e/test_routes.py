@@ -23,11 +23,11 @@ URL = "https://shop.test/cart"
 
 
 @pytest.fixture
-def routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
+def routes() -> Iterator[RouteLab]:
     """Not the shared lab, because a host's certificate outlives its route."""
     if os.geteuid() != 0:
         pytest.skip("needs root: makes namespaces, mounts and cgroups")
-    with route_lab(tmp_path_factory.mktemp("r")) as lab:
+    with route_lab() as lab:
         yield lab
 
 

@@ -1,16 +1,16 @@
 """Every name and id that a command shows for a task works in every command, of `pyswarm` and of Docker's CLI."""
 
-import os
 import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pytest
+from lib.labs.startup import formed_lab
 from lib.runtime.own_node import IMAGE, busybox_image
 from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab import images
-from pyswarm.deploy.lab.lab import Lab, running_lab
+from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.paths import NodePaths
 
 pytestmark = pytest.mark.thorough
@@ -100,8 +100,8 @@ class Hosts:
 
 
 @pytest.fixture(scope="module")
-def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hosts]:
-    with running_lab(f"n{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("n")) as lab:
+def hosts() -> Iterator[Hosts]:
+    with formed_lab(managers=1, workers=1) as lab:
         images.write_layout(busybox_image(), lab.directory / "image.tar", IMAGE)
         for host in ("m1", "w1"):
             Hosts(lab).output(f"pyswarm load --input {lab.directory / 'image.tar'}", on=host)

@@ -17,8 +17,8 @@ UNUSED_ADDRESS = "10.77.1.9"
 
 
 @pytest.fixture(scope="module")
-def two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with bare_lab("u", tmp_path_factory.mktemp("u")) as lab:
+def two() -> Iterator[Cluster]:
+    with bare_lab() as lab:
         yield Cluster(lab)
 
 

@@ -4,7 +4,6 @@ make test-upgrade      some minutes; its name keeps it out of `make test`
 """
 
 import json
-import os
 import subprocess
 import sys
 import threading
@@ -16,12 +15,12 @@ from pathlib import Path
 import pytest
 from lib.labs import http_load, release
 from lib.labs.cluster import REGISTRY, SERVICE, Cluster, daemon_pid
+from lib.labs.startup import formed_lab
 from lib.routes.route_lab import RouteClient, RouteLab
 from lib.specs.workload_spec import WORKLOAD
 from lib.volumes.volume_lab import wait_for_standby
 
 from pyswarm.deploy.lab import demo
-from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import types_pb2
@@ -220,19 +219,12 @@ def versions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 
 @pytest.fixture
-def walk(versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory) -> Iterator[UpgradeScenario]:
-    lab = Lab.create(f"u{os.getpid():x}", managers=3, workers=1, labs=tmp_path_factory.mktemp("labs"))
-    try:
-        for host in lab.hosts.values():
-            release.install(versions[0], host)
-        lab.start_network()
-        lab.form_cluster()
+def walk(versions: tuple[Path, Path]) -> Iterator[UpgradeScenario]:
+    with formed_lab(managers=3, workers=1, version=versions[0]) as lab:
         made = UpgradeScenario(Cluster(lab), *versions)
         made.cluster.web_image("1")
         made.deploy(made.old)
         yield made
-    finally:
-        lab.down()
 
 
 @pytest.mark.parametrize("versions", [FORMAT_1_RELEASE], indirect=True)
@@ -339,22 +331,16 @@ def test_a_route_and_a_cluster_volume_keep_serving_during_the_upgrade(walk: Upgr
 
 
 @pytest.mark.parametrize("versions", [FORMAT_4_RELEASE], indirect=True)
-def test_either_pyswarmd_supervises_daemons_of_the_other_version(
-    versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory
-) -> None:
-    lab = Lab.create(f"u{os.getpid():x}", managers=1, workers=0, labs=tmp_path_factory.mktemp("labs"))
-    cluster, host = Cluster(lab), lab.host("m1")
+def test_either_pyswarmd_supervises_daemons_of_the_other_version(versions: tuple[Path, Path]) -> None:
+    with formed_lab(managers=1, workers=0, version=versions[0]) as lab:
+        cluster, host = Cluster(lab), lab.host("m1")
 
-    def doctor() -> str:
-        return " ".join(host.run("pyswarm", "doctor", check=False).stdout.split())
+        def doctor() -> str:
+            return " ".join(host.run("pyswarm", "doctor", check=False).stdout.split())
 
-    def pids() -> list[int]:
-        return [daemon_pid(host, f"pyswarm-{name}") for name in ("runtime", "worker", "manager")]
+        def pids() -> list[int]:
+            return [daemon_pid(host, f"pyswarm-{name}") for name in ("runtime", "worker", "manager")]
 
-    try:
-        release.install(versions[0], host)
-        lab.start_network()
-        lab.form_cluster()
         release.install(versions[1], host)
         assert "the daemons run an earlier release" in doctor()
         host.run("kill", "-9", str(daemon_pid(host, "pyswarm-worker")))
@@ -369,27 +355,19 @@ def test_either_pyswarmd_supervises_daemons_of_the_other_version(
         release.upgrade(versions[1], cluster, "m1")
         cluster.until(lambda: cluster.nodes()[0]["Conditions"] == "", "the condition to clear")
         assert "RestartRequired" not in doctor()
-    finally:
-        lab.down()
 
 
 @pytest.mark.parametrize("versions", [FORMAT_4_RELEASE], indirect=True)
-def test_opting_out_of_user_namespaces_changes_nothing_before_or_after_an_upgrade(
-    versions: tuple[Path, Path], tmp_path_factory: pytest.TempPathFactory
-) -> None:
-    lab = Lab.create(f"u{os.getpid():x}", managers=1, workers=0, labs=tmp_path_factory.mktemp("labs"))
-    cluster, host = Cluster(lab), lab.host("m1")
-    new = release.command_line(versions[1])
+def test_opting_out_of_user_namespaces_changes_nothing_before_or_after_an_upgrade(versions: tuple[Path, Path]) -> None:
+    with formed_lab(managers=1, workers=0, version=versions[0]) as lab:
+        cluster, host = Cluster(lab), lab.host("m1")
+        new = release.command_line(versions[1])
 
-    def deploy(command_line: Sequence[str], mode: str) -> subprocess.CompletedProcess[str]:
-        keys = f"userns_mode: {mode}, deploy: {{update_config: {{monitor: 100ms}}}}"
-        file = f"services: {{web: {{image: '{IMAGE}', {keys}}}}}"
-        return host.run(*command_line, "stack", "deploy", "-q", "-c", "-", "s", input=file, check=False)
+        def deploy(command_line: Sequence[str], mode: str) -> subprocess.CompletedProcess[str]:
+            keys = f"userns_mode: {mode}, deploy: {{update_config: {{monitor: 100ms}}}}"
+            file = f"services: {{web: {{image: '{IMAGE}', {keys}}}}}"
+            return host.run(*command_line, "stack", "deploy", "-q", "-c", "-", "s", input=file, check=False)
 
-    try:
-        release.install(versions[0], host)
-        lab.start_network()
-        lab.form_cluster()
         cluster.web_image("1")
         deploy(release.command_line(versions[0]), "host").check_returncode()
         before = cluster.containers(host)
@@ -398,8 +376,6 @@ def test_opting_out_of_user_namespaces_changes_nothing_before_or_after_an_upgrad
         release.upgrade(versions[1], cluster, "m1")
         cluster.until(lambda: deploy(new, "host").returncode == 0, "the new manager to take the stack")
         assert cluster.containers(host) == before
-    finally:
-        lab.down()
 
 
 @pytest.mark.parametrize("versions", [FORMAT_1_RELEASE, FORMAT_2_RELEASE], indirect=True)

@@ -1,18 +1,15 @@
 """Real databases are backed up under load, moved off a drained node, and restored after their node is lost."""
 
-import os
-
 import pytest
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.volumes.volume_lab import Databases
-
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = pytest.mark.long
 
 
-def test_databases_survive_a_drain_and_the_loss_of_their_node(tmp_path_factory: pytest.TempPathFactory):
-    with running_lab(f"o{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("o")) as lab:
+def test_databases_survive_a_drain_and_the_loss_of_their_node():
+    with formed_lab(managers=1, workers=2) as lab:
         cluster, store = Cluster(lab), lab.directory / "backups"
         store.mkdir()
         databases = Databases(cluster, "m1", "--constraint", "node.role==worker")

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from lib.images.oci_images import OCI_INDEX, MadeImage, entry, layer_tar, make_image, make_index, oci_layout, symlink
+from lib.labs.startup import formed_lab
 from lib.runtime import executor_cases
 from lib.vm import vm_image
 from lib.vm.arm_machine import ArmMachine
@@ -17,7 +18,7 @@ from lib.vm.arm_package import arm64_deb, host_suite
 from lib.vm.cluster import HEARTBEAT
 from lib.vm.vm_node import WAIT_SECONDS, until
 
-from pyswarm.deploy.lab.lab import API_PORT, Lab, records, running_lab
+from pyswarm.deploy.lab.lab import API_PORT, Lab, records
 from pyswarm.deploy.lab.topology import REGISTRY, REGISTRY_PORT
 
 pytestmark = pytest.mark.vm
@@ -57,7 +58,7 @@ class MixedCluster:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MixedCluster]:
     disk = vm_image.debian(vm_image.arm64(host_suite()))
     package = arm64_deb(tmp_path_factory.mktemp("dist"))
-    with running_lab(f"a{os.getpid():x}", managers=1, workers=0, labs=tmp_path_factory.mktemp("a")) as lab:
+    with formed_lab(managers=1, workers=0) as lab:
         arm = ArmMachine(disk, tmp_path_factory.mktemp("arm"), switch=lab.switch, package=package)
         try:
             arm.switch_on()

@@ -1,15 +1,13 @@
 """`pyswarm audit` on a lab, through a crash, a lost manager, a forced new cluster and a restore. Prints its output."""
 
 import json
-import os
 import time
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from lib.labs.cluster import Cluster, daemon_pid
-
-from pyswarm.deploy.lab.lab import Lab
+from lib.labs.startup import formed_lab
 
 pytestmark = pytest.mark.exhaustive
 
@@ -23,16 +21,9 @@ services:
 
 
 @pytest.fixture
-def own_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    lab = Lab.create(f"audi{os.getpid():x}", managers=3, workers=1, labs=tmp_path_factory.mktemp("a"))
-    try:
-        lab.start_network()
-        for name in lab.hosts:
-            lab.boot(name)
-        lab.form_cluster()
+def own_cluster() -> Iterator[Cluster]:
+    with formed_lab(managers=3, workers=1) as lab:
         yield Cluster(lab)
-    finally:
-        lab.down()
 
 
 def audit(cluster: Cluster, on: str, *flags: str) -> tuple[list[dict[str, Any]], str]:

@@ -1,14 +1,12 @@
 """Docker's own CLI as a viewer, a scoped operator and an admin, on a lab, with the files of `context export`."""
 
-import os
 import re
 import subprocess
-import tempfile
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
+from lib.labs.startup import new_lab
 from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab.demo import push_web_image
@@ -61,19 +59,14 @@ class DockerUser:
 
 @pytest.fixture
 def lab() -> Iterator[Lab]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with tempfile.TemporaryDirectory(prefix="du") as labs:
-        made = Lab.create(f"d{os.getpid():x}", managers=1, workers=1, labs=Path(labs))
-        try:
-            manager = made.host("m1")
-            manager.extra_config = '[docker-api]\nlisten = "0.0.0.0:2376"\n'
-            made.start_network()
-            made.form_cluster()
-            folder = NodePaths(manager.state).config_file.with_name("docker-api")
-            made.manager_command("docker-certificate", "--server", manager.address, str(folder))
-            yield made
-        finally:
-            made.down()
+    with new_lab(managers=1, workers=1) as made:
+        manager = made.host("m1")
+        manager.extra_config = '[docker-api]\nlisten = "0.0.0.0:2376"\n'
+        made.start_network()
+        made.form_cluster()
+        folder = NodePaths(manager.state).config_file.with_name("docker-api")
+        made.manager_command("docker-certificate", "--server", manager.address, str(folder))
+        yield made
 
 
 def test_dockers_cli_has_the_rights_of_its_user(lab: Lab):

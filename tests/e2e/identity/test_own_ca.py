@@ -1,7 +1,6 @@
 """Clusters with an imported and with an external CA, driven as an operator would: real cfssl, real Docker CLI."""
 
 import json
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,6 +8,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from lib.docker_api.docker_hosts import DEBIANS_CLIENT
 from lib.images.oci_images import entry, folder, layer_tar, make_image, oci_layout
+from lib.labs.bare_lab import bare_lab
 from lib.labs.cluster import Cluster, by_host
 from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import KeyPair, make_ca
@@ -24,19 +24,9 @@ PARENT = make_ca("Example Root CA")
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
-    lab = Lab.create(f"ca{os.getpid():x}", managers=2, workers=0, labs=tmp_path_factory.mktemp("l"))
-    try:
-        lab.start_network()
-        hosts = [lab.boot(name) for name in lab.hosts]
-        lab.wait_until(
-            lambda: all(host.run("pyswarm", "info", check=False).returncode == 0 for host in hosts),
-            "pyswarmd",
-            timeout_seconds=60,
-        )
+def lab() -> Iterator[Lab]:
+    with bare_lab(managers=2, workers=0) as lab:
         yield lab
-    finally:
-        lab.down()
 
 
 @pytest.fixture

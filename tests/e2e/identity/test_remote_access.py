@@ -2,7 +2,6 @@
 
 import base64
 import json
-import os
 import re
 import signal
 import subprocess
@@ -16,9 +15,8 @@ from lib.images.registry import docker_registry
 from lib.images.token_registry import HOST, token_registry
 from lib.labs.cluster import Cluster
 from lib.labs.laptop import Laptop, sshd_on
+from lib.labs.startup import formed_lab
 from lib.util.timeouts import TIMEOUT_SECONDS
-
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = pytest.mark.exhaustive
 
@@ -26,10 +24,9 @@ _READ_ONLY = 'mount --bind -o ro "$HOME" "$HOME" && exec pyswarm "$@"'
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster() -> Iterator[Cluster]:
     """A lab of its own, because these tests rotate the root and change a node's settings."""
-    labs = tmp_path_factory.mktemp("l")
-    with running_lab(f"r{os.getpid():x}", managers=2, workers=0, labs=labs) as lab:
+    with formed_lab(managers=2, workers=0) as lab:
         yield Cluster(lab)
 
 

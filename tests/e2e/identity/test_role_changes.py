@@ -1,21 +1,20 @@
 """`node promote` and `node demote` return when the role has changed, or name the external CA that prevents it."""
 
-import os
 from pathlib import Path
 
 import pytest
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.pki.cfssl import Cfssl
 
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.topology import GATEWAY
 
 pytestmark = pytest.mark.exhaustive
 
 
 @pytest.mark.timeout(300)
-def test_role_changes_are_awaited(tmp_path_factory: pytest.TempPathFactory, tmp_path: Path):
-    with running_lab(f"r{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("r")) as lab:
+def test_role_changes_are_awaited(tmp_path: Path):
+    with formed_lab(managers=1, workers=2) as lab:
         cluster = Cluster(lab)
         cluster.pyswarm("node", "promote", "w1", "w2", on="m1")
         assert sorted(cluster.managers_of("m1")) == ["m1", "w1", "w2"]

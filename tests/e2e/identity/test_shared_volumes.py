@@ -1,13 +1,11 @@
 """On one host: which volumes a scoped operator may mount, and how refusals are audited. Prints its output."""
 
 import json
-import os
 from collections.abc import Iterator
 
 import pytest
 from lib.labs.cluster import Cluster
-
-from pyswarm.deploy.lab.lab import Lab
+from lib.labs.startup import formed_lab
 
 pytestmark = pytest.mark.exhaustive
 
@@ -24,15 +22,9 @@ volumes: {{{volume}: {{}}}}
 
 
 @pytest.fixture
-def own_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    lab = Lab.create(f"owne{os.getpid():x}", managers=1, workers=0, labs=tmp_path_factory.mktemp("o"))
-    try:
-        lab.start_network()
-        lab.boot("m1")
-        lab.form_cluster()
+def own_cluster() -> Iterator[Cluster]:
+    with formed_lab(managers=1, workers=0) as lab:
         yield Cluster(lab)
-    finally:
-        lab.down()
 
 
 @pytest.mark.timeout(280)

@@ -1,6 +1,5 @@
 """Users of a cluster whose CA is an intermediate behind cfssl, through an outage of cfssl and a root rotation."""
 
-import os
 import re
 import subprocess
 import tempfile
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 from lib.docker_api.docker_hosts import DEBIANS_CLIENT
 from lib.labs.cluster import Cluster
+from lib.labs.startup import new_lab
 from lib.pki.cfssl import Cfssl
 from lib.pki.imported_cas import make_ca
 
@@ -24,19 +24,14 @@ pytestmark = pytest.mark.exhaustive
 @pytest.fixture
 def lab() -> Iterator[Lab]:
     """m1, in no cluster yet, and w1, which stands for a laptop."""
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with tempfile.TemporaryDirectory(prefix="uc") as labs:
-        lab = Lab.create(f"u{os.getpid():x}", managers=1, workers=1, labs=Path(labs))
-        try:
-            lab.host("m1").extra_config = '[docker-api]\nlisten = "0.0.0.0:2376"\n'
-            lab.start_network()
-            manager, _ = map(lab.boot, ("m1", "w1"))
-            lab.wait_until(
-                lambda: manager.run("pyswarm", "info", check=False).returncode == 0, "pyswarmd", timeout_seconds=60
-            )
-            yield lab
-        finally:
-            lab.down()
+    with new_lab(managers=1, workers=1) as lab:
+        lab.host("m1").extra_config = '[docker-api]\nlisten = "0.0.0.0:2376"\n'
+        lab.start_network()
+        manager, _ = map(lab.boot, ("m1", "w1"))
+        lab.wait_until(
+            lambda: manager.run("pyswarm", "info", check=False).returncode == 0, "pyswarmd", timeout_seconds=60
+        )
+        yield lab
 
 
 def test_users_get_certificates_from_cfssl_and_follow_a_rotation_away_from_it(lab: Lab, tmp_path: Path):

@@ -1,10 +1,8 @@
 """Whole applications from manifests on a lab: real etcd and PostgreSQL, and the output of Helm and Kustomize."""
 
 import json
-import os
 import secrets
 import subprocess
-import tempfile
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -15,8 +13,7 @@ from lib.applications.postgres import BIN, POSTGRES
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
 from lib.kubernetes.manifest_tools import render
 from lib.labs.cluster import Cluster
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
@@ -53,11 +50,7 @@ class Stacks:
 
 @pytest.fixture(scope="module")
 def stacks() -> Iterator[Stacks]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with (
-        tempfile.TemporaryDirectory(prefix="k8") as labs,
-        running_lab(f"k{os.getpid():x}", managers=1, workers=2, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=1, workers=2) as lab:
         yield Stacks(Cluster(lab))
 
 

@@ -1,7 +1,6 @@
 """The service commands and Docker's clients on a running service with a sidecar, an init container and a secret."""
 
 import json
-import os
 import sys
 from collections.abc import Iterator
 from typing import Any
@@ -9,9 +8,9 @@ from typing import Any
 import pytest
 from lib.images.debian_image import push_to_lab
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.runtime.own_node import busybox_image
 
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.paths import NodePaths
 
 pytestmark = pytest.mark.exhaustive
@@ -50,8 +49,8 @@ service.update(labels=service.attrs["Spec"]["Labels"] | {"by": "docker-py"})
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running_lab(f"c{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("c")) as lab:
+def cluster() -> Iterator[Cluster]:
+    with formed_lab(managers=1, workers=1) as lab:
         images = {name: push_to_lab(lab, busybox_image(), f"{name}:1") for name in ("web", "shipper")}
         file = lab.directory / "stack.yaml"
         file.write_text(STACK.format(**images))

@@ -1,16 +1,14 @@
 """Init containers and sidecars from a stack file, with real containers on a lab of one host."""
 
-import os
-import tempfile
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from lib.applications import talker
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import formed_lab
 
-from pyswarm.deploy.lab.lab import records, running_lab
+from pyswarm.deploy.lab.lab import records
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
@@ -76,11 +74,7 @@ echo $before $after
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with (
-        tempfile.TemporaryDirectory(prefix="co") as labs,
-        running_lab(f"c{os.getpid():x}", managers=1, workers=0, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=1, workers=0) as lab:
         talker.push(lab)
         yield Cluster(lab)
 

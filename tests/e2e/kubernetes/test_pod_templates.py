@@ -1,15 +1,11 @@
 """A pod template with the features that charts use runs as it would in Kubernetes, on a lab of one host."""
 
-import os
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from lib.applications import talker
 from lib.labs.cluster import Cluster
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
@@ -113,11 +109,7 @@ def shell(cluster: Cluster, script: str) -> list[str]:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with (
-        tempfile.TemporaryDirectory(prefix="pt") as labs,
-        running_lab(f"p{os.getpid():x}", managers=1, workers=0, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=1, workers=0) as lab:
         talker.push(lab)
         cluster = Cluster(lab)
         deploy(cluster, MANIFESTS)  # it returns long before the liveness probe's initial delay is over

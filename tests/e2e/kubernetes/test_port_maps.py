@@ -1,19 +1,15 @@
 """Port maps, ready aliases and task aliases from a stack file, on a lab of two hosts."""
 
 import json
-import os
 import socket
 import subprocess
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from lib.applications import talker
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import formed_lab
 from lib.network.connectivity import ConnectivityProbe
-
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
@@ -66,11 +62,7 @@ def deploy(cluster: Cluster, *, command: str = f"[{talker.INSIDE}, serve]", port
 
 @pytest.fixture(scope="module")
 def shop() -> Iterator[ConnectivityProbe]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with (
-        tempfile.TemporaryDirectory(prefix="pm") as labs,
-        running_lab(f"p{os.getpid():x}", managers=1, workers=1, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=1, workers=1) as lab:
         talker.push(lab)
         deploy(cluster := Cluster(lab))
         yield ConnectivityProbe(cluster)

@@ -1,15 +1,11 @@
 """A Deployment's rollout neither pauses at a crash nor goes past it, on a lab of one host."""
 
-import os
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from lib.applications import talker
 from lib.labs.cluster import Cluster
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
@@ -54,11 +50,7 @@ def running_ids(cluster: Cluster) -> set[str]:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with (
-        tempfile.TemporaryDirectory(prefix="ro") as labs,
-        running_lab(f"r{os.getpid():x}", managers=1, workers=0, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=1, workers=0) as lab:
         talker.push(lab)
         yield Cluster(lab)
 

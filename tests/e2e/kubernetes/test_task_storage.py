@@ -1,15 +1,12 @@
 """Task volumes, fs_group and secret variables from a stack file, on a lab of one host."""
 
 import os
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from lib.applications import talker
 from lib.labs.cluster import Cluster, daemon_pid
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
@@ -62,11 +59,7 @@ STATE = "cat /etc/made /logs/hello; ls /memory /dev/shm; stat -c %g /data/file; 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with (
-        tempfile.TemporaryDirectory(prefix="ts") as labs,
-        running_lab(f"t{os.getpid():x}", managers=1, workers=0, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=1, workers=0) as lab:
         talker.push(lab)
         lab.host("m1").run("pyswarm", "secret", "create", "password", "-", input=PASSWORD)
         lab.host("m1").run("pyswarm", "stack", "deploy", "-d", "-c", "-", "shop", input=STACK)

@@ -4,16 +4,15 @@ The tests share one lab, and each continues where the previous one ended.
 """
 
 import json
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from lib.labs.bare_lab import firewall
+from lib.labs.bare_lab import bare_lab, firewall
 from lib.labs.cluster import Cluster
 
-from pyswarm.deploy.lab.lab import Lab, records
+from pyswarm.deploy.lab.lab import records
 from pyswarm.deploy.lab.machine import LabHost
 
 pytestmark = pytest.mark.exhaustive
@@ -30,16 +29,9 @@ signal.pause()
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    lab = Lab.create(f"p{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("l"))
-    try:
-        lab.start_network()
-        for name in lab.hosts:
-            lab.boot(name)
-        lab.wait_for_supervisors()
+def site() -> Iterator[Cluster]:
+    with bare_lab(managers=1, workers=2) as lab:
         yield Cluster(lab)
-    finally:
-        lab.down()
 
 
 @contextmanager

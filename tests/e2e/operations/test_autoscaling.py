@@ -1,19 +1,16 @@
 """Autoscaling on a lab: requests through the routing mesh cost real CPU time, and the replicas follow their rate."""
 
 import json
-import os
 import re
-import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 from subprocess import Popen
 
 import pytest
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 
 from pyswarm.deploy.lab.demo import fetch
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
@@ -54,11 +51,7 @@ SERVICE = "shop_web"
 
 @pytest.fixture
 def small_cluster() -> Iterator[Cluster]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with (
-        tempfile.TemporaryDirectory(prefix="as") as labs,
-        running_lab(f"a{os.getpid():x}", managers=1, workers=1, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=1, workers=1) as lab:
         yield Cluster(lab)
 
 

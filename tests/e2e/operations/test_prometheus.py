@@ -1,15 +1,13 @@
 """Debian's Prometheus scrapes a lab from inside it: the dashboard's queries, 100 deploys, and a lost quorum."""
 
 import json
-import os
 import re
 from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
 from lib.labs.cluster import Cluster
-
-from pyswarm.deploy.lab.lab import running_lab
+from lib.labs.startup import formed_lab
 
 pytestmark = pytest.mark.exhaustive
 
@@ -30,9 +28,9 @@ scrape_configs: [{job_name: pyswarm, static_configs: [{targets: ["127.0.0.1:9324
 VARIABLES = {"$instance": "127.0.0.1:9324", "$stack": ".*", "$__rate_interval": "1m"}
 
 
-def test_prometheus_scrapes_a_lab(tmp_path: Path, tmp_path_factory):
+def test_prometheus_scrapes_a_lab(tmp_path: Path):
     # A lab of its own, whose removal also ends the exporter and Prometheus.
-    with running_lab(f"metr{os.getpid():x}", managers=2, workers=0, labs=tmp_path_factory.mktemp("l")) as lab:
+    with formed_lab(managers=2, workers=0) as lab:
         cluster, host = Cluster(lab), lab.host("m1")
 
         def deploy(revision: int) -> None:

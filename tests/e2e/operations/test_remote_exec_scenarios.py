@@ -13,10 +13,10 @@ from lib.applications.postgres import BIN, POSTGRES
 from lib.images.debian_image import debian_image, push_to_lab
 from lib.labs.cluster import Cluster, daemon_pid
 from lib.labs.laptop import Laptop
+from lib.labs.startup import formed_lab
 from lib.labs.task_commands import in_background, on_terminal, run_binary
 from lib.runtime.own_node import busybox_image
 
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
 
 pytestmark = pytest.mark.exhaustive
@@ -35,8 +35,8 @@ CURL = ("curl", "-sS", "--noproxy", "*")
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running_lab(f"x{os.getpid():x}", managers=3, workers=1, labs=tmp_path_factory.mktemp("x")) as lab:
+def cluster() -> Iterator[Cluster]:
+    with formed_lab(managers=3, workers=1) as lab:
         yield Cluster(lab)
 
 

@@ -9,10 +9,9 @@ from pathlib import Path
 import pytest
 from lib.images.debian_image import push_to_lab
 from lib.labs.machine_room import Site
+from lib.labs.startup import new_lab
 from lib.projects.project_lab import BUSYBOX, Developer
 from lib.runtime.own_node import busybox_image
-
-from pyswarm.deploy.lab.lab import Lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
@@ -31,9 +30,8 @@ services:
 
 
 @pytest.fixture
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    lab = Lab.create(f"d{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("d"))
-    try:
+def site() -> Iterator[Site]:
+    with new_lab(managers=1, workers=1) as lab:
         lab.start_network()
         site = Site(lab)
         for name in lab.hosts:
@@ -42,8 +40,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         push_to_lab(lab, busybox_image(), "busybox:1")
         site.do("m1", "update", "--task-history-limit=1")
         yield site
-    finally:
-        lab.down()
 
 
 @pytest.fixture

@@ -1,21 +1,19 @@
 """On a lab: Chromium types into a real shell through the dashboard, and the storage of all nodes is listed."""
 
 import json
-import os
 from collections.abc import Iterator
 
 import pytest
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.monitoring.dashboard import chromium, dashboard, lab_root, visit, wait_for_connection
-
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = pytest.mark.exhaustive
 
 
 @pytest.fixture(scope="module")
-def small_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running_lab(f"term{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("labs")) as lab:
+def small_cluster() -> Iterator[Cluster]:
+    with formed_lab(managers=1, workers=1) as lab:
         cluster = Cluster(lab)
         flags = ("--constraint", "node.hostname==w1", "--mount", "source=shop_data,target=/data")
         command = (

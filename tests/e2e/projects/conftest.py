@@ -12,8 +12,8 @@ _numbers = count(1)
 
 
 @pytest.fixture(scope="session")
-def project_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with project_lab(tmp_path_factory.mktemp("p")) as cluster:
+def project_cluster() -> Iterator[Cluster]:
+    with project_lab() as cluster:
         yield cluster
 
 

@@ -11,10 +11,10 @@ import pytest
 from lib.images.debian_image import push_to_lab
 from lib.images.token_registry import HOST, token_registry
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.projects.project_lab import BUSYBOX, Developer
 from lib.runtime.own_node import busybox_image
 
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.paths import NodePaths
 
@@ -24,9 +24,9 @@ LARGE_BYTES = 40 << 20
 
 
 @pytest.fixture(scope="module")
-def project_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def project_cluster() -> Iterator[Cluster]:
     """Three managers, so that one can be lost."""
-    with running_lab(f"b{os.getpid():x}", managers=3, workers=0, labs=tmp_path_factory.mktemp("b")) as lab:
+    with formed_lab(managers=3, workers=0) as lab:
         push_to_lab(lab, busybox_image(), "busybox:1")
         yield Cluster(lab)
 

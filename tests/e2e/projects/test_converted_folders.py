@@ -1,7 +1,6 @@
 """Release 0.4.0 gave each task a private copy of a writable folder. The next `up` moves it into a volume."""
 
 import json
-import os
 import re
 import tempfile
 from collections.abc import Iterator
@@ -11,11 +10,10 @@ import pytest
 from lib.images.debian_image import push_to_lab
 from lib.labs import release
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.projects.folder_project import FolderProject, folder_service
 from lib.projects.project_lab import BUSYBOX, Developer
 from lib.runtime.own_node import busybox_image
-
-from pyswarm.deploy.lab.lab import Lab
 
 RELEASE = "6106a13d"
 FILES = {
@@ -39,17 +37,10 @@ def old() -> Path:
 
 
 @pytest.fixture
-def old_cluster(old: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    lab = Lab.create(f"c{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("c"))
-    try:
-        for host in lab.hosts.values():
-            release.install(old, host)
-        lab.start_network()
-        lab.form_cluster()
+def old_cluster(old: Path) -> Iterator[Cluster]:
+    with formed_lab(managers=1, workers=1, version=old) as lab:
         push_to_lab(lab, busybox_image(), "busybox:1")
         yield Cluster(lab)
-    finally:
-        lab.down()
 
 
 def test_up_carries_over_what_the_tasks_of_the_last_release_have_written(

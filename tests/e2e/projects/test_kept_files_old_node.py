@@ -1,7 +1,6 @@
 """A worker of release 0.4, which has neither kept files nor merge states, under a manager of this version."""
 
 import json
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,10 +8,10 @@ import pytest
 from lib.images.debian_image import push_to_lab
 from lib.labs import release
 from lib.labs.cluster import Cluster
+from lib.labs.startup import new_lab
 from lib.projects.project_lab import BUSYBOX, Developer
 from lib.runtime.own_node import busybox_image
 
-from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.paths import NodePaths
 
 RELEASE = "6106a13d"
@@ -21,16 +20,13 @@ pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")
-def mixed_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    lab = Lab.create(f"k{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("k"))
-    try:
+def mixed_cluster() -> Iterator[Cluster]:
+    with new_lab(managers=1, workers=1) as lab:
         release.install(release.built(RELEASE), lab.host("w1"))
         lab.start_network()
         lab.form_cluster()
         push_to_lab(lab, busybox_image(), "busybox:1")
         yield Cluster(lab)
-    finally:
-        lab.down()
 
 
 def write_project(developer: Developer, version: str, *, node: str, **mount: str) -> None:

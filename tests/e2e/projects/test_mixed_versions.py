@@ -1,7 +1,6 @@
 """`up` at each stage of an upgrade from the last release, and that release's clients on what `up` has deployed."""
 
 import json
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,10 +10,10 @@ from lib.docker_api.docker_hosts import DEBIANS_CLIENT
 from lib.images.debian_image import push_to_lab
 from lib.labs import release
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import formed_lab
 from lib.projects.project_lab import BUSYBOX, Developer
 from lib.runtime.own_node import busybox_image
 
-from pyswarm.deploy.lab.lab import Lab
 from pyswarm.proto.paths import NodePaths
 
 RELEASE = "f4c4e27c"
@@ -40,17 +39,10 @@ def old() -> Path:
 
 
 @pytest.fixture
-def old_cluster(old: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    lab = Lab.create(f"v{os.getpid():x}", managers=2, workers=1, labs=tmp_path_factory.mktemp("v"))
-    try:
-        for host in lab.hosts.values():
-            release.install(old, host)
-        lab.start_network()
-        lab.form_cluster()
+def old_cluster(old: Path) -> Iterator[Cluster]:
+    with formed_lab(managers=2, workers=1, version=old) as lab:
         push_to_lab(lab, busybox_image(), "busybox:1")
         yield Cluster(lab)
-    finally:
-        lab.down()
 
 
 def test_up_during_an_upgrade(old_cluster: Cluster, old: Path, tmp_path: Path) -> None:

@@ -4,7 +4,6 @@ The projects are in `examples`. They share a lab with two workers, and each is d
 """
 
 import json
-import os
 import shutil
 import sqlite3
 import subprocess
@@ -20,10 +19,9 @@ from lib.applications.project_images import BASE_IMAGES
 from lib.harness.declared_programs import declare_group
 from lib.images.debian_image import debian_image, push_to_lab
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.projects.project_lab import Developer
 from peers.docker_api.clients import PROGRAMS
-
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
@@ -180,10 +178,10 @@ def check_out(name: str, folder: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster() -> Iterator[Cluster]:
     """A cluster that stores the base images, and whose registry is stopped."""
     declare_group("--projects")
-    with running_lab(f"r{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("r")) as lab:
+    with formed_lab(managers=1, workers=2) as lab:
         cluster = Cluster(lab)
         for name, recipe in BASE_IMAGES.items():
             image = push_to_lab(lab, debian_image(recipe), f"{name}:stable")

@@ -32,9 +32,9 @@ URL = "https://shop.test/"
 
 
 @pytest.fixture(scope="module")
-def routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
+def routes() -> Iterator[RouteLab]:
     """The service `shop` keeps connections alive and is stopped by SIGKILL, so only draining protects its requests."""
-    with route_lab(tmp_path_factory.mktemp("backends"), workers=2) as routes:
+    with route_lab(workers=2) as routes:
         routes.update_proxy(constraints=["node.hostname!=w2"])
         routes.lab.host("m1").run("sh", "-c", 'printf %s "$0" | pyswarm config create shop.cfg -', BACKEND_CONFIG)
         routes.cluster.pyswarm(

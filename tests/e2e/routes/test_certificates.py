@@ -26,7 +26,7 @@ with_each_ca = pytest.mark.parametrize("kind", ["strict", "pebble"])
 @pytest.fixture(scope="module")
 def shared_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
     directory = tmp_path_factory.mktemp("c")
-    with route_lab(directory, managers=3, workers=1) as routes:
+    with route_lab(managers=3, workers=1) as routes:
         for name in routes.lab.hosts:
             use_gateway_dns(routes, name, directory)
         assert routes.backend_image

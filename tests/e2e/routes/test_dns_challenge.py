@@ -22,7 +22,7 @@ SECONDARY = GATEWAY.rpartition(".")[0] + ".250"
 def routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
     directory = tmp_path_factory.mktemp("d")
     (resolv_conf := directory / "resolv.conf").write_text(f"nameserver {GATEWAY}\n")
-    with route_lab(directory, managers=3, workers=0) as routes:
+    with route_lab(managers=3, workers=0) as routes:
         for host in routes.lab.hosts.values():
             host.run("mount", "--bind", str(resolv_conf), "/etc/resolv.conf")
         yield routes

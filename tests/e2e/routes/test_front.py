@@ -43,8 +43,8 @@ stream {{
 
 
 @pytest.fixture(scope="module")
-def routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
-    with route_lab(tmp_path_factory.mktemp("f")) as routes:
+def routes() -> Iterator[RouteLab]:
+    with route_lab() as routes:
         routes.create_backend("web", "shop.test:8000/https")
         routes.wait_for(routes.client(), "https://shop.test/")
         yield routes

@@ -19,8 +19,8 @@ pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 URL = "https://shop.test/api/orders"
 
 
-def test_blue_green_switches_and_a_new_sub_path_lose_no_request(tmp_path_factory: pytest.TempPathFactory):
-    with route_lab(tmp_path_factory.mktemp("move")) as routes:
+def test_blue_green_switches_and_a_new_sub_path_lose_no_request():
+    with route_lab() as routes:
         cluster = routes.cluster
         deploy(routes, blue="shop.test", green="")
         cluster.until(lambda: len(cluster.running(PROXY_NAME)) == 2, "a proxy on each node")

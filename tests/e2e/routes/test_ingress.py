@@ -18,8 +18,8 @@ SERVICE = "site_demo-site"
 
 
 @pytest.fixture
-def routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
-    with route_lab(tmp_path_factory.mktemp("ingress")) as routes:
+def routes() -> Iterator[RouteLab]:
+    with route_lab() as routes:
         yield routes
 
 

@@ -1,6 +1,5 @@
 """Routes and published ports over IPv6, and the client address that a route sees from the nodes, with curl."""
 
-import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -8,11 +7,11 @@ from pathlib import Path
 import pytest
 from lib.labs import release
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import formed_lab
 from lib.network.machine import await_local_address
 from lib.network.mesh_machines import socket_in
 from lib.routes.route_lab import RouteLab, route_lab
 
-from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.switch import BRIDGE
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
@@ -24,9 +23,9 @@ CURL = ("curl", "-sS", "--noproxy", "*", "--max-time", "3", "--header", "Host: s
 
 
 @pytest.fixture(scope="module")
-def routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
+def routes() -> Iterator[RouteLab]:
     """The nodes get their IPv6 addresses after the services have started."""
-    with route_lab(tmp_path_factory.mktemp("ipv6")) as routes:
+    with route_lab() as routes:
         on_worker = ("--constraint", "node.role==worker")
         ports = ("--publish", "8080:8000", "--publish", "mode=host,published=8081,target=8000")
         routes.create_backend("shop", "shop.test:8000/http", *ports, *on_worker)
@@ -109,18 +108,11 @@ def test_a_node_can_turn_ipv6_off(routes: RouteLab) -> None:
 
 
 @pytest.fixture
-def old_routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
+def old_routes() -> Iterator[RouteLab]:
     """A manager and a worker of the last release, which has no IPv6 for these ports."""
     old = release.built(RELEASE)
-    lab = Lab.create(f"v{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("v"))
-    try:
-        for host in lab.hosts.values():
-            release.install(old, host)
-        lab.start_network()
-        lab.form_cluster()
+    with formed_lab(managers=1, workers=1, version=old) as lab:
         yield RouteLab(Cluster(lab))
-    finally:
-        lab.down()
 
 
 def test_an_upgrade_adds_ipv6_node_by_node_under_running_tasks(old_routes: RouteLab, tmp_path: Path) -> None:

@@ -17,8 +17,8 @@ SERVER = "sleep 1; mkdir /site; echo $NAME > /site/index.html; exec httpd -f -p 
 
 
 @pytest.fixture(scope="module")
-def routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
-    with route_lab(tmp_path_factory.mktemp("lab")) as routes:
+def routes() -> Iterator[RouteLab]:
+    with route_lab() as routes:
         pyswarm = routes.cluster.pyswarm
         routes.update_proxy(replicas=1, constraints=["node.hostname==m1"])
         pyswarm("network", "create", "front")

@@ -24,8 +24,8 @@ def keeps_counters_at_reloads(routes: RouteLab) -> bool:
     return [can_pass_on_tables(response.encode()) for response in responses] == [True, True]
 
 
-def test_traffic_logs_and_reloads_are_reported(tmp_path_factory: pytest.TempPathFactory):
-    with route_lab(tmp_path_factory.mktemp("seen")) as routes:
+def test_traffic_logs_and_reloads_are_reported():
+    with route_lab() as routes:
         cluster = routes.cluster
         routes.create_backend("shop", "shop.test:8000/https")
         routes.create_backend("blog", "blog.test:8001/http")

@@ -1,7 +1,6 @@
 """Route options at each stage of an upgrade from the last release, whose clients and nodes must never drop them."""
 
 import json
-import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,6 +9,7 @@ import pytest
 from lib.docker_api.docker_hosts import DEBIANS_CLIENT
 from lib.labs import release
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.routes.route_lab import RouteLab
 
 from pyswarm.deploy.lab.lab import Lab
@@ -79,15 +79,8 @@ class Site:
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     old = release.built(RELEASE)
     new = release.importable(release.REPOSITORY, tmp_path_factory.mktemp("new") / "new")
-    lab = Lab.create(f"o{os.getpid():x}", managers=2, workers=1, labs=tmp_path_factory.mktemp("o"))
-    try:
-        for host in lab.hosts.values():
-            release.install(old, host)
-        lab.start_network()
-        lab.form_cluster()
+    with formed_lab(managers=2, workers=1, version=old) as lab:
         yield Site(lab, old=old, new=new)
-    finally:
-        lab.down()
 
 
 def test_options_during_an_upgrade(site: Site) -> None:

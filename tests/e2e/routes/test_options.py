@@ -17,8 +17,8 @@ ON_TERMINAL = "import pty, sys; pty.spawn(sys.argv[1:])"
 
 
 @pytest.fixture(scope="module")
-def routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
-    with route_lab(tmp_path_factory.mktemp("options"), workers=0) as routes:
+def routes() -> Iterator[RouteLab]:
+    with route_lab(workers=0) as routes:
         routes.create_backend("shop", ROUTE)
         routes.wait_for(routes.client(), URL)
         yield routes

@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 def test_routes_without_a_task_alert_and_a_finished_step_does_not(tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("o")
-    with route_lab(directory, workers=0) as routes:
+    with route_lab(workers=0) as routes:
         cluster, image = routes.cluster, routes.backend_image
 
         def pyswarm(*arguments: str) -> str:

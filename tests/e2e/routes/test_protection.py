@@ -13,10 +13,8 @@ from pyswarm.proto.model.routes import PROXY_NAME
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
 
-def test_protection_is_added_rotated_and_kept_by_an_automatic_rollback(
-    tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
-):
-    with route_lab(tmp_path_factory.mktemp("auth")) as routes:
+def test_protection_is_added_rotated_and_kept_by_an_automatic_rollback(tmp_path: Path):
+    with route_lab() as routes:
         cluster, file, users = routes.cluster, tmp_path / "shop.json", tmp_path / "users"
 
         def deploy(*options: str, admin: dict[str, object] | None = None, **keys: object) -> str:

@@ -20,8 +20,8 @@ ELSEWHERE = "nothing listens on 8000; the task listens on 80"
 
 
 @pytest.fixture(scope="module")
-def routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
-    with route_lab(tmp_path_factory.mktemp("ports")) as lab:
+def routes() -> Iterator[RouteLab]:
+    with route_lab() as lab:
         yield lab
 
 

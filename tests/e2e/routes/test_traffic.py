@@ -21,9 +21,9 @@ CERTIFICATES = [self_signed("shop.test") for _ in range(3)]
 
 
 @pytest.fixture(scope="module")
-def routes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RouteLab]:
+def routes() -> Iterator[RouteLab]:
     """The service `shop` keeps connections alive and is stopped by SIGKILL, so only draining protects its requests."""
-    with route_lab(tmp_path_factory.mktemp("traffic")) as routes:
+    with route_lab() as routes:
         store(routes, "secret create shop-tls", CERTIFICATES[0])
         store(routes, "config create shop.cfg", BACKEND_CONFIG.encode())
         routes.cluster.pyswarm(

@@ -3,7 +3,6 @@
 The waits are those of the product, about seven minutes in all, so the scenarios overlap in one test.
 """
 
-import os
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,12 +13,13 @@ from typing import Any
 
 import pytest
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import formed_lab
 from lib.monitoring.notification_receivers import HttpReceiver, SmtpReceiver
 from lib.routes.route_lab import RouteLab
 
 from pyswarm.agent_runtime.kernel import numbers, syscalls
 from pyswarm.common.alerts.catalogue import RULES
-from pyswarm.deploy.lab.lab import records, running_lab
+from pyswarm.deploy.lab.lab import records
 from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.manager.features.alerts.notifier import HEARTBEAT_SECONDS
 
@@ -90,9 +90,8 @@ def resolved(rule: str) -> str:
 
 
 @pytest.fixture
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    labs = tmp_path_factory.mktemp("a")
-    with running_lab(f"a{os.getpid():x}", managers=1, workers=2, labs=labs) as lab, ExitStack() as stack:
+def site() -> Iterator[Site]:
+    with formed_lab(managers=1, workers=2) as lab, ExitStack() as stack:
         site = Site(Cluster(lab), stack)
         try:
             yield site

@@ -94,7 +94,7 @@ class Observer:
 def test_the_site_is_down_no_longer_than_the_restarts_of_the_node_and_the_application(
     tmp_path_factory: pytest.TempPathFactory, workers: int, has_folder: bool
 ):
-    with rebooting_lab(tmp_path_factory.mktemp("b"), managers=1, workers=workers) as cluster:
+    with rebooting_lab(managers=1, workers=workers) as cluster:
         lab, routes, home = cluster.lab, RouteLab(cluster), "w1" if workers else "m1"
         developer = Developer(cluster, tmp_path_factory.mktemp("home"), "shop")
         cluster.pyswarm("user", "update", "dev-shop", "--domain=shop.test")
@@ -145,7 +145,7 @@ def test_a_new_leader_completes_the_reboot_of_an_old_node_that_release_0_4_left_
     tmp_path_factory: pytest.TempPathFactory,
 ):
     old = release.built(RELEASE)
-    with rebooting_lab(tmp_path_factory.mktemp("b"), managers=1, workers=1, version=old) as cluster:
+    with rebooting_lab(managers=1, workers=1, version=old) as cluster:
         lab, image = cluster.lab, push_to_lab(cluster.lab, debian_image(IMAGE), "awkward:1")
         curl = lab.switch.command("curl", "-fsm2", "--noproxy", "*", f"http://{lab.host('m1').address}:{PORT}/starts")
 

@@ -1,16 +1,15 @@
 """The floating address with the real keepalived. The tests share one lab, and run in this order."""
 
 import json
-import os
 import subprocess
 import time
 from collections.abc import Iterator
 
 import pytest
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import formed_lab
 from lib.routes.route_lab import RouteLab
 
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import GATEWAY
 
@@ -21,8 +20,8 @@ WORKERS = ("w1", "w2")
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running_lab(f"floa{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("floating")) as lab:
+def cluster() -> Iterator[Cluster]:
+    with formed_lab(managers=1, workers=2) as lab:
         cluster = Cluster(lab)
         image = cluster.web_image("1")
         cluster.pyswarm("service", "create", "--name", "web", "--mode", "global", "--publish", "8080:80", image)

@@ -1,14 +1,14 @@
 """A manager that starts without a quorum calls for help by itself. The product's waits take about two minutes."""
 
-import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.monitoring.notification_receivers import HttpReceiver
 
 from pyswarm.agent_runtime.kernel import numbers, syscalls
-from pyswarm.deploy.lab.lab import Lab, records, running_lab
+from pyswarm.deploy.lab.lab import Lab, records
 from pyswarm.deploy.lab.topology import GATEWAY
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
@@ -25,11 +25,8 @@ def receiver_on_switch(lab: Lab) -> HttpReceiver:
         return thread.submit(start).result()
 
 
-def test_a_manager_that_starts_alone_reports_the_lost_quorum_and_its_return(
-    tmp_path_factory: pytest.TempPathFactory,
-) -> None:
-    labs = tmp_path_factory.mktemp("l")
-    with running_lab(f"l{os.getpid():x}", managers=3, workers=0, labs=labs) as lab, receiver_on_switch(lab) as hook:
+def test_a_manager_that_starts_alone_reports_the_lost_quorum_and_its_return() -> None:
+    with formed_lab(managers=3, workers=0) as lab, receiver_on_switch(lab) as hook:
         cluster = Cluster(lab)
 
         def messages_about(rule: str) -> list[str]:

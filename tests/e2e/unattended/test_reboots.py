@@ -131,7 +131,7 @@ def wait_for_status(cluster: Cluster, text: str, timeout_seconds: float = 120) -
 
 @pytest.mark.timeout(1200)
 def test_five_nodes_reboot_under_load_without_a_failed_request_or_a_lost_row(tmp_path_factory: pytest.TempPathFactory):
-    with rebooting_lab(tmp_path_factory.mktemp("b"), managers=3, workers=2) as cluster:
+    with rebooting_lab(managers=3, workers=2) as cluster:
         lab, routes = cluster.lab, RouteLab(cluster)
         for host in lab.hosts.values():
             (host.state / "run/reboot-required.pkgs").write_text("libc6\n")
@@ -179,7 +179,7 @@ def test_five_nodes_reboot_under_load_without_a_failed_request_or_a_lost_row(tmp
 @pytest.mark.timeout(600)
 def test_failures_a_new_leader_and_cancellation(tmp_path_factory: pytest.TempPathFactory):
     script = tmp_path_factory.mktemp("script") / "reboot.sh"
-    with rebooting_lab(tmp_path_factory.mktemp("b"), managers=3, workers=1, script=script) as cluster:
+    with rebooting_lab(managers=3, workers=1, script=script) as cluster:
         lab, worker = cluster.lab, cluster.lab.host("w1")
         assert lab.switch.process is not None
         gateway_namespace = Path(f"/proc/{lab.switch.process.pid}/ns/net")

@@ -34,8 +34,8 @@ exec httpd -f -p 80 -h /tmp/site
 
 
 @pytest.fixture(scope="module")
-def vpn(tmp_path_factory: pytest.TempPathFactory) -> Iterator[VpnLab]:
-    with vpn_lab(tmp_path_factory.mktemp("v")) as vpn:
+def vpn() -> Iterator[VpnLab]:
+    with vpn_lab() as vpn:
         cluster = vpn.cluster
         cluster.pyswarm("init", "--advertise-addr", VPN_ADDRESSES[HUB], on=HUB)
         join = ("join", "--token", cluster.pyswarm("join-token", "-q", "worker").strip(), f"{VPN_ADDRESSES[HUB]}:2377")

@@ -2,16 +2,15 @@
 
 import os
 import sys
-import tempfile
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from lib.labs.startup import formed_lab
 from lib.soak import streams
 from lib.soak.streams.client import RECIPES
 
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.machine import LabHost
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
@@ -33,10 +32,7 @@ def held_by(host: LabHost) -> Counter[str]:
 
 
 def test_abandoned_streams_leave_no_files_processes_or_errors() -> None:
-    with (
-        tempfile.TemporaryDirectory(prefix="as") as labs,
-        running_lab(f"a{os.getpid():x}", managers=1, workers=1, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=1, workers=1) as lab:
         host, state = lab.host("m1"), streams.prepare(lab)
         streams.abandon_all(lab, state, 1)
         before = held_by(host)

@@ -3,7 +3,6 @@
 import json
 import os
 import shutil
-import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +12,7 @@ from lib.applications.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
 from lib.images.debian_image import USER_ID, debian_image, push_to_lab
 from lib.labs import release
 from lib.labs.cluster import Cluster
+from lib.labs.startup import new_lab
 from lib.projects.project_lab import BUSYBOX, Developer
 from lib.routes.route_lab import RouteClient, RouteLab
 from lib.runtime.own_node import busybox_image
@@ -29,14 +29,9 @@ LAYER_BYTES = 100_000
 
 @pytest.fixture
 def lab() -> Iterator[Lab]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with tempfile.TemporaryDirectory(prefix="ar") as labs:
-        lab = Lab.create(f"a{os.getpid():x}", managers=1, workers=1, labs=Path(labs))
-        try:
-            lab.start_network()
-            yield lab
-        finally:
-            lab.down()
+    with new_lab(managers=1, workers=1) as lab:
+        lab.start_network()
+        yield lab
 
 
 def boot_with_mirror(lab: Lab) -> None:

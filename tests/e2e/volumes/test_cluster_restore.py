@@ -1,15 +1,12 @@
 """Lose every machine of a cluster with busy databases, and restore it from its backup target and the key alone."""
 
-import os
-import tempfile
 from pathlib import Path
 
 import pytest
 from lib.applications.postgres import BIN, PORT, RowWriter
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.volumes.volume_lab import Databases
-
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(900)]
 
@@ -26,11 +23,7 @@ def files_in(directory: Path) -> dict[Path, int]:
 
 @pytest.mark.parametrize("driver", ["local", "cluster"])
 def test_databases_come_back_from_the_target_and_the_key(driver: str) -> None:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with (
-        tempfile.TemporaryDirectory(prefix="cr") as labs,
-        running_lab(f"r{os.getpid():x}", managers=1, workers=1, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=1, workers=1) as lab:
         cluster, target, key_file = Cluster(lab), lab.directory / "target", str(lab.directory / "backup.key")
         # The spare machine has never had the data, and is the only one that remains.
         shown(cluster, "w1", "leave")

@@ -1,15 +1,14 @@
 """A failover keeps what the standby's age promises, and the rows that it loses can be read from the old copy."""
 
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
 from lib.applications.postgres import RowWriter
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import formed_lab
 from lib.volumes.volume_lab import Databases, SqliteRowWriter, cluster_status, volumes_api, wait_for_standby
 
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.v1 import volumes_pb2 as pb
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
@@ -18,8 +17,8 @@ VOLUMES = ("pg", "lite")
 
 
 @pytest.fixture
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running_lab(f"f{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("f")) as lab:
+def cluster() -> Iterator[Cluster]:
+    with formed_lab(managers=1, workers=2) as lab:
         yield Cluster(lab)
 
 

@@ -3,16 +3,15 @@
 The release is built from the git history.
 """
 
-import os
 import shutil
 import subprocess
-import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 from lib.labs import release
 from lib.labs.cluster import REGISTRY, Cluster, records
+from lib.labs.startup import new_lab
 from lib.routes.route_lab import RouteLab
 from lib.volumes.backup_node import weaken_key
 
@@ -96,13 +95,8 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
 
 @pytest.fixture
 def site(versions: tuple[Path, Path]) -> Iterator[Site]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with tempfile.TemporaryDirectory(prefix="lr") as labs:
-        lab = Lab.create(f"o{os.getpid():x}", managers=1, workers=1, labs=Path(labs))
-        try:
-            yield Site(lab, old=versions[0], new=versions[1])
-        finally:
-            lab.down()
+    with new_lab(managers=1, workers=1) as lab:
+        yield Site(lab, old=versions[0], new=versions[1])
 
 
 def test_a_target_of_the_last_release_is_restored_browsed_protected_and_continued(site: Site) -> None:

@@ -1,15 +1,13 @@
 """After a volume or its node is lost, the first command that is advised keeps all the data that is left."""
 
-import os
 import re
 import shutil
 from collections.abc import Iterator
 
 import pytest
 from lib.labs.cluster import Cluster, records
+from lib.labs.startup import formed_lab
 from lib.volumes.volume_lab import cluster_status
-
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
@@ -77,8 +75,8 @@ class Shop:
 
 
 @pytest.fixture
-def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
-    with running_lab(f"d{os.getpid():x}", managers=1, workers=2, labs=tmp_path_factory.mktemp("d")) as lab:
+def shop() -> Iterator[Shop]:
+    with formed_lab(managers=1, workers=2) as lab:
         yield Shop(Cluster(lab))
 
 

@@ -1,13 +1,12 @@
 """PostgreSQL and SQLite lose no acknowledged row in 20 moves, with the power of a host cut in each phase."""
 
-import os
 from itertools import product
 
 import pytest
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.volumes.volume_lab import Databases, volumes_api, wait_for_phase
 
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.proto.model.volumes import OperationPhase
 from pyswarm.proto.v1 import volumes_pb2 as pb
 
@@ -20,10 +19,8 @@ PHASES = {"local": HANDOVER, "cluster": (OperationPhase.FETCHING, *HANDOVER)}
 
 @pytest.mark.timeout(1500)
 @pytest.mark.parametrize("driver", PHASES)
-def test_no_acknowledged_row_is_lost_while_hosts_are_killed_in_each_phase(
-    tmp_path_factory: pytest.TempPathFactory, driver: str
-):
-    with running_lab(f"v{os.getpid():x}", managers=3, workers=3, labs=tmp_path_factory.mktemp("v")) as lab:
+def test_no_acknowledged_row_is_lost_while_hosts_are_killed_in_each_phase(driver: str):
+    with formed_lab(managers=3, workers=3) as lab:
         cluster = Cluster(lab)
         constraints = ("--constraint", "node.role==worker", "--constraint", "node.hostname!=w3")
         databases = Databases(cluster, "w3", *constraints, driver=driver)

@@ -1,15 +1,15 @@
 """Scheduled snapshots are taken and expire in a real pool, which then fills up and is reported before writes fail."""
 
 import json
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.startup import new_lab
 from lib.volumes.volume_lab import cluster_status
 
-from pyswarm.deploy.lab.lab import Lab, records
+from pyswarm.deploy.lab.lab import records
 
 pytestmark = pytest.mark.exhaustive
 
@@ -36,10 +36,9 @@ volumes:
 
 
 @pytest.fixture
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster() -> Iterator[Cluster]:
     """The disk of w1 has room for a pool of 1 GiB, and none for it to grow."""
-    lab = Lab.create(f"f{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("f"))
-    try:
+    with new_lab(managers=1, workers=1) as lab:
         lab.start_network()
         cluster, host = Cluster(lab), lab.boot("w1")
         cluster.until(lambda: "ID" in cluster.pyswarm("images", on="w1"), "the runtime of w1")
@@ -52,8 +51,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         cluster.until(lambda: daemon_pid(host, "pyswarm-runtime") != pid, "the runtime to restart")
         lab.form_cluster()
         yield cluster
-    finally:
-        lab.down()
 
 
 def run(cluster: Cluster, *words: str) -> str:

@@ -17,8 +17,8 @@ WORKERS = {"w1", "w2", "w3"}
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SyncCluster]:
-    with sync_lab(tmp_path_factory.mktemp("y"), managers=1, workers=3, can_reboot=True) as cluster:
+def cluster() -> Iterator[SyncCluster]:
+    with sync_lab(managers=1, workers=3, can_reboot=True) as cluster:
         yield cluster
 
 

@@ -16,8 +16,8 @@ pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SyncCluster]:
-    with sync_lab(tmp_path_factory.mktemp("y"), managers=1, workers=2) as cluster:
+def cluster() -> Iterator[SyncCluster]:
+    with sync_lab(managers=1, workers=2) as cluster:
         yield cluster
 
 

@@ -1,28 +1,21 @@
 """Make a mistake, back up again, remove the volume, and get the data back from the target by name."""
 
-import os
 import shlex
-import tempfile
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.volumes.backup_node import weaken_key
 
 from pyswarm.common.restic.repository import repository_password
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    # Not pytest's directory: a unix socket's path has at most 107 characters.
-    with (
-        tempfile.TemporaryDirectory(prefix="tc") as labs,
-        running_lab(f"t{os.getpid():x}", managers=1, workers=1, labs=Path(labs)) as lab,
-    ):
+    with formed_lab(managers=1, workers=1) as lab:
         cluster = Cluster(lab)
         key_file, target = str(lab.directory / "key"), str(lab.directory / "target")
         shown(cluster, "volume", "target", "create", "--key-file", key_file, "nas", target)

@@ -5,17 +5,15 @@ registry has `IMAGE`. /run is the host's own, so that nothing of dockerd's reach
 """
 
 import json
-import os
 import shutil
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
-from itertools import count
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from lib.docker_api.docker_programs import DOCKERD
+from lib.labs.startup import new_lab
 from lib.runtime.own_node import busybox_image
 
 from pyswarm.deploy.lab import images
@@ -34,23 +32,17 @@ DEBIANS_CLIENT = "/usr/bin/docker"
 _PID_FILE = Path("/run/docker.pid")
 _READY_SECONDS = 120.0
 
-_numbers = count()
-
 
 @contextmanager
 def lab_with_image(hosts: int = 1) -> Iterator[Lab]:
     """A lab whose registry runs. Its hosts m1, m2, … are off."""
-    with tempfile.TemporaryDirectory(prefix="dh-") as folder:
-        lab = Lab.create(f"d{os.getpid():x}n{next(_numbers)}", managers=hosts, workers=0, labs=Path(folder) / "l")
-        try:
-            lab.start_network()
-            push = [sys.executable, "-m", __name__]
-            subprocess.run(lab.switch.command(*push), cwd=Path(__file__).parents[2], check=True)
-            yield lab
-        finally:
-            lab.down()
-            for name in lab.hosts:
-                remove_cgroup_tree(_dockerds_cgroup(lab, name))
+    with ExitStack() as after_lab, new_lab(managers=hosts, workers=0) as lab:
+        for name in lab.hosts:
+            after_lab.callback(remove_cgroup_tree, _dockerds_cgroup(lab, name))
+        lab.start_network()
+        push = [sys.executable, "-m", __name__]
+        subprocess.run(lab.switch.command(*push), cwd=Path(__file__).parents[2], check=True)
+        yield lab
 
 
 def boot_ours(lab: Lab, name: str, *, with_tls: bool = True) -> LabHost:

@@ -19,8 +19,7 @@ import tarfile
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from itertools import count
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +28,7 @@ from lib.docker_api.docker_hosts import DEBIANS_CLIENT, inside, stop_dockerd
 from lib.images.debian_image import debian_image
 from lib.labs.cluster import Cluster
 from lib.labs.laptop import Laptop
+from lib.labs.startup import new_lab
 from lib.runtime.own_node import busybox_image
 from lib.vm import vm_image
 from peers.docker_api import clients
@@ -84,8 +84,6 @@ for folder in /etc/docker /var/lib/docker; do [ ! -d $folder ] || mount --no-mta
 mkdir /run/sshd
 """
 """Docker writes to its default folders even when it has another data root."""
-
-_numbers = count()
 
 
 RUNS_ON_PYSWARM = "grep -q '/containers/[0-9a-z]*/docker/containers/' /proc/self/mountinfo"
@@ -296,17 +294,17 @@ class DockerSite:
 def migration_lab(*, workers: int = 1, has_swarm: bool = True) -> Iterator[DockerSite]:
     """The swarm has `SECRETS`, the config `settings` and the label disk=ssd on its last node, but no services yet."""
     # Not in /tmp, which each host covers with a folder of its own.
-    with tempfile.TemporaryDirectory(prefix="mg-", dir="/var/tmp") as folder:
-        lab = Lab.create(f"g{os.getpid():x}n{next(_numbers)}", managers=1, workers=workers, labs=Path(folder, "l"))
-        try:
-            lab.switch.start()
-            site = DockerSite(lab, Path(folder))
-            site.start(has_swarm=has_swarm)
-            yield site
-        finally:
-            lab.down()
-            for host in lab.hosts.values():
-                remove_cgroup_tree(_docker_cgroup(host))
+    with (
+        tempfile.TemporaryDirectory(prefix="mg-", dir="/var/tmp") as folder,
+        ExitStack() as after_lab,
+        new_lab(managers=1, workers=workers, labs=Path(folder, "l")) as lab,
+    ):
+        for host in lab.hosts.values():
+            after_lab.callback(remove_cgroup_tree, _docker_cgroup(host))
+        lab.switch.start()
+        site = DockerSite(lab, Path(folder))
+        site.start(has_swarm=has_swarm)
+        yield site
 
 
 def docker_programs() -> dict[str, Path]:

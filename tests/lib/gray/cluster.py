@@ -1,7 +1,6 @@
 """The lab that the gray nemesis breaks: hosts with clocks of their own, workers with small disks, and a web service."""
 
 import json
-import os
 import subprocess
 import sys
 from collections import Counter
@@ -11,9 +10,9 @@ from pathlib import Path
 
 from lib.labs import host_faults
 from lib.labs.cluster import Cluster
+from lib.labs.startup import new_lab
 from lib.util.private_mounts import private_mounts
 
-from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
 
 DISK_SIZE = "1G"
@@ -87,9 +86,7 @@ class GrayCluster(Cluster):
 @contextmanager
 def gray_cluster(directory: Path, *, has_clock_offsets: bool) -> Iterator[GrayCluster]:
     """Three managers and two workers. The disks are mounted in a private namespace."""
-    lab = Lab.create(f"g{os.getpid():x}", managers=3, workers=2, labs=directory / "labs")
-    with private_mounts(), ExitStack() as cleanup:
-        cleanup.callback(lab.down)
+    with private_mounts(), new_lab(managers=3, workers=2, labs=directory / "labs") as lab, ExitStack() as cleanup:
         for host in lab.hosts.values():
             if has_clock_offsets:
                 host_faults.enable_clock_offset(host)

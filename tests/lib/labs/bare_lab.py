@@ -1,29 +1,23 @@
 """Lab hosts that are booted and belong to no cluster yet."""
 
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
+
+from lib.labs.startup import new_lab
 
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
 
 
 @contextmanager
-def bare_lab(prefix: str, directory: Path) -> Iterator[Lab]:
-    """Yield `m1` and `w1`, whose pyswarmd answers."""
-    lab = Lab.create(f"{prefix}{os.getpid():x}", managers=1, workers=1, labs=directory)
-    try:
+def bare_lab(*, managers: int = 1, workers: int = 1) -> Iterator[Lab]:
+    """Yield a lab on each of whose hosts pyswarmd answers."""
+    with new_lab(managers=managers, workers=workers) as lab:
         lab.start_network()
-        hosts = [lab.boot(name) for name in lab.hosts]
-        lab.wait_until(
-            lambda: all(host.run("pyswarm", "info", check=False).returncode == 0 for host in hosts),
-            "pyswarmd",
-            timeout_seconds=60,
-        )
+        for name in lab.hosts:
+            lab.boot(name)
+        lab.wait_for_supervisors()
         yield lab
-    finally:
-        lab.down()
 
 
 @contextmanager

@@ -1,23 +1,20 @@
 """A lab whose hosts restart for `pyswarm node reboot`."""
 
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from lib.labs import release
 from lib.labs.cluster import Cluster
-
-from pyswarm.deploy.lab.lab import Lab
+from lib.labs.startup import new_lab
 
 
 @contextmanager
 def rebooting_lab(
-    directory: Path, *, managers: int, workers: int, script: Path | None = None, version: Path | None = None
+    *, managers: int, workers: int, script: Path | None = None, version: Path | None = None
 ) -> Iterator[Cluster]:
     """With `script`, w1 runs that instead of the lab's reboot command. `version` is one of release.py."""
-    lab = Lab.create(f"b{os.getpid():x}", managers=managers, workers=workers, labs=directory)
-    try:
+    with new_lab(managers=managers, workers=workers) as lab:
         for host in lab.hosts.values():
             host.can_reboot = True
             if version is not None:
@@ -28,5 +25,3 @@ def rebooting_lab(
         lab.start_network()
         lab.form_cluster()
         yield Cluster(lab)
-    finally:
-        lab.down()

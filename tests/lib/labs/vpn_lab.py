@@ -3,7 +3,6 @@
 Both workers have the same private address. Only the workers know an endpoint, as in docs/guides/vpn.md.
 """
 
-import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +10,7 @@ from pathlib import Path
 
 from lib.harness.declared_programs import declare_group
 from lib.labs.cluster import Cluster
+from lib.labs.startup import new_lab
 from lib.network.mesh_machines import ip_batch, set_sysctl
 
 from pyswarm.deploy.lab.lab import Lab
@@ -41,22 +41,22 @@ ip link set wg0 mtu 1280 up
 
 
 @contextmanager
-def vpn_lab(directory: Path) -> Iterator["VpnLab"]:
+def vpn_lab() -> Iterator["VpnLab"]:
     """Yield booted hosts with the VPN up, and no cluster yet."""
     declare_group("wireguard-go")
     declare_group("wireguard-tools")
-    vpn = VpnLab(Lab.create(f"n{os.getpid():x}", managers=1, workers=2, labs=directory))
-    try:
-        vpn.lab.start_network()
-        for name in VPN_ADDRESSES:
-            vpn.boot(name)
-            vpn.start_wireguard_go(name)
-        vpn.lab.wait_for_supervisors()
-        yield vpn
-    finally:
-        for name in VPN_ADDRESSES:
-            namespaces.remove(vpn.router(name))
-        vpn.lab.down()
+    with new_lab(managers=1, workers=2) as lab:
+        vpn = VpnLab(lab)
+        try:
+            lab.start_network()
+            for name in VPN_ADDRESSES:
+                vpn.boot(name)
+                vpn.start_wireguard_go(name)
+            lab.wait_for_supervisors()
+            yield vpn
+        finally:
+            for name in VPN_ADDRESSES:
+                namespaces.remove(vpn.router(name))
 
 
 class VpnLab:

@@ -1,6 +1,5 @@
 """Run one plan on a new lab, up to its first violation."""
 
-import os
 import shutil
 import traceback
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ from random import Random
 from lib.labs.cluster import Cluster
 from lib.labs.lab_janitor import LABS, guarded_folder
 from lib.labs.release import install
+from lib.labs.startup import new_lab
 from lib.lifecycle import actions, image_markers, neighbours, unattended_actions
 from lib.lifecycle.actions import Turn
 from lib.lifecycle.plan import ACTIONS, Plan, Step
@@ -54,8 +54,7 @@ def run_plan(plan: Plan, save: Path, *, without_fix: str = "") -> Report:
 def _lab(without_fix: str) -> Iterator[Lab]:
     with guarded_folder() as directory:
         sources = copy_of_sources(directory / "sources", without_fix=without_fix)
-        lab = Lab.create(f"c{os.getpid():x}", managers=1, workers=3, labs=directory / LABS)
-        try:
+        with new_lab(managers=1, workers=3, labs=directory / LABS) as lab:
             for host in lab.hosts.values():
                 install(sources, host)
                 host.can_reboot = True
@@ -63,8 +62,6 @@ def _lab(without_fix: str) -> Iterator[Lab]:
             lab.start_network()
             lab.form_cluster()
             yield lab
-        finally:
-            lab.down()
 
 
 def _run_steps(world: World, report: Report) -> None:

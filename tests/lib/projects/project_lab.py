@@ -1,6 +1,5 @@
 """A lab for `pyswarm up`: a scoped operator works in a project folder on a machine that is no node."""
 
-import os
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -10,9 +9,9 @@ from typing import Final
 from lib.images.debian_image import push_to_lab
 from lib.labs.cluster import Cluster
 from lib.labs.laptop import Laptop
+from lib.labs.startup import formed_lab
 from lib.runtime.own_node import busybox_image
 
-from pyswarm.deploy.lab.lab import running_lab
 from pyswarm.deploy.lab.topology import REGISTRY
 
 BUSYBOX: Final = f"{REGISTRY}/busybox:1"
@@ -77,8 +76,8 @@ class Developer:
 
 
 @contextmanager
-def project_lab(directory: Path, *, workers: int = 1) -> Iterator[Cluster]:
+def project_lab(*, workers: int = 1) -> Iterator[Cluster]:
     """Yield a lab of the manager m1 and the workers w1…, with `BUSYBOX` in its registry."""
-    with running_lab(f"p{os.getpid():x}", managers=1, workers=workers, labs=directory) as lab:
+    with formed_lab(managers=1, workers=workers) as lab:
         push_to_lab(lab, busybox_image(), "busybox:1")
         yield Cluster(lab)

@@ -1,6 +1,6 @@
 """A lab that is ready for routes, a backend that echoes requests, and a client outside the cluster.
 
-    with route_lab(tmp_path) as routes:                 # or RouteLab(cluster), for a lab that exists
+    with route_lab() as routes:                         # or RouteLab(cluster), for a lab that exists
         routes.create_backend("shop", "shop.test:8000/https")
         client = routes.client()
         assert routes.wait_for(client, "https://shop.test/").request_header("X-Forwarded-For") == [CLIENT_ADDRESS]
@@ -25,12 +25,13 @@ from urllib.parse import urlsplit
 import grpc
 from lib.images.debian_image import ImageRecipe, debian_image, push_to_lab
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.network.mesh_machines import socket_in
 from lib.routes.haproxy import downloaded_proxy_image
 from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.deploy.lab import demo
-from pyswarm.deploy.lab.lab import Lab, running_lab
+from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.topology import ACME_DIRECTORY, GATEWAY
 from pyswarm.proto.v1 import routes_pb2, routes_pb2_grpc
 
@@ -46,8 +47,8 @@ ECHO = ImageRecipe(
 
 
 @contextmanager
-def route_lab(directory: Path, *, managers: int = 1, workers: int = 1) -> Iterator["RouteLab"]:
-    with running_lab(f"r{os.getpid():x}", managers=managers, workers=workers, labs=directory) as lab:
+def route_lab(*, managers: int = 1, workers: int = 1) -> Iterator["RouteLab"]:
+    with formed_lab(managers=managers, workers=workers) as lab:
         yield RouteLab(Cluster(lab))
 
 

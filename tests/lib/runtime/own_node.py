@@ -18,9 +18,9 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 
+from lib.labs.startup import new_lab
 from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.common.rpc.client import open_unix_channel
@@ -32,8 +32,6 @@ from pyswarm.proto.v1 import local_pb2_grpc, runtime_pb2_grpc
 
 IMAGE = "busybox:latest"
 """Its command is `sh`; it has the users root and nobody."""
-
-_numbers = count()
 
 
 @dataclass(frozen=True)
@@ -145,18 +143,16 @@ def busybox_image(**config: object) -> images.Image:
 @contextmanager
 def own_node(directory: Path, *, with_registry: bool = False) -> Iterator[StandaloneNode]:
     """`directory` has a short path, as sockets lie below it. The registry is `topology.REGISTRY` to the node."""
-    # Its cgroups are called after it, and sessions run side by side.
-    lab = Lab.create(f"o{os.getpid():x}n{next(_numbers)}", managers=1, workers=0, labs=directory)
-    node = StandaloneNode(lab)
-    try:
-        if with_registry:
-            lab.start_network()
-        else:
-            lab.switch.start()
-            lab.save()
-        node.boot()
-        node.load(busybox_image(), IMAGE)
-        yield node
-    finally:
-        node.cut_power()
-        lab.down()
+    with new_lab(managers=1, workers=0, labs=directory) as lab:
+        node = StandaloneNode(lab)
+        try:
+            if with_registry:
+                lab.start_network()
+            else:
+                lab.switch.start()
+                lab.save()
+            node.boot()
+            node.load(busybox_image(), IMAGE)
+            yield node
+        finally:
+            node.cut_power()

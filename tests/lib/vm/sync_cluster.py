@@ -4,7 +4,6 @@ The manager and all clients run natively, because an emulated processor is ten t
 namespace of the lab's bridge, and reach every node during a partition.
 """
 
-import os
 import shutil
 import subprocess
 import tempfile
@@ -19,13 +18,14 @@ import grpc
 from lib.applications.postgres import BIN, DATA, PORT, POSTGRES
 from lib.images.debian_image import debian_image, push_to_lab
 from lib.labs.cluster import Cluster
+from lib.labs.startup import formed_lab
 from lib.vm import vm_image
 from lib.vm.bridged_machine import BridgedMachine
 from lib.vm.vm_node import until
 from lib.volumes.volume_lab import cluster_status
 
 from pyswarm.deploy.lab.images import Image
-from pyswarm.deploy.lab.lab import API_PORT, Lab, running_lab
+from pyswarm.deploy.lab.lab import API_PORT, Lab
 from pyswarm.deploy.lab.topology import REGISTRY
 from pyswarm.proto.v1 import control_pb2, control_pb2_grpc, types_pb2
 
@@ -121,7 +121,7 @@ def vm_cluster() -> Iterator[VmCluster]:
     image = vm_image.debian(vm_image.DEBIAN_12_DRBD)
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pyswarm-vm-")))
-        lab = stack.enter_context(running_lab(f"v{os.getpid():x}", managers=1, workers=0, labs=folder / "l"))
+        lab = stack.enter_context(formed_lab(managers=1, workers=0, labs=folder / "l"))
         guests = []
         for number in (1, 2):
             (own := folder / f"vm{number}").mkdir()

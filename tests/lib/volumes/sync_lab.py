@@ -1,15 +1,14 @@
 """A lab whose hosts can serve volumes with `standby: sync`, through the fake DRBD in fakes/drbd_server.py."""
 
-import os
 import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 
 from lib.fakes import drbd_injection
 from lib.fakes.drbd_client import call
 from lib.fakes.drbd_server import TESTS, drbd_server
 from lib.labs.cluster import Cluster
+from lib.labs.startup import new_lab
 
 from pyswarm.deploy.lab.lab import Lab
 
@@ -66,12 +65,10 @@ class SyncCluster(Cluster):
 
 
 @contextmanager
-def sync_lab(directory: Path, *, managers: int, workers: int, can_reboot: bool = False) -> Iterator[SyncCluster]:
-    lab = Lab.create(f"y{os.getpid():x}", managers=managers, workers=workers, labs=directory)
-    cluster = SyncCluster(lab)
+def sync_lab(*, managers: int, workers: int, can_reboot: bool = False) -> Iterator[SyncCluster]:
     # The server ends first, which fails all I/O, so that no host is stuck on a suspended device.
-    with ExitStack() as stack:
-        stack.callback(lab.down)
+    with new_lab(managers=managers, workers=workers) as lab, ExitStack() as stack:
+        cluster = SyncCluster(lab)
         lab.start_network()
         stack.enter_context(drbd_server(cluster.drbd_directory, lab=lab.directory))
         site = cluster.drbd_directory / "site"
