@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from lib.fakes.drbd import DrbdModel
 from lib.sync_sim import leader
-from lib.sync_sim.cluster import Cluster, Stuck, simulate
+from lib.sync_sim.cluster import Stuck, SyncSimulation, simulate
 from lib.sync_sim.machine import VOLUME_ID, LostWrite, Machine, TwoWriters
 from lib.sync_sim.walk import walk
 
@@ -26,13 +26,13 @@ from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest
 
 pytestmark = pytest.mark.long
 
-Script = Callable[[Cluster], Awaitable[None]]
+Script = Callable[[SyncSimulation], Awaitable[None]]
 Mutation = Callable[[pytest.MonkeyPatch], None]
 
 # -- scripts
 
 
-async def isolated_primary(cluster: Cluster) -> None:
+async def isolated_primary(cluster: SyncSimulation) -> None:
     """The old primary can then ask the managers for a while before it gets its new order."""
     cluster.model.cut("n1", "n2")
     cluster.network.isolated.add("n1")
@@ -42,14 +42,14 @@ async def isolated_primary(cluster: Cluster) -> None:
     await cluster.run_for(4)
 
 
-async def hung_primary(cluster: Cluster) -> None:
+async def hung_primary(cluster: SyncSimulation) -> None:
     """When its worker continues, it is slow to unmount after it has resumed I/O."""
     cluster.on_step = lambda _node_id, event: 1.0 if event == "did ABANDON" else 0.01
     cluster.set_hung("n1", True)
     await cluster.await_writes("n2")
 
 
-async def late_report_of_being_in_sync(cluster: Cluster) -> None:
+async def late_report_of_being_in_sync(cluster: SyncSimulation) -> None:
     await _resynchronize_unreported(cluster)
     await _continue_alone(cluster)
     cluster.network.held.clear()
@@ -58,13 +58,13 @@ async def late_report_of_being_in_sync(cluster: Cluster) -> None:
     await cluster.run_for(8)
 
 
-async def primary_dies_alone(cluster: Cluster) -> None:
+async def primary_dies_alone(cluster: SyncSimulation) -> None:
     await _continue_alone(cluster)
     cluster.lose_power("n1")
     await cluster.run_for(8)
 
 
-async def stale_primary_restarts_with_an_old_order(cluster: Cluster) -> None:
+async def stale_primary_restarts_with_an_old_order(cluster: SyncSimulation) -> None:
     """The managers record the pair as in sync between the restarted primary's order and its request."""
     await _resynchronize_unreported(cluster)
     await _stop_both_with_a_stale_primary(cluster)
@@ -77,7 +77,7 @@ async def stale_primary_restarts_with_an_old_order(cluster: Cluster) -> None:
     await cluster.run_for(4)
 
 
-async def standby_returns_with_a_stale_disk(cluster: Cluster) -> None:
+async def standby_returns_with_a_stale_disk(cluster: SyncSimulation) -> None:
     for node_id in ("n1", "n2"):
         cluster.set_hung(node_id, True)
     cluster.model.fail_disk("n2")
@@ -88,7 +88,7 @@ async def standby_returns_with_a_stale_disk(cluster: Cluster) -> None:
     await cluster.run_for(10)
 
 
-async def restarted_standby_thaws_the_primary(cluster: Cluster) -> None:
+async def restarted_standby_thaws_the_primary(cluster: SyncSimulation) -> None:
     cluster.set_hung("n1", True)
     cluster.lose_power("n2")
     cluster.held_kernel_steps = {"notice"}
@@ -100,14 +100,14 @@ async def restarted_standby_thaws_the_primary(cluster: Cluster) -> None:
     await cluster.run_for(8)
 
 
-async def standby_restarts_after_the_primary_lost_its_disk(cluster: Cluster) -> None:
+async def standby_restarts_after_the_primary_lost_its_disk(cluster: SyncSimulation) -> None:
     cluster.model.fail_disk("n1")
     cluster.lose_power("n2")
     cluster.start_daemons("n2")
     await cluster.await_writes("n2")
 
 
-async def primary_loses_its_disk_before_it_reports_being_in_sync(cluster: Cluster) -> None:
+async def primary_loses_its_disk_before_it_reports_being_in_sync(cluster: SyncSimulation) -> None:
     await _continue_alone(cluster)
     cluster.model.heal("n1", "n2")
     await cluster.until(lambda: cluster.machines["n1"].state.is_in_sync)
@@ -115,7 +115,7 @@ async def primary_loses_its_disk_before_it_reports_being_in_sync(cluster: Cluste
     await cluster.await_writes("n2")
 
 
-async def stale_primary_restarts_long_after_its_standby_died(cluster: Cluster) -> None:
+async def stale_primary_restarts_long_after_its_standby_died(cluster: SyncSimulation) -> None:
     await _stop_both_with_a_stale_primary(cluster)
     await cluster.run_for(4)
     cluster.leader.skipped_seconds += REPLACE_AFTER_SECONDS
@@ -123,7 +123,7 @@ async def stale_primary_restarts_long_after_its_standby_died(cluster: Cluster) -
     await cluster.run_for(8)
 
 
-async def standby_is_drained_after_the_primary_lost_its_disk(cluster: Cluster) -> None:
+async def standby_is_drained_after_the_primary_lost_its_disk(cluster: SyncSimulation) -> None:
     cluster.model.fail_disk("n1")
     await cluster.run_for(1)
     cluster.leader.set_availability("n2", Availability.DRAIN)
@@ -132,7 +132,7 @@ async def standby_is_drained_after_the_primary_lost_its_disk(cluster: Cluster) -
     cluster.leader.set_availability("n2", Availability.ACTIVE)
 
 
-async def failover_returns_to_a_stale_disk(cluster: Cluster) -> None:
+async def failover_returns_to_a_stale_disk(cluster: SyncSimulation) -> None:
     """The new primary dies after it has got permission to continue alone, and before its activation is reported."""
     cluster.network.held.add(("n2", "result"))
     cluster.model.fail_disk("n1")
@@ -144,7 +144,7 @@ async def failover_returns_to_a_stale_disk(cluster: Cluster) -> None:
     await cluster.run_for(8)
 
 
-async def failover_returns_to_a_primary_that_has_resumed(cluster: Cluster) -> None:
+async def failover_returns_to_a_primary_that_has_resumed(cluster: SyncSimulation) -> None:
     """It has resumed its I/O in order to step down, and is the primary again before it has unmounted."""
     cluster.on_step = lambda _node_id, event: 60.0 if event == "did ABANDON" else 0.01
     cluster.network.held = {("n1", "CONTINUE_ALONE"), ("n2", "CONTINUE_ALONE")}
@@ -163,12 +163,12 @@ async def failover_returns_to_a_primary_that_has_resumed(cluster: Cluster) -> No
     await cluster.await_writes("n2")
 
 
-async def _continue_alone(cluster: Cluster) -> None:
+async def _continue_alone(cluster: SyncSimulation) -> None:
     cluster.model.cut("n1", "n2")
     await cluster.await_writes("n1")
 
 
-async def _resynchronize_unreported(cluster: Cluster) -> None:
+async def _resynchronize_unreported(cluster: SyncSimulation) -> None:
     cluster.network.held.add(("n1", "IN_SYNC"))
     await _continue_alone(cluster)
     cluster.model.heal("n1", "n2")
@@ -176,7 +176,7 @@ async def _resynchronize_unreported(cluster: Cluster) -> None:
     await cluster.run_for(2)
 
 
-async def _stop_both_with_a_stale_primary(cluster: Cluster) -> None:
+async def _stop_both_with_a_stale_primary(cluster: SyncSimulation) -> None:
     cluster.model.fail_disk("n1")
     await cluster.await_writes("n1")
     for node_id in ("n1", "n2"):
@@ -184,7 +184,7 @@ async def _stop_both_with_a_stale_primary(cluster: Cluster) -> None:
     cluster.model.repair_disk("n1")
 
 
-async def _with_recovery(script: Script, cluster: Cluster) -> None:
+async def _with_recovery(script: Script, cluster: SyncSimulation) -> None:
     await script(cluster)
     cluster.end_faults()
     await cluster.recover()
@@ -304,7 +304,7 @@ def test_each_rule_is_needed(
 
 
 def test_the_known_limit_is_a_failed_disk_that_works_again_while_the_pair_is_not_recorded_as_in_sync() -> None:
-    async def script(cluster: Cluster) -> None:
+    async def script(cluster: SyncSimulation) -> None:
         await _resynchronize_unreported(cluster)
         await _stop_both_with_a_stale_primary(cluster)
         cluster.start_daemons("n1")
@@ -315,7 +315,7 @@ def test_the_known_limit_is_a_failed_disk_that_works_again_while_the_pair_is_not
 
 
 def test_two_primaries_try_to_connect_less_and_less_often() -> None:
-    async def script(cluster: Cluster) -> None:
+    async def script(cluster: SyncSimulation) -> None:
         cluster.network.isolated.add("n1")
         await cluster.await_writes("n2")
         cluster.transcript.clear()

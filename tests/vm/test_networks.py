@@ -2,7 +2,7 @@
 goes on with the machines as the ones before left them."""
 
 import pytest
-from lib.vm.cluster import CLIENT_ADDRESS, LONG_ANSWER_BYTES, Cluster, web_server
+from lib.vm.cluster import CLIENT_ADDRESS, LONG_ANSWER_BYTES, TwoMachineCluster, web_server
 from lib.vm.pair import CARD, CabledMachine
 from lib.vm.vm_node import ARCHIVE, TREE, until
 
@@ -17,9 +17,9 @@ TRACES = """
 
 
 @pytest.fixture(scope="module")
-def cluster(pair: tuple[CabledMachine, CabledMachine]) -> Cluster:
+def cluster(pair: tuple[CabledMachine, CabledMachine]) -> TwoMachineCluster:
     """It has the stack `shop`, whose `web` is on vm2 and published, and whose `client` is on vm1."""
-    made = Cluster(*pair)
+    made = TwoMachineCluster(*pair)
     made.worker.shell(f"echo blacklist wireguard > {NO_WIREGUARD}; echo install wireguard /bin/false >> {NO_WIREGUARD}")
     made.form()
     for machine in pair:
@@ -29,7 +29,7 @@ def cluster(pair: tuple[CabledMachine, CabledMachine]) -> Cluster:
     return made
 
 
-def await_all_paths(cluster: Cluster, *, is_encrypted: bool = True) -> None:
+def await_all_paths(cluster: TwoMachineCluster, *, is_encrypted: bool = True) -> None:
     """Return once full packets pass the overlay, the mesh and the encrypted tunnel."""
     ways = {
         "overlay": lambda: cluster.fetch(cluster.manager, "shop_client", "http://web/long"),
@@ -41,7 +41,7 @@ def await_all_paths(cluster: Cluster, *, is_encrypted: bool = True) -> None:
         assert len(until(f"a page comes through the {name}", fetch)) == LONG_ANSWER_BYTES
 
 
-def test_a_stack_finds_its_services_by_name_on_the_other_machine(cluster: Cluster) -> None:
+def test_a_stack_finds_its_services_by_name_on_the_other_machine(cluster: TwoMachineCluster) -> None:
     await_all_paths(cluster, is_encrypted=False)
     own = cluster.inside(cluster.manager, "shop_client", "hostname", "-i").output.split()[0]
     for name in ("web", "tasks.web", "shop_web.shop_default"):
@@ -49,12 +49,14 @@ def test_a_stack_finds_its_services_by_name_on_the_other_machine(cluster: Cluste
     assert PLAIN_WORD.encode() in cluster.manager.on_the_cable()
 
 
-def test_the_mesh_keeps_the_clients_address(cluster: Cluster) -> None:
+def test_the_mesh_keeps_the_clients_address(cluster: TwoMachineCluster) -> None:
     assert cluster.fetch_from_outside("cgi-bin/caller") == f"{CLIENT_ADDRESS}\n"
     assert PLAIN_WORD in cluster.manager.check("curl", "-sf", "--max-time", "15", "http://localhost:8080/long")
 
 
-def test_a_node_without_wireguard_gets_no_task_of_an_encrypted_network_and_reports_why(cluster: Cluster) -> None:
+def test_a_node_without_wireguard_gets_no_task_of_an_encrypted_network_and_reports_why(
+    cluster: TwoMachineCluster,
+) -> None:
     services = {"vault": web_server(SECRET_WORD, on=cluster.worker), "teller": web_server("", on=cluster.manager)}
     cluster.deploy("bank", {"services": services, "networks": {"default": {"driver_opts": {"encrypted": ""}}}})
     waiting = ("pyswarm", "service", "ps", "--no-trunc", "bank_vault")
@@ -63,7 +65,7 @@ def test_a_node_without_wireguard_gets_no_task_of_an_encrypted_network_and_repor
     assert "bank_vault" not in cluster.worker.check("pyswarm", "container", "ls")
 
 
-def test_nothing_of_an_encrypted_network_is_readable_on_the_cable(cluster: Cluster) -> None:
+def test_nothing_of_an_encrypted_network_is_readable_on_the_cable(cluster: TwoMachineCluster) -> None:
     cluster.worker.shell(f"rm {NO_WIREGUARD}; systemctl restart pyswarmd")
     await_all_paths(cluster)
     assert SECRET_WORD in cluster.fetch(cluster.manager, "bank_teller", "http://vault/long")
@@ -71,13 +73,13 @@ def test_nothing_of_an_encrypted_network_is_readable_on_the_cable(cluster: Clust
     cluster.await_no_problems()
 
 
-def test_an_encrypted_network_whose_device_is_removed_is_never_plain_and_comes_back(cluster: Cluster) -> None:
+def test_an_encrypted_network_whose_device_is_removed_is_never_plain_and_comes_back(cluster: TwoMachineCluster) -> None:
     cluster.worker.check("nsenter", "--net=/run/pyswarm/overlay", "ip", "link", "delete", "pswwg")
     await_all_paths(cluster)
     assert SECRET_WORD.encode() not in cluster.manager.on_the_cable()
 
 
-def test_netplan_apply_and_a_restart_of_networkd_stop_no_routing(cluster: Cluster) -> None:
+def test_netplan_apply_and_a_restart_of_networkd_stop_no_routing(cluster: TwoMachineCluster) -> None:
     for machine in cluster.machines:
         rules = machine.check("ip", "rule")
         plan = f"network: {{version: 2, ethernets: {{{CARD}: {{addresses: [{machine.address}/24]}}}}}}"
@@ -92,14 +94,14 @@ def test_netplan_apply_and_a_restart_of_networkd_stop_no_routing(cluster: Cluste
     await_all_paths(cluster)
 
 
-def test_a_flushed_ruleset_is_restored(cluster: Cluster) -> None:
+def test_a_flushed_ruleset_is_restored(cluster: TwoMachineCluster) -> None:
     for machine in cluster.machines:
         machine.check("nft", "flush", "ruleset")
     await_all_paths(cluster)
     until("the guard is back", lambda: "pyswarm_guard" in cluster.worker.check("nft", "list", "tables"))
 
 
-def test_a_port_blocked_by_ufw_is_reported_and_opening_it_is_enough(cluster: Cluster) -> None:
+def test_a_port_blocked_by_ufw_is_reported_and_opening_it_is_enough(cluster: TwoMachineCluster) -> None:
     for machine in cluster.machines:
         machine.shell("ufw allow 2377/tcp; ufw --force enable")
     until("both ports are named", lambda: all(f"on udp {port}" in cluster.problems() for port in (4789, 4790)))
@@ -111,7 +113,7 @@ def test_a_port_blocked_by_ufw_is_reported_and_opening_it_is_enough(cluster: Clu
         machine.check("ufw", "disable")
 
 
-def test_a_reload_of_firewalld_closes_no_published_port_and_no_network(cluster: Cluster) -> None:
+def test_a_reload_of_firewalld_closes_no_published_port_and_no_network(cluster: TwoMachineCluster) -> None:
     for machine in cluster.machines:
         machine.shell("firewall-offline-cmd --add-port=2377/tcp --add-port=4789-4790/udp; systemctl start firewalld")
     await_all_paths(cluster)
@@ -122,7 +124,7 @@ def test_a_reload_of_firewalld_closes_no_published_port_and_no_network(cluster: 
         machine.check("systemctl", "stop", "firewalld")
 
 
-def test_docker_in_swarm_mode_shares_the_machine_and_the_port(cluster: Cluster) -> None:
+def test_docker_in_swarm_mode_shares_the_machine_and_the_port(cluster: TwoMachineCluster) -> None:
     worker = cluster.worker
     worker.check("systemctl", "start", "docker")
     worker.check("docker", "swarm", "init", "--advertise-addr", worker.address, "--default-addr-pool", "10.200.0.0/16")
@@ -137,7 +139,7 @@ def test_docker_in_swarm_mode_shares_the_machine_and_the_port(cluster: Cluster) 
     assert not [line for line in left if " id 4096 " in line]
 
 
-def test_leaving_removes_all_network_state(cluster: Cluster) -> None:
+def test_leaving_removes_all_network_state(cluster: TwoMachineCluster) -> None:
     for machine in reversed(cluster.machines):
         machine.check("pyswarm", "leave", "--force")
         traces = machine.run("bash", "-c", TRACES).output.splitlines()

@@ -17,7 +17,7 @@ from lib.aws.deployment import Deployment
 from lib.aws.metadata import Instance, MetadataServer, tree_of
 from lib.aws.mock import AwsMock, served
 from lib.aws.template import REGION
-from lib.cloud.simulator import World
+from lib.cloud.simulator import SimulatedCloud
 from lib.harness.examples import examples
 
 from pyswarm.common.aws_signing import Credentials, sign_request
@@ -100,7 +100,7 @@ def test_any_error_response_raises_a_pyswarm_error(parts: list[bytes]) -> None:
 
 
 async def test_metadata_is_read_with_a_token_that_is_renewed(session, server: MetadataServer, tree) -> None:
-    world = World()
+    world = SimulatedCloud()
     metadata = Metadata(session, server.url, world)
     assert await metadata.identity() == Identity("i-1", "10.0.0.5", "eu-west-1a", "t3.medium", is_spot=True)
     assert len(server.tokens) == 1
@@ -115,7 +115,7 @@ async def test_metadata_is_read_with_a_token_that_is_renewed(session, server: Me
 
 
 async def test_a_spot_notice_gives_the_seconds_that_are_left(session, server: MetadataServer, tree) -> None:
-    world = World()
+    world = SimulatedCloud()
     metadata = Metadata(session, server.url, world)
     assert (await metadata.spot_seconds_left(), await metadata.is_being_terminated()) == (None, False)
     world.time = datetime(2030, 1, 1, 8, 20, 30, tzinfo=UTC).timestamp()
@@ -130,7 +130,7 @@ async def test_no_response_and_missing_settings_raise_pyswarm_errors(session) ->
     with served(MetadataServer(("127.0.0.1", 0), lambda _: {})) as gone:
         pass
     with pytest.raises(Unavailable, match="cannot reach the metadata service"):
-        await Metadata(session, gone.url, World()).identity()
+        await Metadata(session, gone.url, SimulatedCloud()).identity()
     with pytest.raises(InvalidArgument, match="lacks stack, resource, path, group"):
         connect(BootSettings("aws", "c", "worker", "", "", cloud={"region": REGION}), session, metadata_url=gone.url)
 
@@ -152,7 +152,7 @@ async def test_machines_elect_survive_a_dead_winner_and_leave_using_exactly_thei
     deployment.provider().apply(deployment.desired_state(3, 1))
     *_, worker = instances = deployment.machines()
     clouds: list[Cloud] = [connect(settings_of(i), session, metadata_url=f"{metadata_url}/{i.id}") for i in instances]
-    world = World()
+    world = SimulatedCloud()
     hosts = [world.add(each.role) for each in instances]
     machines = [
         Machine(host.role, await cloud.identity(), cloud=cloud, node=host, disk=host.disk, clock=world)

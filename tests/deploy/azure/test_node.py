@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import aiohttp
 import pytest
-from lib.cloud.simulator import World
+from lib.cloud.simulator import SimulatedCloud
 from lib.fake_azure.client import PACKAGE, Administrator
 from lib.fake_azure.server import FakeAzure
 from lib.fake_azure.world import Reply, VirtualMachine, error
@@ -86,7 +86,7 @@ async def test_workers_read_the_managers_addresses_and_their_own_token_and_nothi
 
 async def test_the_templates_roles_are_enough_to_form_one_cluster(nodes: Nodes, azure: FakeAzure) -> None:
     """The machines' real steps on simulated nodes, workers first, while the roles do not hold yet."""
-    world, machines = World(), []
+    world, machines = SimulatedCloud(), []
     for role, cloud in [*(("worker", each) for each in nodes.workers), *(("manager", each) for each in nodes.managers)]:
         host = world.add(role)
         machines.append(Machine(role, host.own, cloud=cloud, node=host, disk=host.disk, clock=world))

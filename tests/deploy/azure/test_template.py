@@ -10,7 +10,7 @@ import yaml
 from lib.fake_azure.client import KEY
 from lib.fake_azure.expressions import InvalidTemplate
 from lib.fake_azure.template import expand
-from lib.fake_azure.world import LOAD_BALANCERS, SCALE_SETS, World
+from lib.fake_azure.world import LOAD_BALANCERS, SCALE_SETS, AzureState
 
 from pyswarm.deploy.azure.provider.config import MANAGER_SYSTEM_GIB
 from pyswarm.deploy.azure.provider.customizations import TEMPLATE_RULES
@@ -25,15 +25,15 @@ NEEDED = {"package": "https://p.test/p.deb", "packageSha256": "5" * 64, "sshPubl
 WHOLE = json.loads(TEMPLATE.read_text())
 
 
-def deployed(given: dict[str, Any] = NEEDED, **more: Any) -> World:
-    world = World(url="https://azure.test")
+def deployed(given: dict[str, Any] = NEEDED, **more: Any) -> AzureState:
+    world = AzureState(url="https://azure.test")
     group = "/subscriptions/s/resourceGroups/g"
     for each in expand(WHOLE, {**given, **more}, group=group, location="westeurope", added=world.added_to).resources:
         world.put(each)
     return world
 
 
-def profiles(world: World) -> list[Any]:
+def profiles(world: AzureState) -> list[Any]:
     return [each["properties"]["virtualMachineProfile"] for each in world.of_type(SCALE_SETS)]
 
 
@@ -46,7 +46,7 @@ def settings_of(profile: Any) -> BootSettings:
     return parse(files["/etc/pyswarm/boot.json"].encode())
 
 
-def open_ports(world: World, source: str, protocol: str) -> set[int]:
+def open_ports(world: AzureState, source: str, protocol: str) -> set[int]:
     """As Azure decides: by the first rule that fits, and without one for all of the network and its peers."""
     (group,) = world.of_type("Microsoft.Network/networkSecurityGroups")
     allowed: set[int] = set()
@@ -130,7 +130,7 @@ def test_zone_balance_is_omitted_with_fewer_than_two_zones(zones: list[str]) -> 
 
 
 def test_workers_alone_are_spot_machines_and_those_cannot_have_terminate_notifications() -> None:
-    def kinds(world: World) -> list[tuple[Any, ...]]:
+    def kinds(world: AzureState) -> list[tuple[Any, ...]]:
         return [(p.get("priority"), p.get("evictionPolicy"), "scheduledEventsProfile" in p) for p in profiles(world)]
 
     assert kinds(deployed()) == [(None, None, True), (None, None, True)]

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from lib.cloud.simulator import Host, World, formed
+from lib.cloud.simulator import Host, SimulatedCloud, formed
 
 from pyswarm.deploy.boot import lifecycle, settings
 from pyswarm.deploy.boot.files import BootFiles
@@ -47,14 +47,14 @@ async def test_a_manager_steps_down_before_it_leaves() -> None:
 
 async def test_the_last_manager_keeps_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lifecycle, "STEP_DOWN_SECONDS", 0.01)
-    host = World().add("manager")
+    host = SimulatedCloud().add("manager")
     await run_machine(host, lambda: host.disk.state.last_signal)
     assert host.events == ["succeeded", "released"]
     assert host.cluster is not None
 
 
 async def test_a_machine_that_is_no_node_in_time_signals_failure_and_keeps_trying() -> None:
-    world = World()
+    world = SimulatedCloud()
     host = world.add("worker")
     host.is_frozen = True  # it lives on the event loop, not by the world's steps
 

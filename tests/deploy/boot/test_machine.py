@@ -4,7 +4,7 @@ import itertools
 import os
 
 import pytest
-from lib.cloud.simulator import Host, World, formed
+from lib.cloud.simulator import Host, SimulatedCloud, formed
 
 from pyswarm.deploy.boot import board
 from pyswarm.deploy.boot.joining import CLAIM_SECONDS
@@ -13,13 +13,13 @@ from pyswarm.deploy.boot.upkeep import DEAD_SECONDS, ROTATION_SECONDS
 SEEDS = int(os.environ.get("BOOT_SEEDS", "20"))
 
 
-def join_info(world: World) -> board.JoinInfo:
+def join_info(world: SimulatedCloud) -> board.JoinInfo:
     found = board.decode("", world.latest(board.JOIN_INFO), board.JoinInfo)
     assert found is not None
     return found
 
 
-def assert_whole(world: World) -> None:
+def assert_whole(world: SimulatedCloud) -> None:
     (cluster,) = world.served
     living = [host for host in world.hosts if host.is_up]
     assert cluster.members == {host: host.role for host in living}
@@ -28,11 +28,11 @@ def assert_whole(world: World) -> None:
     assert {role: world.latest(f"secret-{role}") for role in cluster.tokens} == cluster.tokens
 
 
-def is_founded(world: World) -> bool:
+def is_founded(world: SimulatedCloud) -> bool:
     return any("true" in texts[0][1] for key, texts in world.history.items() if key.startswith("outcome"))
 
 
-def disturb(world: World, host: Host) -> None:
+def disturb(world: SimulatedCloud, host: Host) -> None:
     match world.random.choice(["restart", "freeze", "die", "leap"]):
         case "restart":
             host.restart()
@@ -49,7 +49,7 @@ def disturb(world: World, host: Host) -> None:
 def test_exactly_one_cluster_forms_under_any_faults() -> None:
     terms = 0
     for seed in range(SEEDS):
-        world = World(seed, faults=0.1)
+        world = SimulatedCloud(seed, faults=0.1)
         for role in ("manager", "manager", "manager", "worker"):
             world.add(role)
         for _ in range(600):
@@ -70,7 +70,7 @@ def test_exactly_one_cluster_forms_under_any_faults() -> None:
 @pytest.mark.parametrize("fate", ["dies", "hangs"])
 def test_a_claimant_that_stops_at_any_step_before_its_outcome_is_replaced(fate: str) -> None:
     for steps in itertools.count(1):
-        world = World()
+        world = SimulatedCloud()
         first = world.add("manager")
         for _ in range(steps):
             world.step()
@@ -88,7 +88,7 @@ def test_a_claimant_that_stops_at_any_step_before_its_outcome_is_replaced(fate: 
 
 
 def test_a_claimant_is_not_replaced_before_its_timeout() -> None:
-    world = World()
+    world = SimulatedCloud()
     first = world.add("manager")
     while "claim-1" not in world.history:
         world.step()
@@ -109,7 +109,7 @@ def test_no_second_cluster_is_founded_when_all_managers_are_dead() -> None:
 
 
 def test_a_damaged_outcome_is_not_treated_as_missing() -> None:
-    world = World()
+    world = SimulatedCloud()
     world.put("outcome-1", "{")
     host = world.add("manager")
     world.run(50)

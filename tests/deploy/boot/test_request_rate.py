@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 
 import pytest
-from lib.cloud.simulator import Host, World
+from lib.cloud.simulator import Host, SimulatedCloud
 from lib.sim.virtual_time import on_a_virtual_clock
 from lib.util.entropy import SeededEntropy
 
@@ -17,7 +17,7 @@ READS_A_SECOND = 40
 
 
 class RateLimitedHost(Host):
-    def __init__(self, world: World, number: int, reads: Counter[int]) -> None:
+    def __init__(self, world: SimulatedCloud, number: int, reads: Counter[int]) -> None:
         super().__init__(world, "worker", number)
         self._reads = reads
 
@@ -36,7 +36,7 @@ class RateLimitedHost(Host):
 @pytest.mark.parametrize(("workers", "settled_seconds"), [(2, 0), (500, 60)])
 @on_a_virtual_clock
 async def test_waiting_workers_leave_room_for_the_managers_and_keep_asking(workers: int, settled_seconds: int) -> None:
-    world, reads, entropy = World(), Counter[int](), SeededEntropy(1)
+    world, reads, entropy = SimulatedCloud(), Counter[int](), SeededEntropy(1)
     hosts = [RateLimitedHost(world, number, reads) for number in range(workers)]
     start = int(asyncio.get_running_loop().time())
     async with asyncio.TaskGroup() as group:
@@ -64,7 +64,7 @@ async def test_one_error_after_a_long_wait_does_not_cause_the_longest_pause() ->
             read_at.append(now())
             return None
 
-    host = OnceFailingHost(World(), 1, Counter())
+    host = OnceFailingHost(SimulatedCloud(), 1, Counter())
     async with asyncio.TaskGroup() as group:
         task = group.create_task(Lifecycle(host.machine, host, host.disk, 900, SeededEntropy(1)).run())  # type: ignore[arg-type]
         await asyncio.wait([task], timeout=600)

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from click.testing import CliRunner
-from lib.fakes.deployment import BROKEN, FakeMachine, World, a_package
+from lib.fakes.deployment import BROKEN, FakeDeployment, FakeMachine, a_package
 from lib.fakes.packages import deb_bytes, tar_bytes
 
 from pyswarm.cli.main import cli
@@ -34,7 +34,7 @@ OPTIONS = (
 
 @dataclass
 class User:
-    world: World
+    world: FakeDeployment
     folder: Path
 
     def run(self, line: str, *, input: str = "", status: int = 0) -> str:
@@ -44,7 +44,7 @@ class User:
         assert done.exit_code == status, done.output
         return done.output
 
-    def has(self, managers: int = 3, workers: int = 2) -> World:
+    def has(self, managers: int = 3, workers: int = 2) -> FakeDeployment:
         self.run(f"up fake --package @1 --managers {managers} --workers {workers} --yes")
         self.world.done.clear()
         return self.world
@@ -53,7 +53,7 @@ class User:
 @pytest.fixture
 def make_user(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> Callable[..., User]:
     def make(*, is_self_bootstrapping: bool = True) -> User:
-        world, folder = World(is_self_bootstrapping), tmp_path_factory.mktemp("user")
+        world, folder = FakeDeployment(is_self_bootstrapping), tmp_path_factory.mktemp("user")
         spec = ProviderSpec("", OPTIONS, lambda _: world, is_self_bootstrapping=is_self_bootstrapping)
         monkeypatch.setitem(sys.modules, "fake_spec", SimpleNamespace(SPEC=spec))
         monkeypatch.setitem(providers.PROVIDERS, "fake", providers.ProviderEntry("fake_spec", "In memory"))

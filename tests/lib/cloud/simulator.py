@@ -24,12 +24,12 @@ STALE_SECONDS = 5.0
 
 @types.coroutine
 def _turn() -> Generator[None, None, None]:
-    """Let other hosts run: `World.step` and an event loop both understand a bare yield."""
+    """Let other hosts run: `SimulatedCloud.step` and an event loop both understand a bare yield."""
     yield
 
 
 @dataclass(eq=False)
-class Cluster:
+class SimulatedMembership:
     root: str
     tokens: dict[Role, str]
     members: dict["Host", Role] = field(default_factory=dict)
@@ -43,13 +43,13 @@ class Cluster:
             raise NoLeader("no majority")
 
 
-class World:
+class SimulatedCloud:
     def __init__(self, seed: int = 0, *, faults: float = 0.0) -> None:
         self.random, self.faults = random.Random(seed), faults
         self.time = 1_000_000.0
         self.hosts: list[Host] = []
         self.history: dict[str, list[tuple[float, str]]] = {}
-        self.served: set[Cluster] = set()
+        self.served: set[SimulatedMembership] = set()
         """The clusters that a machine has joined, or taken for its own."""
 
     def now(self) -> float:
@@ -83,11 +83,11 @@ class World:
 class Host:
     """A machine: its cloud, its node and its disk in one."""
 
-    def __init__(self, world: World, role: Role, number: int) -> None:
+    def __init__(self, world: SimulatedCloud, role: Role, number: int) -> None:
         self.world, self.role = world, role
         self.own = Identity(f"i-{number}", f"10.0.0.{number}", "a", "small", is_spot=False)
         self.address = f"{self.own.address}:2377"
-        self.cluster: Cluster | None = None
+        self.cluster: SimulatedMembership | None = None
         self.disk = Disk()
         self.down_since: float | None = None
         self.is_frozen = False
@@ -182,7 +182,7 @@ class Host:
         await self._maybe_fail()
         if self.cluster is None:
             root = self.world.random.randbytes(8).hex()
-            self.cluster = Cluster(root, self.world.tokens(root), {self: "manager"})
+            self.cluster = SimulatedMembership(root, self.world.tokens(root), {self: "manager"})
         await self._maybe_fail()
 
     async def join(self, identity: Identity, token: str, addresses: Sequence[str]) -> None:
@@ -208,7 +208,7 @@ class Host:
         self.events.append("left" if drain_seconds is None else f"drained for {drain_seconds:.0f} s")
         await self._maybe_fail()
 
-    async def _managed(self) -> Cluster:
+    async def _managed(self) -> SimulatedMembership:
         await _turn()
         if self.cluster is None or self not in self.cluster.managers:
             raise FailedPrecondition("this is no manager")
@@ -257,8 +257,8 @@ class Disk:
         self.outcome = failure
 
 
-def formed(managers: int = 3, workers: int = 1) -> World:
-    world = World()
+def formed(managers: int = 3, workers: int = 1) -> SimulatedCloud:
+    world = SimulatedCloud()
     for role in ["manager"] * managers + ["worker"] * workers:
         world.add(role)  # type: ignore[arg-type]
     world.run(150)

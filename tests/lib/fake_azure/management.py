@@ -19,10 +19,10 @@ from lib.fake_azure.world import (
     ROLE_ASSIGNMENTS,
     SCALE_SETS,
     SUBSCRIPTION,
+    AzureState,
     Reply,
     Request,
     VirtualMachine,
-    World,
     error,
 )
 
@@ -64,7 +64,7 @@ _ROUTES = {
 
 @dataclass
 class Management:
-    world: World
+    world: AzureState
     deployments: dict[str, dict[str, Any]] = field(default_factory=dict)
     operations: list[Callable[[], Reply]] = field(default_factory=list)
     registering: dict[str, int] = field(default_factory=dict)

@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from lib.fake_azure import catalogue, services
 from lib.fake_azure.management import Management
 from lib.fake_azure.template import DEPLOYER
-from lib.fake_azure.world import Reply, Request, World, error, token_for
+from lib.fake_azure.world import AzureState, Reply, Request, error, token_for
 
 
 class FakeAzure(ExitStack):
@@ -25,7 +25,7 @@ class FakeAzure(ExitStack):
 
     def __init__(self, host: str = "127.0.0.1") -> None:
         super().__init__()
-        self.world = World()
+        self.world = AzureState()
         self.lock = threading.RLock()
         """Held for each request: hold it to read or change the world while others ask."""
         self.requests: list[Request] = []

@@ -3,10 +3,10 @@
 import json
 from time import time
 
-from lib.fake_azure.world import Reply, Request, VirtualMachine, World, error, token_for
+from lib.fake_azure.world import AzureState, Reply, Request, VirtualMachine, error, token_for
 
 
-def blobs(world: World, request: Request, account: str, container: str, name: str) -> Reply:
+def blobs(world: AzureState, request: Request, account: str, container: str, name: str) -> Reply:
     def refusal(status: int, code: str) -> Reply:
         return Reply(status, f"<Error><Code>{code}</Code></Error>".encode(), {"x-ms-error-code": code})
 
@@ -30,7 +30,7 @@ def blobs(world: World, request: Request, account: str, container: str, name: st
     return Reply(201)
 
 
-def vaults(world: World, request: Request, vault: str, name: str) -> Reply:
+def vaults(world: AzureState, request: Request, vault: str, name: str) -> Reply:
     principal = request.principal("https://vault.azure.net")
     if not principal:
         return error(401, "Unauthorized")
@@ -47,7 +47,7 @@ def vaults(world: World, request: Request, vault: str, name: str) -> Reply:
     return Reply(200, {"value": world.stored[key].decode(), "id": f"{world.url}/vaults/{vault}/secrets/{name}/1"})
 
 
-def metadata(world: World, request: Request, machine: VirtualMachine | None, what: str) -> Reply:
+def metadata(world: AzureState, request: Request, machine: VirtualMachine | None, what: str) -> Reply:
     if machine is None:
         return Reply(410, {"error": "Gone"})
     if request.headers.get("Metadata") != "true" or "api-version" not in request.query:

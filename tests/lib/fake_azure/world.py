@@ -125,7 +125,7 @@ class VirtualMachine:
 
 
 @dataclass
-class World:
+class AzureState:
     url: str = ""
     groups: dict[str, dict[str, Any]] = field(default_factory=dict)
     resources: dict[str, dict[str, Any]] = field(default_factory=dict)

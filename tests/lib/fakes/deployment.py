@@ -38,7 +38,7 @@ class FakeNode:
 
 @dataclass
 class FakeMachine:
-    world: "World"
+    world: "FakeDeployment"
     listing: Machine
     version: str = ""
     installed: str = ""
@@ -101,7 +101,7 @@ def _lines(*objects: Any) -> CommandResult:
 
 
 @dataclass
-class World:
+class FakeDeployment:
     """The provider, too. Machines are `m1` … and `w1` …, in three zones, and their nodes have the same ids."""
 
     is_self_bootstrapping: bool

@@ -11,14 +11,14 @@ from random import Random
 
 from lib.lifecycle.site import DATABASE, SECRET, STACK, WEB
 from lib.lifecycle.terminal import Actor, Outcome, Violation
-from lib.lifecycle.world import World
+from lib.lifecycle.world import LifecycleWorld
 
 
 @dataclass(frozen=True)
 class Turn:
     """`database` is the host that had the volume when the step began, and `other` is another usable worker."""
 
-    world: World
+    world: LifecycleWorld
     actor: Actor
     random: Random
     database: str

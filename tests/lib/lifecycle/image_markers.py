@@ -7,7 +7,7 @@ from lib.lifecycle.actions import Turn
 from lib.lifecycle.project import write_files
 from lib.lifecycle.site import STACK
 from lib.lifecycle.terminal import MARKER, Actor, Outcome, Violation
-from lib.lifecycle.world import World
+from lib.lifecycle.world import LifecycleWorld
 
 from pyswarm.deploy.lab.topology import REGISTRY
 
@@ -16,7 +16,7 @@ _READING_STACKS = {Actor.OPERATOR: f"{STACK}-reader", Actor.ADMIN: "review"}
 """The admin's copy of the marker must not be in one of the operator's stacks."""
 
 
-def deploy_wiki(world: World) -> None:
+def deploy_wiki(world: LifecycleWorld) -> None:
     folder = world.cluster.lab.directory / "wiki"
     service = {
         "build": ".",

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from lib.lifecycle.actions import Turn
 from lib.lifecycle.terminal import MARKER, Actor, Outcome, Violation
-from lib.lifecycle.world import OPERATORS_OTHER_STACK, TARGET, World
+from lib.lifecycle.world import OPERATORS_OTHER_STACK, TARGET, LifecycleWorld
 
 _SCRIPT = "cat /run/secrets/* | tee /data/marker; echo; exec sleep 1000000"
 _SERVICES = ("blog_app", "shop_admin", "tools_job")
@@ -18,7 +18,7 @@ _ON_MANAGER = "--constraint=node.role==manager"
 _READER = f"{OPERATORS_OTHER_STACK}_reader"
 
 
-def deploy_neighbours(world: World) -> None:
+def deploy_neighbours(world: LifecycleWorld) -> None:
     file, run = world.cluster.lab.directory / "marker", world.terminal.require
     file.write_text(MARKER)
     service = {
@@ -41,7 +41,7 @@ def deploy_neighbours(world: World) -> None:
         world.cluster.until(lambda name=name: MARKER in world.cluster.pyswarm("service", "logs", name), name, 90)
 
 
-def back_up_neighbours(world: World) -> None:
+def back_up_neighbours(world: LifecycleWorld) -> None:
     for volume in ("blog_data", "shop_admin_data"):
         world.terminal.require("volume", "backup", volume)
 

@@ -6,7 +6,7 @@ from lib.lifecycle.actions import Turn
 from lib.lifecycle.admin_route import get_page, is_served
 from lib.lifecycle.site import DOMAIN, STACK, USERS
 from lib.lifecycle.terminal import Outcome, Violation
-from lib.lifecycle.world import World
+from lib.lifecycle.world import LifecycleWorld
 from lib.routes.route_lab import CLIENT_ADDRESS
 
 _OPTIONS = ({}, {"sticky": True}, {"compress": True, "timeout": "20s"}, {"allow": [CLIENT_ADDRESS]}, {"hsts": True})
@@ -60,7 +60,7 @@ def rotate_password(turn: Turn) -> Outcome:
     return outcome
 
 
-def check_password(world: World, *, domain: str = DOMAIN) -> None:
+def check_password(world: LifecycleWorld, *, domain: str = DOMAIN) -> None:
     """Check that the current password opens the route, and that it is needed."""
     client, password = world.route_client, world.admin_route.password
     if is_served(get_page(client, domain=domain)):
@@ -68,7 +68,7 @@ def check_password(world: World, *, domain: str = DOMAIN) -> None:
     _wait_until(world, lambda: is_served(get_page(client, password, domain=domain)), f"{domain} to accept its password")
 
 
-def _wait_until(world: World, condition: Callable[[], bool], description: str) -> None:
+def _wait_until(world: LifecycleWorld, condition: Callable[[], bool], description: str) -> None:
     try:
         world.cluster.until(condition, description, _RELOAD_SECONDS)
     except TimeoutError:

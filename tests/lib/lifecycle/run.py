@@ -17,7 +17,7 @@ from lib.lifecycle.actions import Turn
 from lib.lifecycle.plan import ACTIONS, Plan, Step
 from lib.lifecycle.removed_fixes import copy_of_sources
 from lib.lifecycle.terminal import Actor, Violation
-from lib.lifecycle.world import World
+from lib.lifecycle.world import LifecycleWorld
 
 from pyswarm.deploy.lab.lab import Lab
 
@@ -40,7 +40,7 @@ def run_plan(plan: Plan, save: Path, *, without_fix: str = "") -> Report:
     save.mkdir(parents=True)
     with _lab(without_fix) as lab, (save / "transcript.txt").open("w") as transcript:
         try:
-            _run_steps(World(Cluster(lab), plan.storage, transcript), report)
+            _run_steps(LifecycleWorld(Cluster(lab), plan.storage, transcript), report)
         except Exception as error:  # noqa: BLE001 - reported with the seed, after the logs were saved
             report.failure = str(error) if isinstance(error, Violation) else traceback.format_exc()
             print(f"FAILED: {report.failure}", file=transcript)
@@ -64,7 +64,7 @@ def _lab(without_fix: str) -> Iterator[Lab]:
             yield lab
 
 
-def _run_steps(world: World, report: Report) -> None:
+def _run_steps(world: LifecycleWorld, report: Report) -> None:
     neighbours.deploy_neighbours(world)
     neighbours.back_up_neighbours(world)
     if world.is_project:
@@ -79,7 +79,7 @@ def _run_steps(world: World, report: Report) -> None:
             report.steps, report.rows, report.remedies = number, world.ledger.acknowledged, world.remedies_followed
 
 
-def _run_step(world: World, step: Step) -> None:
+def _run_step(world: LifecycleWorld, step: Step) -> None:
     """Every step begins and ends with a site that answers and has its rows."""
     world.machines.emptied.clear()
     if len(world.machines.usable_workers()) < 2:

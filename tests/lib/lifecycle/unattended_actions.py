@@ -8,7 +8,7 @@ from lib.labs.cluster import records
 from lib.lifecycle import actions
 from lib.lifecycle.actions import Turn
 from lib.lifecycle.terminal import Actor, Outcome, Violation
-from lib.lifecycle.world import World
+from lib.lifecycle.world import LifecycleWorld
 from lib.monitoring.notification_receivers import HttpReceiver
 from lib.network.mesh_machines import socket_in
 
@@ -117,7 +117,7 @@ def change_floating_address(turn: Turn) -> Outcome | None:
     return outcome
 
 
-def check_floating_address(world: World) -> None:
+def check_floating_address(world: LifecycleWorld) -> None:
     """Exactly one host holds the address and accepts connections there, and none holds a former one."""
     address = world.floating_address
     if address is None:
@@ -154,13 +154,13 @@ def _require_refusal(turn: Turn, *arguments: str) -> None:
         raise Violation(f"the operator was allowed to run `pyswarm {' '.join(arguments)}`")
 
 
-def _outside(world: World) -> Path:
+def _outside(world: LifecycleWorld) -> Path:
     switch = world.cluster.lab.switch.process
     assert switch is not None
     return Path(f"/proc/{switch.pid}/ns/net")
 
 
-def _wait_until(world: World, condition: Callable[[], bool], description: str) -> None:
+def _wait_until(world: LifecycleWorld, condition: Callable[[], bool], description: str) -> None:
     try:
         world.cluster.until(condition, description, _SETTLE_SECONDS)
     except TimeoutError:

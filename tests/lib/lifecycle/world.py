@@ -33,7 +33,7 @@ _REFUSALS_MAX = 2
 _CONFIRMED_COMMANDS = {("volume", "restore"), ("volume", "failover")}
 
 
-class World:
+class LifecycleWorld:
     def __init__(self, cluster: Cluster, storage: str, transcript: TextIO) -> None:
         self.cluster = cluster
         self.storage = storage

@@ -30,7 +30,7 @@ from pyswarm.manager.raft.records.settings import RaftSettings
 from pyswarm.manager.sealing.sealer import Sealer
 
 
-class World(Protocol):
+class HostEnvironment(Protocol):
     """What all hosts share."""
 
     rng: random.Random
@@ -141,7 +141,7 @@ class Process:
 class SimHost:
     """Implements `virtual_time.Machine` and `network.Place`."""
 
-    def __init__(self, world: World, name: str, directory: Path) -> None:
+    def __init__(self, world: HostEnvironment, name: str, directory: Path) -> None:
         self.world = world
         self.name = name
         self.is_paused = False

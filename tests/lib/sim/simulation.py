@@ -71,7 +71,7 @@ Course = Callable[["Simulation"], Awaitable[None]]
 
 
 class Simulation:
-    """Implements `host.World` and `nemesis.Group`."""
+    """Implements `host.HostEnvironment` and `nemesis.Group`."""
 
     def __init__(self, seed: int, mix: Mix, directory: Path, rules: Rules = ALL_RULES) -> None:
         self.mix = mix

@@ -29,7 +29,7 @@ class Stuck(AssertionError):
     pass
 
 
-class Cluster:
+class SyncSimulation:
     """`on_step` gets a node's id and an event such as "will PROMOTE" or "did PROMOTE", and returns a delay."""
 
     def __init__(self, seed: int) -> None:
@@ -154,11 +154,11 @@ class Cluster:
         return self.on_step(node_id, event)
 
 
-def simulate(script: Callable[[Cluster], Awaitable[None]], seed: int = 0) -> Cluster:
+def simulate(script: Callable[[SyncSimulation], Awaitable[None]], seed: int = 0) -> SyncSimulation:
     """Run the script on a volume that is in sync on n1 and n2. A failure carries the transcript."""
 
-    async def run() -> Cluster:
-        cluster = Cluster(seed)
+    async def run() -> SyncSimulation:
+        cluster = SyncSimulation(seed)
         try:
             for node_id in NODE_IDS:
                 cluster.start_daemons(node_id)

@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from lib.sync_sim.cluster import TICK_SECONDS, Cluster
+from lib.sync_sim.cluster import TICK_SECONDS, SyncSimulation
 from lib.sync_sim.leader import NODE_IDS
 from lib.sync_sim.machine import LostWrite
 from lib.sync_sim.network import LATENCY_SECONDS
@@ -23,7 +23,7 @@ FAULTS: Final = (
 )
 
 
-async def walk(cluster: Cluster) -> None:
+async def walk(cluster: SyncSimulation) -> None:
     """Accept a lost write only in the known limit of the protocol.
 
     A primary whose disk has failed goes on with the standby's. If its own then works again while the managers do not
@@ -40,7 +40,7 @@ async def walk(cluster: Cluster) -> None:
 class _Walk:
     """Each walk uses only some kinds of faults, which makes their rare combinations more likely."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SyncSimulation) -> None:
         self._cluster, self._random = cluster, cluster.random
         self._faults = self._random.sample(FAULTS, self._random.randint(2, 8))
         self._repairs: list[tuple[float, str, Callable[[], object]]] = []

@@ -37,7 +37,7 @@ def web_server(word: str, *, on: CabledMachine, **others: object) -> dict[str, o
 
 
 @dataclass(frozen=True)
-class Cluster:
+class TwoMachineCluster:
     manager: CabledMachine
     worker: CabledMachine
     _processes: dict[str, str] = field(default_factory=dict)

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 
 from lib.soak.streams import docker_calls, grpc_calls, slow_registry
 from lib.soak.streams.recipe import WAYS, Need, OpenCall, Recipe
-from lib.soak.streams.world import World, half_an_archive
+from lib.soak.streams.world import StreamsWorld, half_an_archive
 
 T = TypeVar("T")
 
@@ -42,7 +42,7 @@ def main() -> None:
     available = {Need[name] for name in plan["available"]}
     recipes = {name: recipe for name, recipe in RECIPES.items() if recipe.need in (None, *available)}
     half_an_archive()  # cached for all children
-    world = World(plan["disks"], plan["addresses"], plan["managers"], plan["backup_target"])
+    world = StreamsWorld(plan["disks"], plan["addresses"], plan["managers"], plan["backup_target"])
     world = _in_child(partial(_set_up, world, available))
     counts, failures = Counter[str](), []
     try:
@@ -60,7 +60,7 @@ def main() -> None:
     sys.exit("\n".join(failures) or None)
 
 
-async def _set_up(world: World, available: set[Need]) -> World:
+async def _set_up(world: StreamsWorld, available: set[Need]) -> StreamsWorld:
     await world.set_up(available)
     return world
 
@@ -107,7 +107,7 @@ _left_open: list[OpenCall] = []
 """Keeps calls from being closed by their finalizers before the process is killed."""
 
 
-async def _abandon(world: World, recipes: Mapping[str, Recipe], way: str) -> dict[str, str]:
+async def _abandon(world: StreamsWorld, recipes: Mapping[str, Recipe], way: str) -> dict[str, str]:
     """Return the errors by the name of their call."""
     world.connect()
     slots, errors = asyncio.Semaphore(_STARTS_AT_ONCE), {}

@@ -14,7 +14,7 @@ from typing import Any
 from lib.soak.streams.fixtures import IMAGE, LARGE_FILE, NAME, PUSHED_IMAGE, SLOW_REGISTRY
 from lib.soak.streams.grpc_calls import MARKER, PRINT_MARKER, dockerfile
 from lib.soak.streams.recipe import RELAYED_BYTES, Recipe
-from lib.soak.streams.world import World, archive_of, half_an_archive
+from lib.soak.streams.world import StreamsWorld, archive_of, half_an_archive
 
 from pyswarm.common.module_table import load_entry
 from pyswarm.engine.routes import MODULES
@@ -59,7 +59,7 @@ class HttpCall:
         self._received = b""
 
     async def start(
-        self, world: World, line: str, *, body: bytes = b"", headers: Mapping[str, object] | None = None
+        self, world: StreamsWorld, line: str, *, body: bytes = b"", headers: Mapping[str, object] | None = None
     ) -> "HttpCall":
         """`line` is the method and the path."""
         method, path = line.split()
@@ -104,7 +104,7 @@ def add(
 ) -> None:
     """Add a request that is midway once its response contains `until`. It is about the task, unless `of` is given."""
 
-    async def start(world: World) -> HttpCall:
+    async def start(world: StreamsWorld) -> HttpCall:
         call = await HttpCall().start(world, _line(name, of or world.task_id, query), **request)
         await call.until(until)
         return call
@@ -113,7 +113,7 @@ def add(
 
 
 def add_upload(name: str, query: str = "") -> None:
-    async def start(world: World) -> HttpCall:
+    async def start(world: StreamsWorld) -> HttpCall:
         body = half_an_archive()
         line, headers = _line(name, world.task_id, query), {"Content-Length": 2 * len(body)}
         return await HttpCall().start(world, line, body=body, headers=headers)
@@ -126,7 +126,7 @@ def _line(name: str, subject: str, query: str) -> str:
 
 
 def recipe(name: str) -> Callable[[Any], None]:
-    def register(start: Callable[[World], Awaitable[HttpCall]]) -> None:
+    def register(start: Callable[[StreamsWorld], Awaitable[HttpCall]]) -> None:
         RECIPES[name] = Recipe(start, RELAYED_BYTES)
 
     return register
@@ -169,7 +169,7 @@ for _variant, _script, _config in (
 ):
 
     @recipe(f"POST /exec/{{name}}/start {_variant}")
-    async def _exec(world: World, script: str = _script, config: Mapping[str, bool] = _config) -> HttpCall:
+    async def _exec(world: StreamsWorld, script: str = _script, config: Mapping[str, bool] = _config) -> HttpCall:
         body = json.dumps({"Cmd": ["sh", "-c", f"{PRINT_MARKER}; {script}"], "AttachStdout": True, **config}).encode()
         create = await HttpCall().start(world, f"POST /containers/{world.task_id}/exec", body=body, headers=_JSON)
         exec_id = json.loads(await create.until(b"}"))["Id"]
@@ -180,7 +180,7 @@ for _variant, _script, _config in (
 
 
 @recipe("POST /grpc")
-async def _buildkit_control(world: World) -> HttpCall:
+async def _buildkit_control(world: StreamsWorld) -> HttpCall:
     call = await HttpCall().start(world, "POST /grpc", headers=_H2C)
     await call.until(b"")
     await call.write(_HTTP2_PREFACE + _EMPTY_SETTINGS_FRAME)
@@ -189,7 +189,7 @@ async def _buildkit_control(world: World) -> HttpCall:
 
 
 @recipe("POST /session")
-async def _buildkit_session(world: World) -> HttpCall:
+async def _buildkit_session(world: StreamsWorld) -> HttpCall:
     headers = _H2C | {"X-Docker-Expose-Session-Uuid": os.urandom(12).hex()}
     call = await HttpCall().start(world, "POST /session", headers=headers)
     await call.until(_HTTP2_PREFACE)

@@ -13,7 +13,7 @@ from lib.managers.streaming_methods import streaming_methods
 from lib.soak.streams.fixtures import IMAGE, LARGE_FILE, NAME, PUSHED_IMAGE, SLOW_REGISTRY
 from lib.soak.streams.recipe import DIRECT_BYTES, RELAYED_BYTES, Need, Recipe
 from lib.soak.streams.slow_registry import digest_of, missing_image
-from lib.soak.streams.world import OPERATION, VISITOR, Fields, World, half_an_archive, settle
+from lib.soak.streams.world import OPERATION, VISITOR, Fields, StreamsWorld, half_an_archive, settle
 
 EXCEPTIONS = {
     "LogBroker.PublishLogs": "only the agent of a task can make it; abandoned with each Logs.SubscribeLogs",
@@ -34,7 +34,7 @@ Until = Callable[[Any], object]
 class GrpcCall:
     """Requests are given as dictionaries of their fields. `cleanup` is closed with the call."""
 
-    def __init__(self, world: World, channel: str, name: str) -> None:
+    def __init__(self, world: StreamsWorld, channel: str, name: str) -> None:
         self._method = streaming_methods()[name.partition(" ")[0]]
         self._channel = world.channels[channel]
         self._call: Any = None
@@ -97,7 +97,7 @@ def _has_marker(response: Message) -> bool:
 def add(
     name: str,
     channel: str,
-    requests: Callable[[World], Fields | Sequence[Fields]] = lambda _: {},
+    requests: Callable[[StreamsWorld], Fields | Sequence[Fields]] = lambda _: {},
     *,
     until: Until | None = _any,
     remaining_bytes: int = DIRECT_BYTES,
@@ -105,7 +105,7 @@ def add(
 ) -> None:
     """Add a call that is midway after its requests and the response `until`. None: no response is read."""
 
-    async def start(world: World) -> GrpcCall:
+    async def start(world: StreamsWorld) -> GrpcCall:
         fields = requests(world)
         call = await GrpcCall(world, channel, name).start(*([fields] if isinstance(fields, dict) else fields))
         await (settle() if until is None else call.until(until))
@@ -115,7 +115,7 @@ def add(
 
 
 def recipe(name: str, *, remaining_bytes: int = DIRECT_BYTES, **options: Any) -> Callable[[Any], None]:
-    def register(start: Callable[[World], Awaitable[GrpcCall]]) -> None:
+    def register(start: Callable[[StreamsWorld], Awaitable[GrpcCall]]) -> None:
         RECIPES[name] = Recipe(start, remaining_bytes, **options)
 
     return register
@@ -173,7 +173,7 @@ add("LayerExchange.ReadLayer", "runtime", lambda w: {"digest": w.image_digest, "
 
 
 @recipe("Builder.BuildImage")
-async def _build(world: World) -> GrpcCall:
+async def _build(world: StreamsWorld) -> GrpcCall:
     call = await GrpcCall(world, "runtime", "Builder.BuildImage").start({"request": _BUILD})
     while not _has_marker(output := await call.until(_any)):
         if output.HasField("question"):
@@ -181,7 +181,7 @@ async def _build(world: World) -> GrpcCall:
     return call
 
 
-async def _begin_image(world: World) -> tuple[GrpcCall, str]:
+async def _begin_image(world: StreamsWorld) -> tuple[GrpcCall, str]:
     manifest, config = missing_image()
     digest = digest_of(manifest)
     request = {"reference": f"{SLOW_REGISTRY}/peer@{digest}", "documents": {"manifest": manifest, "config": config}}
@@ -191,14 +191,14 @@ async def _begin_image(world: World) -> tuple[GrpcCall, str]:
 
 
 @recipe("LayerExchange.BeginImage")
-async def _begin(world: World) -> GrpcCall:
+async def _begin(world: StreamsWorld) -> GrpcCall:
     return (await _begin_image(world))[0]
 
 
 for _name in ("LayerExchange.AddLayer", "LayerExchange.ReceiveLayer"):
 
     @recipe(_name)
-    async def _send_layer(world: World, name: str = _name) -> GrpcCall:
+    async def _send_layer(world: StreamsWorld, name: str = _name) -> GrpcCall:
         image, digest = await _begin_image(world)
         call = GrpcCall(world, "runtime", name)
         call.cleanup.callback(image.close)
@@ -216,7 +216,7 @@ add(
 )
 
 
-def _snapshot(world: World) -> Fields:
+def _snapshot(world: StreamsWorld) -> Fields:
     return world.snapshot
 
 
@@ -225,7 +225,7 @@ add("VolumeData.DigestSnapshot", "runtime", _snapshot, remaining_bytes=0, need=N
 for _name in ("VolumeData.SendSnapshot", "VolumeData.ReceiveSnapshot"):
 
     @recipe(_name, need=Need.POOL)
-    async def _transfer_snapshot(world: World, name: str = _name) -> GrpcCall:
+    async def _transfer_snapshot(world: StreamsWorld, name: str = _name) -> GrpcCall:
         """Nobody reads or writes the FIFO, so btrfs waits."""
         call, fifo = GrpcCall(world, "runtime", name), world.paths.run / f"{os.urandom(8).hex()}.fifo"
         os.mkfifo(fifo)
@@ -266,24 +266,24 @@ add("Routes.SubscribeRouteLogs", "api", lambda _: {"options": {"follow": True}},
 add("LogBroker.ListenSubscriptions", "api as an agent", until=None)
 
 
-async def _unread(world: World, channel: str, name: str, request: Fields) -> GrpcCall:
+async def _unread(world: StreamsWorld, channel: str, name: str, request: Fields) -> GrpcCall:
     """For a response of one large message, which the server cannot finish sending."""
     call = await GrpcCall(world, channel, name).start(request)
     await call.headers()
     return call
 
 
-def _backup_path(world: World, path: str) -> Fields:
+def _backup_path(world: StreamsWorld, path: str) -> Fields:
     return {"backup": {"target": world.backup_target, "volume": NAME}, "path": path}
 
 
 @recipe("Audit.ReadLog", remaining_bytes=0)
-async def _read_audit_log(world: World) -> GrpcCall:
+async def _read_audit_log(world: StreamsWorld) -> GrpcCall:
     return await _unread(world, "api", "Audit.ReadLog", {"log": "audit"})
 
 
 @recipe("TargetBackups.ListBackupFiles", need=Need.CLUSTER, is_costly=True)
-async def _list_backup_files(world: World) -> GrpcCall:
+async def _list_backup_files(world: StreamsWorld) -> GrpcCall:
     return await _unread(world, "manager", "TargetBackups.ListBackupFiles", _backup_path(world, "/"))
 
 
@@ -298,7 +298,7 @@ add(
 
 
 @recipe("Dispatcher.Session")
-async def _session(world: World) -> GrpcCall:
+async def _session(world: StreamsWorld) -> GrpcCall:
     call = GrpcCall(world, "api as an agent", "Dispatcher.Session")
     await call.start({"open": {"description": {"hostname": VISITOR}}})
     await call.until(lambda response: response.session.session_id)
@@ -316,7 +316,7 @@ async def _session(world: World) -> GrpcCall:
 
 
 def _relay(variant: str, operation: Fields, inputs: Callable[[], list[Fields]] = list, **options: Any) -> None:
-    def requests(world: World) -> list[Fields]:
+    def requests(world: StreamsWorld) -> list[Fields]:
         return [{"request": {"target": world.task_id, **operation}}, *({"input": each} for each in inputs())]
 
     add(f"Relay.Open {variant}", "api", requests, remaining_bytes=RELAYED_BYTES, **options)

@@ -32,7 +32,7 @@ class OpenCall(Protocol):
 
 @dataclass(frozen=True)
 class Recipe:
-    """`start` takes the `World`, and returns once the call is midway.
+    """`start` takes the `StreamsWorld`, and returns once the call is midway.
 
     The call must then wait for ever, or have `remaining_bytes` left to send. That is 0 for a response which is too
     short to tell. A call that `is_costly` is abandoned in only one way for each round.

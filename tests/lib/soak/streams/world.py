@@ -60,7 +60,7 @@ _OPTIONS = (
 
 
 @dataclass
-class World:
+class StreamsWorld:
     """`channels` are plain gRPC channels, so that the client behaves the same with any version of `common/rpc`."""
 
     disks: Mapping[str, str]
