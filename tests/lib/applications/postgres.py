@@ -9,6 +9,7 @@ from pathlib import Path
 
 from lib.images.debian_image import ImageRecipe
 from lib.labs.cluster import Cluster
+from lib.util.threads import in_background
 
 _VERSION = max((int(server.parts[-3]) for server in Path("/usr/lib/postgresql").glob("*/bin/postgres")), default=0)
 """Each Debian release has another one. `make test-quick` imports this module where there is none."""
@@ -55,14 +56,8 @@ class RowWriter:
 
     @contextmanager
     def writing(self, on_acknowledged: Callable[[], object] = lambda: None) -> Iterator[None]:
-        stop = threading.Event()
-        thread = threading.Thread(target=self._write, args=(stop, on_acknowledged))
-        thread.start()
-        try:
+        with in_background(lambda stop: self._write(stop, on_acknowledged)):
             yield
-        finally:
-            stop.set()
-            thread.join()
 
     def wait_for_rows(self, after: str, rows: int = 10) -> None:
         goal = len(self.acknowledged) + rows

@@ -16,6 +16,7 @@ from lib.lifecycle.site import ADMIN_PATH, DOMAIN
 from lib.lifecycle.terminal import Violation
 from lib.routes.password_hashes import BCRYPT, OTHER_BCRYPT
 from lib.routes.route_lab import RouteClient, RouteResponse
+from lib.util.threads import in_background
 
 _HASHES = {"secret": BCRYPT, "other": OTHER_BCRYPT}
 _SPELLINGS = (ADMIN_PATH, "/%61dmin", "/x/../admin/users")
@@ -39,14 +40,8 @@ class AdminRoute:
 
     @contextmanager
     def visiting(self, client: RouteClient) -> Iterator[None]:
-        stop = threading.Event()
-        thread = threading.Thread(target=self._visit, args=(client, stop))
-        thread.start()
-        try:
+        with in_background(lambda stop: self._visit(client, stop)):
             yield
-        finally:
-            stop.set()
-            thread.join()
 
     def check_never_open(self) -> None:
         if self._open_paths:

@@ -12,6 +12,7 @@ from typing import Any
 from lib.applications.awkward_app import PORT, awkward_stack
 from lib.lifecycle.ledger import Ledger
 from lib.routes.route_lab import RouteClient
+from lib.util.threads import in_background
 
 STACK, WEB, DATABASE, VOLUME, SECRET, DOMAIN = "shop", "shop_web", "shop_db", "shop_data", "shop_key", "shop.test"
 PROXY, ADMIN_PATH, USERS = "shop_proxy", "/admin", "users"
@@ -69,14 +70,8 @@ class Site:
 
     @contextmanager
     def writing(self) -> Iterator[None]:
-        stop = threading.Event()
-        thread = threading.Thread(target=self._write, args=(stop,))
-        thread.start()
-        try:
+        with in_background(self._write):
             yield
-        finally:
-            stop.set()
-            thread.join()
 
     def rows(self) -> frozenset[int] | None:
         """Return None if the site does not answer."""
