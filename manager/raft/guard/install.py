@@ -167,6 +167,11 @@ class SnapshotSender:
         if self._is_all_received:
             self._progressed_at = now
 
+    def discount_stall(self, seconds: float, now: float) -> None:
+        """Do not count a stall of the leader against the follower, whose replies may be waiting unread."""
+        if self._progressed_at < now:  # it is infinite while there is no link
+            self._progressed_at = min(self._progressed_at + seconds, now)
+
     def is_stalled(self, now: float) -> bool:
         return now - self._progressed_at > STALLED_SECONDS
 

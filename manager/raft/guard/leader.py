@@ -50,6 +50,8 @@ class LeaderHandler:
     def discount_stall(self, seconds: float) -> None:
         for progress in self._context.progress.values():
             progress.heard_at = min(progress.heard_at + seconds, self._context.now)
+            if progress.snapshot is not None:
+                progress.snapshot.discount_stall(seconds, self._context.now)
 
     # -- heartbeat rounds, which reads wait for
 

@@ -7,6 +7,7 @@ import pytest
 from lib.raft.scripted_member import ScriptedMember, all_chunks, command
 
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotStore
+from pyswarm.manager.raft.guard.install import STALLED_SECONDS
 from pyswarm.manager.raft.records.codec import Append, AppendReply, HeartbeatReply, SnapshotChunk, SnapshotReply
 from pyswarm.manager.raft.records.commands import NOOP_COMMAND
 from pyswarm.manager.sealing.sealer import Sealer
@@ -121,6 +122,17 @@ def far_behind(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> ScriptedMembe
     """Like `leader`, with a snapshot of more chunks than fit in flight at once."""
     frames = [b"%d" % n for n in range(40)]
     return leading_behind(monkeypatch, tmp_path, (NOOP_COMMAND, 1, 0), (TAIL[0][0], 2, 1), frames)
+
+
+def test_a_stall_of_the_leader_does_not_restart_a_snapshot(far_behind: ScriptedMember) -> None:
+    a = far_behind
+    sent = chunks(a)
+    a.now += 2 * STALLED_SECONDS
+    a.guard.discount_stall(2 * STALLED_SECONDS, a.now)
+    a.tick()
+    a.hear("b", SnapshotReply(2, sent[0].stream, len(sent)))
+    a.wait(0.1)
+    assert [(chunk.stream, chunk.number) for chunk in chunks(a)][:1] == [(sent[0].stream, len(sent))]
 
 
 def reconnected(a: ScriptedMember, *, after_seconds: float) -> list[SnapshotChunk]:
