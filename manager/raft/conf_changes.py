@@ -16,6 +16,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.manager.raft.disk.state import Members
 from pyswarm.manager.raft.guard.core import FAIL_REASON, Core
 from pyswarm.manager.raft.guard.guard import Guard
+from pyswarm.manager.raft.peer_timeouts import PeerTimeouts
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.commands import MemberChange
 from pyswarm.manager.raft.records.membership import majority
@@ -33,7 +34,7 @@ from pyswarm.proto.errors import (
 log = get_logger(__name__)
 
 LINK_SECONDS = 5.0
-"""How long a learner may be unresponsive before it is rejected."""
+"""How long a learner may be unresponsive before it is rejected. Stalls of the leader do not count."""
 
 CATCH_UP_SECONDS = 300.0
 """How long a learner may take to catch up."""
@@ -75,6 +76,7 @@ class ConfChanger:
         guard: Guard,
         core: Core,
         transport: TlsTransport,
+        timeouts: PeerTimeouts,
         rules: Rules,
     ) -> None:
         self._leader = leader
@@ -83,6 +85,7 @@ class ConfChanger:
         self._guard = guard
         self._core = core
         self._transport = transport
+        self._timeouts = timeouts
         self._rules = rules
         self._change_lock = asyncio.Lock()
         self._changed = asyncio.Event()
@@ -155,7 +158,7 @@ class ConfChanger:
         """Connect to the member before adding it: an unreachable voter could cost the group its quorum."""
         self._transport.add_peer(member)
         try:
-            async with asyncio.timeout(LINK_SECONDS):
+            async with self._timeouts.timeout(LINK_SECONDS):
                 while member.raft_id not in self._guard.linked():
                     await self._wait_for_contact(member)
         except TimeoutError as error:
@@ -180,7 +183,7 @@ class ConfChanger:
                 round_start, goal = now, self._guard.committed
                 continue
             try:
-                async with asyncio.timeout_at(min(now + LINK_SECONDS, start + CATCH_UP_SECONDS)):
+                async with self._timeouts.timeout(min(LINK_SECONDS, start + CATCH_UP_SECONDS - now)):
                     await self._wait_for_contact(member)
             except TimeoutError as error:
                 raise FailedPrecondition(

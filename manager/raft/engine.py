@@ -126,7 +126,7 @@ class RaftEngine:
             )  # fmt: skip
             transport = TlsTransport(
                 member=member, cluster_id=cluster_id, tls=tls, listen=listen, handler=engine, entropy=entropy,
-                is_removed=is_removed, check_time=check_time, clocks=clocks,
+                timeouts=engine._step.peer_timeouts, is_removed=is_removed, check_time=check_time, clocks=clocks,
             )  # fmt: skip
             await transport.bind()
             engine._assemble(transport)
@@ -210,7 +210,7 @@ class RaftEngine:
         )  # fmt: skip
         self._conf_changer = ConfChanger(
             self._leader_operations, own_id=member.raft_id, members=state.members, guard=guard, core=core,
-            transport=transport, rules=settings.rules,
+            transport=transport, timeouts=self._step.peer_timeouts, rules=settings.rules,
         )  # fmt: skip
         guard.attach(core, needs_first_snapshot=state.header is None)
         for node in others:

@@ -24,6 +24,7 @@ from pyswarm.manager.raft.guard.core import FAIL_REASON, LEADER, Core
 from pyswarm.manager.raft.guard.guard import Guard
 from pyswarm.manager.raft.guard.progress import COMMIT_UPDATE_SECONDS
 from pyswarm.manager.raft.participation import Participation
+from pyswarm.manager.raft.peer_timeouts import PeerTimeouts
 from pyswarm.manager.raft.port import Leadership, Member, StateMachine
 from pyswarm.manager.raft.proposals import Proposal, Proposals
 from pyswarm.manager.raft.reads import Reads
@@ -78,6 +79,7 @@ class EngineStep:
         self.reads = Reads(settings.rules)
         self.watchable = WatchableLeadership(NO_LEADER)
         self.timings = Timings()
+        self.peer_timeouts = PeerTimeouts()
         self.is_transferring_leadership = False
         """While leadership is being transferred, nothing is appended to the log."""
         self._barrier_index = 0
@@ -140,7 +142,7 @@ class EngineStep:
         self.wake()
 
     def check_for_stall(self) -> float:
-        """Return the current time, and notify the guard if this member was stalled.
+        """Return the current time, and extend the timeouts for peers if this member was stalled.
 
         The process may have been descheduled, or the event loop blocked. Messages from that period are still unread, or
         were never sent because the whole machine was paused. An election would only make things worse.
@@ -150,6 +152,7 @@ class EngineStep:
         if late > self._settings.heartbeat_seconds:
             self._due_at = now
             self._guard.discount_stall(late, now)
+            self.peer_timeouts.discount_stall(late)
             # Keep an earlier round: if every loop iteration is slow, the latest one is never confirmed in time.
             if self._core.is_leader and not self._round_to_confirm:
                 self._round_to_confirm = self._guard.begin_round()

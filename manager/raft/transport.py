@@ -26,6 +26,7 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.identity import NodeIdentity, check_time, identity_of
 from pyswarm.common.pki.roles import MANAGER_NAME
+from pyswarm.manager.raft.peer_timeouts import PeerTimeouts
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
     BadMessage,
@@ -53,6 +54,8 @@ RECEIVE_BYTES = 4096
 
 HANDSHAKE_SECONDS = 5.0
 CONNECT_SECONDS = 3.0
+"""The timeouts for an accepted and for a dialled connection. Local stalls extend them: see peer_timeouts.py."""
+
 UNACKED_TIMEOUT_SECONDS = 3
 """A link whose data is not acknowledged for this long is considered dead, even if TCP would keep retrying."""
 
@@ -116,6 +119,7 @@ class TlsTransport:
         listen: tuple[str, int],
         handler: LinkHandler,
         entropy: Entropy,
+        timeouts: PeerTimeouts,
         is_removed: Callable[[str], bool] = lambda _: False,
         check_time: CheckTime = check_system_time,
         clocks: ClockExchange | None = None,
@@ -132,6 +136,7 @@ class TlsTransport:
         self._listen = listen
         self._handler = handler
         self._entropy = entropy
+        self._timeouts = timeouts
         self._peers: dict[str, _Peer] = {}
         self._unwritten: list[_Peer] = []
         """Peers with frames queued in this loop iteration."""
@@ -318,10 +323,10 @@ class TlsTransport:
             except BaseException:
                 connection.close()
                 raise
-            await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: incoming, connection, ssl=context,
-                ssl_handshake_timeout=HANDSHAKE_SECONDS, ssl_shutdown_timeout=HANDSHAKE_SECONDS,
-            )  # fmt: skip
+            async with self._timeouts.timeout(HANDSHAKE_SECONDS):
+                await asyncio.get_running_loop().connect_accepted_socket(
+                    lambda: incoming, connection, ssl=context, ssl_shutdown_timeout=HANDSHAKE_SECONDS
+                )
         except (OSError, SwarmError) as error:
             # ssl.SSLError, reset and handshake timeout are all OSError.
             log.warning("connection between managers refused", remote=incoming.remote, reason=_reason(error))
@@ -455,7 +460,7 @@ class TlsTransport:
         member = peer.member
         host, _, port = member.raft_addr.rpartition(":")
         peer.is_outdated = False
-        async with asyncio.timeout(CONNECT_SECONDS):
+        async with self._timeouts.timeout(CONNECT_SECONDS):
             _, context = self._tls()
             transport, outgoing = await asyncio.get_running_loop().create_connection(
                 lambda: _Outgoing(peer.link_changed),
@@ -538,7 +543,7 @@ class _Peer:
         return self._transport is not None
 
     async def until_up_to_date(self) -> None:
-        """Wait while an outdated link is in use; at most `CONNECT_SECONDS` for each replacement."""
+        """Wait while an outdated link is in use; at most one connect timeout for each replacement."""
         while self.is_linked and (self.is_outdated or self.is_being_replaced):
             self._link_ended.clear()
             await self._link_ended.wait()
@@ -725,4 +730,6 @@ def _host(address: str) -> str:
 
 
 def _reason(error: Exception) -> str:
+    if isinstance(error, TimeoutError) and not error.args:
+        return "the handshake timed out"
     return error.message if isinstance(error, SwarmError) else str(error) or type(error).__name__

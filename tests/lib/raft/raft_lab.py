@@ -1,8 +1,9 @@
 """Several real members of one consensus group in this process: real TLS on loopback, real disks, a toy state."""
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -180,6 +181,23 @@ async def leads_on(member: LabMember) -> None:
     for _ in range(100):
         await asyncio.sleep(0.02)
         assert member.engine.leadership.is_leader
+
+
+@contextmanager
+def starved(iteration_seconds: float) -> Iterator[None]:
+    """Block the event loop for this long in each iteration, as if other processes had the CPU."""
+    loop = asyncio.get_running_loop()
+
+    def block() -> None:
+        nonlocal handle
+        time.sleep(iteration_seconds)
+        handle = loop.call_soon(block)
+
+    handle = loop.call_soon(block)
+    try:
+        yield
+    finally:
+        handle.cancel()
 
 
 async def caught_up(member: LabMember, index: int, seconds: float = TIMEOUT_SECONDS) -> None:

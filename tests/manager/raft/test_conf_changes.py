@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from pyswarm.manager.raft.conf_changes import ConfChanger
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader
 from pyswarm.manager.raft.disk.state import Members
+from pyswarm.manager.raft.peer_timeouts import PeerTimeouts
 from pyswarm.manager.raft.records.codec import AppendReply
 from pyswarm.manager.raft.records.commands import NOOP_COMMAND, MemberChange
 from pyswarm.manager.raft.records.rules import ALL_RULES, Rules
@@ -52,8 +53,9 @@ def changing(monkeypatch: pytest.MonkeyPatch, directory: Path, rules: Rules) -> 
     a.tick()
     assert set(members.present()) == set("abde")
     return a, ConfChanger(
-        ReadyLeader(), own_id="a", members=members, guard=a.guard, core=a.core, transport=cast("Any", a), rules=rules
-    )
+        ReadyLeader(), own_id="a", members=members, guard=a.guard, core=a.core, transport=cast("Any", a),
+        timeouts=PeerTimeouts(), rules=rules,
+    )  # fmt: skip
 
 
 async def second_removal(monkeypatch: pytest.MonkeyPatch, directory: Path, rules: Rules) -> None:

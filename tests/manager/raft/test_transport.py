@@ -14,11 +14,12 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from lib.pki.certificates import CertificateMaker, insecure_client_context
-from lib.raft.raft_lab import LabMember, RaftLab, raft_lab
+from lib.raft.raft_lab import LabMember, RaftLab, raft_lab, starved
 from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 
 from pyswarm.common.backoff import Backoff
 from pyswarm.manager.raft import transport
+from pyswarm.manager.raft.peer_timeouts import EXTENSION_SECONDS_MAX
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
     FRAME_BYTES_MAX,
@@ -198,6 +199,45 @@ async def test_a_stalled_handshake_is_closed_and_blocks_no_other_peer(
         assert await silent
         await eventually(lambda: caplog.text.count("refused") == 2)
     await assert_undisturbed(lab)
+
+
+@pytest.mark.parametrize(
+    ("limit", "seconds"),
+    [("transport.CONNECT_SECONDS", 0.8), ("transport.HANDSHAKE_SECONDS", 0.35), ("conf_changes.LINK_SECONDS", 0.8)],
+)
+async def test_starved_managers_connect_at_the_first_attempt(
+    lab: RaftLab, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, limit: str, seconds: float
+) -> None:
+    (leader,) = lab.members
+    joiner = LabMember(lab, "2")
+    lab.members.append(joiner)
+    await joiner.start()
+    monkeypatch.setattr(f"pyswarm.manager.raft.{limit}", seconds)
+    caplog.set_level(logging.WARNING)
+    caplog.clear()
+    adding = asyncio.ensure_future(leader.engine.add_member(joiner.member))
+    with starved(iteration_seconds=0.4):
+        await eventually(lambda: adding.done() or bool(caplog.text or joiner.engine._transport._accepted))
+    await adding
+    assert caplog.text == ""
+
+
+async def test_stalled_handshakes_time_out_and_take_no_slot_of_an_unknown_manager(
+    lab: RaftLab, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (member,) = lab.members
+    host, _, port = member.member.raft_addr.rpartition(":")
+    context = client(lab.certificates.issue(tmp_path / "peer", "node-9"))
+    monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 1.0)
+    silent = [await asyncio.open_connection(host, int(port)) for _ in range(transport.UNKNOWN_PEERS_MAX)]
+    _, writer = await asyncio.open_connection(host, int(port), ssl=context)
+    with closing(writer):
+        writer.write(hello(member))
+        await eventually(lambda: member.engine._transport._unknown_peers == {STRANGER.raft_id})
+    for reader, silent_writer in silent:
+        with closing(silent_writer):
+            assert await asyncio.wait_for(reader.read(), EXTENSION_SECONDS_MAX / 2) == b""
+    await eventually(lambda: caplog.text.count("the handshake timed out") == len(silent))
 
 
 def renew(lab: RaftLab, member: LabMember) -> bytes:
