@@ -1,6 +1,6 @@
 """`make test-lifecycle`: seeded sequences of commands and faults on labs, each with a site that must keep its data.
 
-    python tests/e2e/lifecycle.py --seeds 25 --steps 40 --jobs 4
+    python tests/e2e/lifecycle.py --seeds 25 --steps 40
     python tests/e2e/lifecycle.py --seed 7 --steps 12      # repeat a failure
 
 Prints a line for each seed, and the totals as JSON. tests/lib/lifecycle describes what is checked.
@@ -9,6 +9,7 @@ Prints a line for each seed, and the totals as JSON. tests/lib/lifecycle describ
 import argparse
 import json
 import multiprocessing
+import os
 import signal
 import sys
 import time
@@ -31,7 +32,7 @@ def main() -> int:
     seeds = arguments.seed or range(arguments.first, arguments.first + arguments.seeds)
     plans = [plan_of(seed, arguments.steps, only=arguments.only) for seed in seeds]
     # Not forked: gRPC's threads do not survive a fork.
-    with multiprocessing.get_context("spawn").Pool(arguments.jobs, _clean_up_on_sigterm) as pool:
+    with multiprocessing.get_context("spawn").Pool(min(arguments.jobs, len(plans)) or 1, _clean_up_on_sigterm) as pool:
         for report in pool.imap_unordered(
             partial(run_plan, save=arguments.save, without_fix=arguments.without_fix), plans
         ):
@@ -49,7 +50,8 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--seeds", type=int, default=25, help="each gets a new lab")
     parser.add_argument("--seed", type=int, nargs="+", help="only these seeds")
     parser.add_argument("--steps", type=int, default=40, help="for each seed")
-    parser.add_argument("--jobs", type=int, default=4, help="labs side by side")
+    # A lab that shares its core misses the deadlines of its deploys.
+    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)), help="parallel labs (one per core)")
     parser.add_argument("--only", nargs="+", default=(), choices=ACTIONS, metavar="ACTION", help=", ".join(ACTIONS))
     parser.add_argument("--without-fix", default="", choices=REMOVED_FIXES, help="put a known fault back")
     parser.add_argument("--save", type=Path, default=Path("build/lifecycle"), help="for transcripts and logs")

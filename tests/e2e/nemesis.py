@@ -1,17 +1,18 @@
 """`make nemesis`: inject many rounds of faults into real managers, in chunks that each use a fresh cluster.
 
-    python tests/e2e/nemesis.py --rounds 1000 --managers 3 --jobs 4 --seed 1
+    python tests/e2e/nemesis.py --rounds 1000 --managers 3 --seed 1
     python tests/e2e/nemesis.py --gray --rounds 17        # half-broken nodes instead: tests/lib/gray
 
-A round is mostly waiting, so `--jobs` labs run in parallel, each in its own process. Prints a report for each chunk and
-one JSON object with the totals at the end. Exits with 1 when a history is not linearizable, after saving it and
-printing the command that repeats its plan.
+`--jobs` labs run in parallel, each in its own process. Prints a report for each chunk and one JSON object with the
+totals at the end. Exits with 1 when a history is not linearizable, after saving it and printing the command that
+repeats its plan.
 """
 
 import argparse
 import json
 import math
 import multiprocessing
+import os
 import signal
 import sys
 import tempfile
@@ -30,6 +31,9 @@ import pyswarm.proto  # noqa: F401 - settles gRPC's settings before gRPC is impo
 # isort: split
 from lib.gray.run import run_gray_nemesis
 from lib.nemesis.run import NemesisOptions, NemesisReport, run_nemesis
+
+MANAGERS_PER_CORE = 3
+"""Killed managers must start again within the recovery deadline, and a start is mostly CPU time."""
 
 
 def main() -> int:
@@ -73,7 +77,7 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--gray", action="store_true", help="partial failures, which a node must repair or report")
     parser.add_argument("--rounds", type=int, default=100)
     parser.add_argument("--managers", type=int, default=3, choices=(3, 5, 7))
-    parser.add_argument("--jobs", type=int, default=1, help="labs side by side")
+    parser.add_argument("--jobs", type=int, help=f"parallel labs (a core for every {MANAGERS_PER_CORE} managers)")
     parser.add_argument("--seed", type=int, default=int(time.time()) % 1_000_000, help="of the first chunk")
     parser.add_argument("--chunk", type=int, default=125, help="rounds before a fresh cluster is made")
     parser.add_argument("--minutes", type=float, default=math.inf, help="begin no other chunk after so long")
@@ -82,7 +86,11 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--no-clocks", action="store_true", help="without libfaketime")
     parser.add_argument("--verbose", action="store_true", help="print each round")
     parser.add_argument("--save", type=Path, default=Path("build/nemesis"), help="where bad histories go")
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    if arguments.jobs is None:
+        cores_per_lab = math.ceil(arguments.managers / MANAGERS_PER_CORE)
+        arguments.jobs = max(1, len(os.sched_getaffinity(0)) // cores_per_lab)
+    return arguments
 
 
 Outcome = NemesisReport | str

@@ -76,7 +76,7 @@ def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__.split("\n", 1)[0] if __doc__ else None)
     parser.add_argument("--seeds", type=int, default=2000, help="how many (2000)")
     parser.add_argument("--first", type=int, default=0, metavar="SEED", help="the first one (0)")
-    parser.add_argument("--processes", type=int, default=2, help="how many at a time (2)")
+    parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)), help="default: one per core")
     parser.add_argument("--mix", choices=[m.name for m in MIXES], help="one mix of faults instead of each seed's own")
     parser.add_argument(
         "--without",
