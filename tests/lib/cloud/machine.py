@@ -1,4 +1,4 @@
-"""A machine on the simulated cloud network: a minimal Debian with cloud-init, under QEMU's processor emulation."""
+"""A machine on the simulated cloud network: a minimal Debian with cloud-init, under QEMU."""
 
 import socket
 import subprocess
@@ -10,6 +10,7 @@ from typing import BinaryIO
 
 from lib.cloud import cloud_network
 from lib.vm import vm_image
+from lib.vm.accelerator import AMD64, qemu_command
 from lib.vm.guest_agent import CommandResult
 from lib.vm.machine import COMMAND_SECONDS, Machine
 from lib.vm.qemu import EMULATION_ARGUMENTS
@@ -130,8 +131,7 @@ class CloudMachine(Machine):
     def _start(self, line: int, console: BinaryIO) -> subprocess.Popen[bytes]:
         kernel, initrd = self._boot_files
         command = [
-            "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-m", "1024M",
-            "-accel", "tcg", "-cpu", "Westmere", "-device", "virtio-rng-pci",
+            *qemu_command(AMD64, kernel), "-m", "1024M", "-device", "virtio-rng-pci",
             "-kernel", str(kernel), "-initrd", str(initrd), "-append", _KERNEL_WORDS,
             "-chardev", "file,id=console,path=/dev/stdout,append=on", "-serial", "chardev:console",
             "-chardev", f"socket,id=commands,fd={line}", "-serial", "chardev:commands",

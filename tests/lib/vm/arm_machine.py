@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from lib.vm import vm_image
+from lib.vm.accelerator import ARM64, qemu_command
 from lib.vm.machine import Machine
 from lib.vm.qemu import KERNEL_ARGUMENTS, MEMORY
 
@@ -48,11 +49,9 @@ class ArmMachine(Machine):
     def _start(self, line: int, console: BinaryIO) -> subprocess.Popen[bytes]:
         kernel, initrd = vm_image.boot_files(self._disk)
         # The board has one serial line. Debian's own unit starts the agent on this virtio port.
-        arguments = f"{KERNEL_ARGUMENTS} console=ttyAMA0 systemd.mask=commands.service"
+        arguments = f"{KERNEL_ARGUMENTS} console={ARM64.console} systemd.mask=commands.service"
         command = [
-            "qemu-system-aarch64", "-nodefaults", "-no-user-config", "-display", "none", "-m", MEMORY,
-            # Newer processors have pointer authentication, which is slow to emulate. This one runs 32-bit programs too.
-            "-machine", "virt", "-accel", "tcg", "-cpu", "cortex-a72",
+            *qemu_command(ARM64, kernel), "-m", MEMORY,
             "-kernel", str(kernel), "-initrd", str(initrd), "-append", arguments,
             "-device", "virtio-rng-pci",
             "-chardev", "file,id=console,path=/dev/stdout,append=on", "-serial", "chardev:console",

@@ -1,6 +1,6 @@
 """Two virtual machines with Debian's own kernel, joined by a cable: for what user-mode Linux has no modules for.
 
-QEMU emulates their processors, so no KVM is needed, and programs run ten times slower than here. The cable is a pair of
+Without KVM, QEMU emulates their processors, and programs run ten times slower than here. The cable is a pair of
 sockets between the two processes: nothing is set up in this machine's network, and no packet leaves the two.
 """
 

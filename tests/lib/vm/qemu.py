@@ -1,4 +1,4 @@
-"""Start QEMU with Debian's kernel on one emulated processor. The caller adds a disk and a network card."""
+"""Start QEMU with Debian's kernel on one processor. The caller adds a disk and a network card."""
 
 import subprocess
 from collections.abc import Sequence
@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from lib.vm import vm_image
+from lib.vm.accelerator import AMD64, qemu_command
 
 SHARE_OPTIONS = "ro,trans=virtio,version=9p2000.L,cache=loose,msize=512000"
 """Mount options for the directories in `shown`, whose 9p tags are shown0, shown1 and so on."""
@@ -35,8 +36,7 @@ def start_qemu(
     """`launcher` is a command that executes QEMU, such as `nsenter`."""
     installed_kernel, initrd = vm_image.boot_files(image)
     command = [
-        *launcher, "qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-m", memory,
-        "-accel", "tcg", "-cpu", "Westmere",
+        *launcher, *qemu_command(AMD64, installed_kernel), "-m", memory,
         "-kernel", str(kernel or installed_kernel), "-initrd", str(initrd),
         "-append", f"console=ttyS0 {kernel_arguments}",
         "-device", "virtio-rng-pci",
