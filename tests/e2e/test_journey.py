@@ -1,21 +1,17 @@
 """The end-to-end test of `make test`: init, join, deploy, update and a lost node, on a lab of two hosts."""
 
-import os
-
 import pytest
 from lib.labs.cluster import SERVICE, Cluster, by_host
+from lib.labs.startup import formed_lab
 
 from pyswarm.deploy.lab import demo
-from pyswarm.deploy.lab.lab import running_lab
 
 pytestmark = pytest.mark.journey
 
 
-def test_a_new_cluster_serves_a_stack_through_an_update_and_the_loss_of_a_node(
-    tmp_path_factory: pytest.TempPathFactory,
-):
+def test_a_new_cluster_serves_a_stack_through_an_update_and_the_loss_of_a_node():
     # This runs `pyswarm init` on m1 and `pyswarm join` on w1.
-    with running_lab(f"j{os.getpid():x}", managers=1, workers=1, labs=tmp_path_factory.mktemp("j")) as lab:
+    with formed_lab(managers=1, workers=1) as lab:
         cluster = Cluster(lab)
         assert {node["Hostname"]: node["ManagerStatus"] for node in cluster.nodes()} == {"m1": "Leader", "w1": ""}
 
