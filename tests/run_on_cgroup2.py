@@ -1,0 +1,96 @@
+"""Run a command on a kernel with cgroup v2 alone: this machine's if it is one, and otherwise user-mode Linux.
+
+    python tests/run_on_cgroup2.py COMMAND…
+
+The guest sees this machine's files through an overlay, so that only the checkout's `build` folder keeps what it
+writes. It has no link to the outside. The exit status is the command's.
+"""
+
+import os
+import shlex
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from lib.vm.uml_build import complete_kernel
+
+from pyswarm.agent_runtime.kernel.cgroups import layout
+
+_MEMORY_BYTES = 3 << 30
+_DISK_BYTES = 64 << 30
+"""The file is sparse."""
+
+_INIT = """#!/bin/sh
+set -e
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin
+mount -t proc proc /proc
+mount -t tmpfs tmpfs /run
+mkdir /run/disk /run/root
+mount -o noatime,discard,nobarrier /dev/ubda /run/disk
+cd /run/disk
+mkdir -m 1777 tmp var-tmp
+mkdir upper work
+mount -t overlay -o lowerdir=/,upperdir=upper,workdir=work overlay /run/root
+cd /run/root
+# Containers need a real file system below their overlays. The checkout may lie in one of these folders.
+mount --bind .{checkout} mnt
+mount --bind /run/disk/tmp tmp
+mount --bind /run/disk/var-tmp var/tmp
+mkdir -p .{checkout}
+mount --move mnt .{checkout}
+mount -t hostfs -o {checkout}/build none .{checkout}/build
+mount -t proc proc proc
+mount -t sysfs sysfs sys
+mount -t cgroup2 -o nsdelegate cgroup2 sys/fs/cgroup
+mount -t tmpfs -o mode=755 tmpfs run
+mount -t devtmpfs devtmpfs dev
+mkdir -p dev/shm dev/pts run/lock
+mount -t tmpfs tmpfs dev/shm
+mount -t devpts -o ptmxmode=666 devpts dev/pts
+ln -s /proc/self/fd dev/fd
+ln -s fd/0 dev/stdin; ln -s fd/1 dev/stdout; ln -s fd/2 dev/stderr
+mount -t hostfs -o {scratch} none mnt
+pivot_root . media
+umount --lazy /media
+ip link set lo up
+hostname guest
+ulimit -H -n 524288
+stty -opost
+cd {checkout}
+set +e
+{{ {command} < /dev/null 2>&1; echo $? > /mnt/status; }} | cat
+sync
+busybox poweroff -f
+"""
+
+
+def main() -> int:
+    command = sys.argv[1:]
+    if layout.detect().version == "v2":
+        os.execvp(command[0], command)
+    if os.uname().machine != "x86_64":
+        sys.exit("This machine has cgroup v1, and user-mode Linux needs x86-64. Boot with cgroup_no_v1=all instead.")
+    with tempfile.TemporaryDirectory(prefix="pyswarm-guest-", dir="/var/tmp") as scratch:
+        return _run_in_guest(command, Path(scratch))
+
+
+def _run_in_guest(command: list[str], scratch: Path) -> int:
+    kernel, disk, init, status = complete_kernel(), scratch / "disk", scratch / "init", scratch / "status"
+    subprocess.run(["mkfs.ext4", "-q", "-O", "^has_journal", disk, f"{_DISK_BYTES >> 10}k"], check=True)
+    environment = [f"{name}={value}" for name, value in os.environ.items()]
+    folders = {"checkout": shlex.quote(os.getcwd()), "scratch": shlex.quote(str(scratch))}
+    init.write_text(_INIT.format(command=shlex.join(["env", "-i", *environment, *command]), **folders))
+    init.chmod(0o700)
+    options = [
+        "rootfstype=hostfs", "ro", f"init={init}", f"ubd0={disk}", f"mem={_MEMORY_BYTES}", f"uml_dir={scratch}",
+        "seccomp=on", "cgroup_no_v1=all", "con=null", "con0=null,fd:1", "loglevel=2",
+    ]  # fmt: skip
+    subprocess.run([kernel, *options], stdin=subprocess.DEVNULL, env={"HOME": str(scratch)}, check=False)
+    if not status.exists():
+        sys.exit("The guest stopped before the command had ended. Its console is above.")
+    return int(status.read_text())
+
+
+if __name__ == "__main__":
+    sys.exit(main())
