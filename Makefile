@@ -139,10 +139,11 @@ lab-down: root-check build  ## Stop that cluster and delete its data
 
 # The wrapper removes what an interrupted run leaves on the machine.
 PYTEST = $(PY) tests/run_with_cleanup.py $(PY) -m pytest
-# More workers than the two cores that the times are stated for: many tests wait. tests/conftest.py groups the tests.
-PARALLEL = -n 4 --dist loadgroup
+# Two workers for each core, up to eight: many tests wait. tests/conftest.py groups the tests.
+TEST_WORKERS ?= $(shell cores=$$(nproc); echo $$((cores < 4 ? 2 * cores : 8)))
+PARALLEL = -n $(TEST_WORKERS) --dist loadgroup
 # Each worker collects and runs only its own files: tests/lib/harness/sharding_plugin.py.
-test test-quick: PARALLEL = -n 4 --dist each --max-worker-restart 0
+test test-quick: PARALLEL = -n $(TEST_WORKERS) --dist each --max-worker-restart 0
 
 # For all suites and benchmarks but `test` and `test-quick`.
 .PHONY: test-prerequisites
@@ -155,7 +156,7 @@ test: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests and one journ
 	@deploy/install-prerequisites.sh --node --lab --tests
 	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m quick; status=$$?; $(or $(RETURN_FILES),true); exit $$status
 
-# Tests that are slow or need large packages, the end-to-end tests, and the property tests with all their examples.
+# Tests that are slow or need large packages, each feature's journey on a lab, and the property tests with all their examples.
 test-long: long-prerequisites  ## Run the slower tests, which CI runs too
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "long or (quick and hypothesis)"
 
@@ -163,10 +164,25 @@ test-long: long-prerequisites  ## Run the slower tests, which CI runs too
 test-quick: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests that need no root
 	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "quick and not kernel and not e2e"
 
-# The suites of tests/suites.toml. OPTIONS=--help lists the options.
-.PHONY: test-all
-test-all: long-prerequisites  ## Run every suite and write a report; ONLY=NAME selects some
-	@set -f; exec $(PY) tests/run_suites.py $(ONLY) $(OPTIONS)
+.PHONY: test-thorough test-cgroup2
+test-thorough: long-prerequisites  ## Run the tests that are too slow for CI
+	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m thorough
+
+# A machine with cgroup v1 boots user-mode Linux, which it builds once.
+CGROUP2_MARKERS ?= kernel and (quick or long) and not e2e
+test-cgroup2: long-prerequisites  ## Run the kernel tests on cgroup v2 alone
+	@deploy/install-prerequisites.sh bc bison flex mmdebstrap
+	@$(PY) tests/run_on_cgroup2.py $(PYTEST) -q $(TESTS) -m "$(CGROUP2_MARKERS)" $(OPTIONS)
+
+# The two tables of tests/suites.toml. OPTIONS=--help lists the options.
+RUN_SUITES = set -f; exec $(PY) tests/run_suites.py
+SUITE_OPTIONS = $(ONLY) $(if $(filter command line,$(origin SEED)),--seed $(SEED)) $(OPTIONS)
+.PHONY: release-check test-nightly
+release-check: long-prerequisites  ## Run what a release must pass besides CI; continues after an interruption
+	@$(RUN_SUITES) release-check $(SUITE_OPTIONS)
+
+test-nightly: long-prerequisites  ## Run the long suites in full; ONLY=NAME selects some
+	@$(RUN_SUITES) nightly $(SUITE_OPTIONS)
 
 # Measured code is slower, so a test that fails does not keep the report from being written.
 # coverage.py itself imports what test_idle_memory.py forbids.
@@ -178,23 +194,7 @@ coverage: long-prerequisites  ## Report branch coverage by package; TESTS=PATH s
 	  --deselect tests/architecture/test_idle_memory.py -m "$(COVERAGE_MARKERS)"; \
 	  status=$$?; $(PY) tests/coverage_report.py $(OPTIONS) && exit $$status
 
-# The end-to-end suites that have targets of their own. A failing suite does not stop the others.
-E2E_SUITES = test-upgrade $(DIRECTORY_SUITES) walks
-.PHONY: test-e2e-all
-test-e2e-all:  ## Run the end-to-end suites of tests/suites.mk
-	@$(MAKE) --keep-going --jobs=1 $(E2E_SUITES)
-
-# The tests that are too slow for CI, both simulators with new seeds, and both modes of the nemesis in full.
-.PHONY: test-slowest test-thorough
-test-slowest: long-prerequisites
-	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m thorough
-
-test-thorough: test-slowest  ## Run the tests that are too slow for CI, the simulators and the nemesis
-	@$(MAKE) sim sim-cluster SEED=$$(date +%s)
-	@$(MAKE) nemesis OPTIONS='--chunk 50 --minutes 10'
-	@$(MAKE) nemesis-gray
-
-# Seeded sequences of commands and faults around a site with PostgreSQL: 1,000 steps. `make test-long` includes a short run.
+# Seeded sequences of commands and faults around a site with PostgreSQL: 1,000 steps.
 .PHONY: test-lifecycle
 test-lifecycle: test-prerequisites  ## Check a site through 1,000 random commands and faults
 	@deploy/install-prerequisites.sh keepalived
@@ -213,7 +213,7 @@ VM_PACKAGES = drbd-utils kmod mmdebstrap qemu-system-x86 qemu-system-arm gcc-aar
 .PHONY: vm-test
 vm-test: test-prerequisites  ## Test a node under systemd in a virtual machine
 	@deploy/install-prerequisites.sh $(VM_PACKAGES)
-	@$(PYTEST) -q tests/vm $(OPTIONS)
+	@$(PYTEST) -q $(TESTS) -m vm $(OPTIONS)
 
 # An sdist has no tests.
 -include tests/suites.mk

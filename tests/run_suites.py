@@ -1,10 +1,10 @@
-"""Run the suites of suites.toml, and write a report. Suites that have passed on this commit are not run again.
+"""Run a table of suites.toml, and write a report. Suites that have passed on this commit are not run again.
 
-    make test-all [ONLY='NAME_OR_PATTERN…'] [OPTIONS='--jobs 2']
+    make release-check [SEED=N] [ONLY='NAME_OR_PATTERN…']
+    make test-nightly [ONLY='NAME_OR_PATTERN…'] [OPTIONS='--jobs 2']
 
-Results and logs are in build/test-all/COMMIT. Each is stored at once, so the next run continues after any interruption.
-Inside a pytest suite, lib/harness/progress_plugin.py does the same for each file.
-`--list` needs only the standard library.
+Results and logs are in build/suites. Each is stored at once, so the next run continues after any interruption. Inside a
+pytest suite, lib/harness/progress_plugin.py does the same for each file. `--list` needs only the standard library.
 """
 
 import argparse
@@ -28,7 +28,7 @@ from lib.harness.suite_results import PROGRESS_VARIABLE, Attempt, Results, rende
 
 TESTS = Path(__file__).resolve().parent
 PREPARED = ("build", "dev", "xterm", "test-prerequisites", "long-prerequisites")
-"""The targets that `make test-all` has made. Suites that run side by side must not install the same files again."""
+"""The targets that were made before this script started. Suites side by side must not install them again."""
 
 _NARROWING = {
     "MAKEFLAGS", "MFLAGS", "MAKELEVEL", "ONLY", "OPTIONS", "TESTS", "PYTEST_ADDOPTS", "SUITES", "ROUNDS", "SEEDS",
@@ -50,32 +50,35 @@ class Suite:
     target: str = ""
     options: str = ""
     variables: Sequence[str] = ()
-    needs: str = ""
     contains: Sequence[str] = ()
     alone: bool = False
 
-    @property
-    def make_arguments(self) -> list[str]:
+    def make_arguments(self, seed: int) -> list[str]:
         prepared = [f"--old-file={target}" for target in PREPARED]
-        return [*prepared, self.target or self.name, f"OPTIONS={self.options}", *self.variables]
+        return [*prepared, self.target or self.name, f"SEED={seed}", f"OPTIONS={self.options}", *self.variables]
 
 
-def load_suites(root: Path) -> list[Suite]:
-    table = tomllib.loads((root / "tests/suites.toml").read_text())["suites"]
-    return [Suite(name, **fields) for name, fields in table.items()]
+def load_tables(root: Path) -> dict[str, list[Suite]]:
+    tables = tomllib.loads((root / "tests/suites.toml").read_text())
+    return {table: [Suite(name, **fields) for name, fields in suites.items()] for table, suites in tables.items()}
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("table", help="of suites.toml")
     parser.add_argument("patterns", nargs="*", metavar="NAME", help="suites, or patterns such as 'bench-*' (all)")
     parser.add_argument("--skip", action="append", default=[], metavar="NAME", help="leave these suites out")
+    parser.add_argument("--seed", type=int, help="of every sample and random run (derived from the commit)")
     parser.add_argument("--jobs", type=int, default=1, help="suites that run side by side (1)")
     parser.add_argument("--again", action="store_true", help="also run what has passed on this commit")
     parser.add_argument("--report", action="store_true", help="print the report, and run nothing")
-    parser.add_argument("--list", action="store_true", help="print, as JSON, the suites that need no input")
+    parser.add_argument("--list", action="store_true", help="print the names of the suites as JSON")
     parser.add_argument("--root", type=Path, default=TESTS.parent, help="the checkout (this one)")
-    options = parser.parse_args()
-    suites = load_suites(options.root)
+    options = parser.parse_intermixed_args()
+    tables = load_tables(options.root)
+    if options.table not in tables:
+        parser.error(f"no table is called {options.table!r}; the tables are: {' '.join(tables)}")
+    suites = tables[options.table]
     names = [suite.name for suite in suites]
     for pattern in (*options.patterns, *options.skip):
         if not fnmatch.filter(names, pattern):
@@ -84,10 +87,11 @@ def main() -> int:
         parser.error("--jobs must be at least 1")
     chosen = [s for s in suites if _matches(s, options.patterns or ["*"]) and not _matches(s, options.skip)]
     if options.list:
-        print(json.dumps([suite.name for suite in chosen if not suite.needs]))
+        print(json.dumps([suite.name for suite in chosen]))
         return 0
 
-    runner = Runner(options.root.resolve(), suites)
+    runner = Runner(options.root.resolve(), options.table, suites, seed=options.seed)
+    print(f"SEED={runner.seed}", flush=True)
     if not options.report:
         runner.run(chosen, jobs=options.jobs, again=options.again)
     print(render_report(runner.results, [suite.name for suite in chosen]))
@@ -128,10 +132,12 @@ class _Running:
 
 
 class Runner:
-    def __init__(self, root: Path, suites: Sequence[Suite]) -> None:
+    def __init__(self, root: Path, table: str, suites: Sequence[Suite], *, seed: int | None) -> None:
         self._root, self._names = root, [suite.name for suite in suites]
         commit = describe_checkout(root)
-        self.results = Results(root / "build/test-all" / commit, commit)
+        # Each commit gets another sample, and a run that continues gets the same one.
+        self.seed = int(commit[:5], 16) if seed is None else seed
+        self.results = Results(root / "build/suites" / f"{table}-{commit}-seed-{self.seed}", commit)
         self.stop_signal = 0
 
     def run(self, suites: Sequence[Suite], *, jobs: int, again: bool) -> None:
@@ -160,9 +166,6 @@ class Runner:
             self._write_report()
 
     def _start(self, suite: Suite, lock: IO[str]) -> list[_Running]:
-        if suite.needs and not os.environ.get(suite.needs):
-            self.results.begin(suite.name, Attempt(f"not run: set {suite.needs}"))
-            return []
         if describe_checkout(self._root) != self.results.commit:
             self.results.begin(suite.name, Attempt("not run: the checkout has changed"))
             return []
@@ -174,7 +177,7 @@ class Runner:
         # If this process is killed, the wrapper ends the suite and cleans up. Until then its standard input, which is
         # the empty lock file, keeps the next run waiting.
         wrapper = ["env", "--default-signal", "setpriv", "--pdeathsig=TERM", sys.executable]
-        command = [*wrapper, str(TESTS / "run_with_cleanup.py"), "make", *suite.make_arguments]
+        command = [*wrapper, str(TESTS / "run_with_cleanup.py"), "make", *suite.make_arguments(self.seed)]
         with self.results.log(suite.name).open("wb") as log:
             process = subprocess.Popen(
                 command, cwd=self._root, env=environment, stdin=lock, stdout=log, stderr=log, start_new_session=True
@@ -220,7 +223,7 @@ def _next_suite(pending: Sequence[Suite], running: Sequence[Suite], jobs: int) -
 def _lock_or_exit(lock: IO[str]) -> None:
     """Wait for the suites of a killed run to be cleaned up."""
     if subprocess.run(["flock", "--wait", str(_GRACE_SECONDS), "0"], stdin=lock, check=False).returncode != 0:
-        sys.exit(f"another `make test-all` in this checkout holds {lock.name}; wait for it, or stop it")
+        sys.exit(f"another run of suites in this checkout holds {lock.name}; wait for it, or stop it")
 
 
 def _kill_make(wrapper: int) -> None:

@@ -22,12 +22,18 @@ PREPARE_routes = deploy/install-prerequisites.sh libnginx-mod-stream && $(PY) te
 PREPARE_unattended = deploy/install-prerequisites.sh keepalived wireguard-go wireguard-tools
 PREPARE_volumes = $(PY) tests/lib/volumes/backup_stores.py
 PREPARE_windows = deploy/install-prerequisites.sh binutils wine wine64
-.PHONY: $(DIRECTORY_SUITES)
+.PHONY: $(DIRECTORY_SUITES) test-exhaustive
 test-operations test-kubernetes: long-prerequisites
 test-routes: test-haproxy
-$(DIRECTORY_SUITES): test-%: test-prerequisites
-	@$(PREPARE_$*)
+$(DIRECTORY_SUITES): test-%: prepare-%
 	@$(PYTEST) -q tests/e2e/$* $(OPTIONS)
+
+prepare-%: test-prerequisites FORCE
+	@$(PREPARE_$*)
+
+# OPTIONS='--sample-minutes 20 --sample-seed 1' runs a part.
+test-exhaustive: long-prerequisites $(addprefix prepare-,kubernetes migration projects routes unattended volumes)
+	@$(PYTEST) -q $(TESTS) -m exhaustive $(OPTIONS)
 
 # The migration suite with Debian 13's Docker and Compose.
 .PHONY: test-migration-trixie
@@ -52,10 +58,9 @@ screenshot: long-prerequisites
 
 # Inject faults into real managers and check their clients' histories. `make test-long` includes a short run.
 ROUNDS ?= 1000
-JOBS ?= 4
 .PHONY: nemesis
 nemesis: test-prerequisites
-	@$(PY) tests/e2e/nemesis.py --rounds $(ROUNDS) --managers $(MANAGERS) --jobs $(JOBS) $(OPTIONS)
+	@$(PY) tests/e2e/nemesis.py --rounds $(ROUNDS) --managers $(MANAGERS) $(if $(filter-out 0,$(SEED)),--seed $(SEED)) $(OPTIONS)
 
 # Half-broken nodes on a lab: each must be repaired or reported within 30 s. The short form has one fault of each kind
 # but clocks, which tests/e2e/test_clones_and_clocks.py covers.
@@ -85,6 +90,11 @@ sim: dev
 sim-mutations: dev
 	@$(PY) tests/sim/mutations.py $(OPTIONS)
 
+# Each condition in the code that deletes data or decides on access is changed in turn, and a test must fail.
+.PHONY: mutations
+mutations: long-prerequisites
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/mutation/run.py $(OPTIONS)
+
 # Whole clusters on a virtual clock: deaths, blips, leader changes, updates.
 .PHONY: sim-cluster
 sim-cluster: dev
@@ -93,12 +103,12 @@ sim-cluster: dev
 # Kill the runtime daemon at each step of a container's lifecycle, and its spawner at random. CI runs a few rounds.
 .PHONY: kills
 kills: test-prerequisites
-	@KILL_ROUNDS=$(ROUNDS) $(PYTEST) -q -s --timeout 0 tests/agent_runtime/container/test_killed_anywhere.py
+	@KILL_ROUNDS=$(ROUNDS) $(if $(filter-out 0,$(SEED)),KILL_SEED=$(SEED)) $(PYTEST) -q -s --timeout 0 tests/agent_runtime/container/test_killed_anywhere.py
 
 # The same at each step of a build, a commit and a prune of the build cache.
 .PHONY: kills-build
 kills-build: test-prerequisites
-	@KILL_PLACES=0 $(PYTEST) -q -s -m long --timeout 0 tests/agent_runtime/builder/test_killed_builds.py
+	@KILL_PLACES=0 $(PYTEST) -q -s -m "not quick" --timeout 0 tests/agent_runtime/builder/test_killed_builds.py
 
 # Damaged layer archives and any config.json, many more than `make test` tries.
 EXAMPLES ?= 20000
@@ -123,8 +133,8 @@ test-package: test-prerequisites package
 test-package-short: test-prerequisites xterm
 	@$(PYTEST) -q tests/package -k "checksums or copy-deb or data_files"
 
-# HEAD on newly installed Debian 12, 13 and testing, then under QEMU with AppArmor and on arm64. The short form, for CI:
-# the README and a project of one's own on a developer's Debian 13.
+# HEAD on newly installed Debian 12, 13 and testing, then under QEMU with AppArmor and on arm64. The short form, for the
+# release check: the README and a project of one's own on a developer's Debian 13.
 .PHONY: test-platforms test-platforms-short
 PLATFORM_PACKAGES ?= $(CURDIR)/build/platforms/$(shell git rev-parse --short HEAD)
 test-platforms: long-prerequisites

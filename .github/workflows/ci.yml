@@ -14,5 +14,6 @@ jobs:
   ci:
     uses: ./.github/workflows/debian.yml
     with:
+      name: ci
       command: .ci/run
-      timeout-minutes: 120
+      timeout-minutes: 90

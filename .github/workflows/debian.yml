@@ -5,6 +5,10 @@ name: Run on Debian
 on:
   workflow_call:
     inputs:
+      name:
+        description: Names the job's cache and its logs.
+        type: string
+        required: true
       command:
         type: string
         required: true
@@ -21,13 +25,17 @@ jobs:
     timeout-minutes: ${{ inputs.timeout-minutes }}
     container:
       image: debian:12
-      # The runtime's overlay mounts cannot be stacked on the container's own overlay, so /tmp is a volume.
-      options: --privileged --init --cgroupns=host --volume /tmp
+      # The runtime's overlay mounts cannot be stacked on the container's own overlay, so the tests' folders are
+      # volumes. A container's own /dev lacks the loop devices that appear after its start.
+      options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp --volume /dev:/dev
+    env:
+      PYSWARM_TEST_CACHE: /var/cache/pyswarm-tests
+      PIP_CACHE_DIR: /var/cache/pip
     steps:
       - name: Install build tools
         run: |
           apt-get update
-          apt-get install --yes --no-install-recommends bzip2 ca-certificates curl git make python3 python3-venv
+          apt-get install --yes --no-install-recommends bzip2 ca-certificates curl git make python3 python3-venv zstd
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v7
         with:
@@ -36,4 +44,29 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: ${{ inputs.command }}
+      # Each entry is named after its inputs, so any earlier cache is safe to start from. A new one is saved each week.
+      - id: week
+        run: echo "number=$(date +%G-%V)" >> "$GITHUB_OUTPUT"
+      - uses: actions/cache@v5
+        with:
+          path: |
+            ${{ env.PYSWARM_TEST_CACHE }}
+            ${{ env.PIP_CACHE_DIR }}
+          key: ${{ inputs.name }}.${{ steps.week.outputs.number }}.${{ hashFiles('requirements.lock') }}
+          restore-keys: ${{ inputs.name }}.
+      - name: Run
+        shell: bash
+        run: |
+          mkdir -p build
+          ${{ inputs.command }} 2>&1 | tee build/job.log
+      - uses: actions/upload-artifact@v7
+        if: always()
+        with:
+          name: logs-${{ inputs.name }}
+          path: |
+            build/job.log
+            build/suites
+            build/lifecycle
+            build/nemesis
+            build/soak
+          retention-days: 14

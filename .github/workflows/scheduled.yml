@@ -1,4 +1,5 @@
-# Each suite of `make test-all`, in a job of its own. This workflow has not been run on GitHub yet.
+# The release check, and each suite of `make test-nightly` in a job of its own.
+# This workflow has not been run on GitHub yet.
 name: Scheduled suites
 
 on:
@@ -10,6 +11,13 @@ permissions:
   contents: read
 
 jobs:
+  release-check:
+    uses: ./.github/workflows/debian.yml
+    with:
+      name: release-check
+      command: make release-check SEED=${{ github.run_number }}
+      timeout-minutes: 300
+
   list:
     runs-on: ubuntu-latest
     timeout-minutes: 5
@@ -19,7 +27,7 @@ jobs:
       - uses: actions/checkout@v7
       - id: list
         run: |
-          suites=$(python3 tests/run_suites.py --list)
+          suites=$(python3 tests/run_suites.py nightly --list --skip 'bench-*')
           echo "suites=$suites" >> "$GITHUB_OUTPUT"
 
   suite:
@@ -30,5 +38,13 @@ jobs:
         suite: ${{ fromJSON(needs.list.outputs.suites) }}
     uses: ./.github/workflows/debian.yml
     with:
-      command: make test-all ONLY=${{ matrix.suite }}
+      name: ${{ matrix.suite }}
+      command: make test-nightly ONLY=${{ matrix.suite }} SEED=${{ github.run_number }}
+      timeout-minutes: 360
+
+  benchmarks:
+    uses: ./.github/workflows/debian.yml
+    with:
+      name: benchmarks
+      command: make test-nightly ONLY='bench-*'
       timeout-minutes: 360

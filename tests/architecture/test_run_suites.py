@@ -1,4 +1,4 @@
-"""`make test-all` on a small checkout: failures, time limits, interruptions and the report."""
+"""The runner of `make release-check` on a small checkout: failures, time limits, interruptions and the report."""
 
 import os
 import signal
@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.kernel, pytest.mark.long]
 MAKEFILE = f"""
 good: ; @echo good$(TESTS) >> build/ran
 bad: ; @echo bad >> build/ran; false
+seeded: ; @echo $(lastword $(OPTIONS)) >> build/ran
 edits: ; @echo >> Makefile
 hangs: ; @setsid sleep 600 & echo $$! > build/daemon; sleep 600
 writes: ; @echo > build/fifo
@@ -26,7 +27,7 @@ SUITES = """
 bad = { minutes = 1 }
 hangs = { minutes = 0.03 }
 good = { minutes = 1 }
-input = { minutes = 1, target = "good", needs = "SOME_INPUT" }
+seeded = { minutes = 1, options = "--seed $(SEED)" }
 writes = { minutes = 1 }
 reads = { minutes = 1 }
 files = { minutes = 1 }
@@ -63,7 +64,7 @@ def root(tmp_path: Path) -> Path:
 
 def start(root: Path, *arguments: str) -> subprocess.Popen[str]:
     environment = {**os.environ, "PYTHONPATH": str(run_suites.TESTS), "TESTS": "a part"}
-    command = [sys.executable, run_suites.__file__, "--root", root, *arguments]
+    command = [sys.executable, run_suites.__file__, "--root", root, "suites", *arguments]
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
 
 
@@ -83,8 +84,8 @@ def ran(root: Path) -> list[str]:
 
 
 def test_a_suite_that_fails_or_hangs_does_not_stop_the_others_and_only_it_runs_again(root: Path) -> None:
-    status, report = run(root, "bad", "hangs", "good", "input")
-    expected = {"bad": "failed", "hangs": "timed out", "good": "passed", "input": "not run: set SOME_INPUT"}
+    status, report = run(root, "bad", "hangs", "good")
+    expected = {"bad": "failed", "hangs": "timed out", "good": "passed"}
     assert (status, results(report)) == (1, expected)
     assert not Path("/proc", (root / "build/daemon").read_text().strip()).exists()
     run(root, "bad", "good")
@@ -96,6 +97,12 @@ def test_a_result_counts_only_for_the_files_that_were_tested(root: Path) -> None
     assert (status, results(report)["edits"]) == (1, "invalid: the checkout changed meanwhile")
     status, report = run(root, "good")
     assert (status, ran(root), "-modified-" in report) == (0, ["good", "good"], True)
+
+
+def test_suites_get_the_seed_that_is_printed_and_run_again_only_for_another(root: Path) -> None:
+    first_lines = [run(root, "seeded", *options)[1].splitlines()[0] for options in ((), (), ("--seed", "7"))]
+    default, chosen = ran(root)
+    assert (first_lines, chosen) == ([f"SEED={default}", f"SEED={default}", "SEED=7"], "7")
 
 
 def test_suites_run_side_by_side(root: Path) -> None:

@@ -67,6 +67,7 @@ def test_an_expression_selects_every_tier_in_which_it_can_match(expression: str,
         ("pytestmark = pytest.mark.long", {"long"}),
         ("pytestmark = [\n    pytest.mark.kernel,\n    pytest.mark.long,\n]", {"long"}),
         ("pytestmark = [pytest.mark.kernel]\n@pytest.mark.long\ndef test_it(): pass", {"quick", "long"}),
+        ("pytestmark = pytest.mark.exhaustive\n@pytest.mark.journey('x')\ndef test_it(): pass", {"exhaustive", "long"}),
         ("class TestIt:\n    pytestmark = pytest.mark.long", {"quick", "long"}),
     ],
 )

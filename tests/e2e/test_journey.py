@@ -1,12 +1,9 @@
 """The end-to-end test of `make test`: init, join, deploy, update and a lost node, on a lab of two hosts."""
 
-import pytest
 from lib.labs.cluster import SERVICE, Cluster, by_host
 from lib.labs.startup import formed_lab
 
 from pyswarm.deploy.lab import demo
-
-pytestmark = pytest.mark.journey
 
 
 def test_a_new_cluster_serves_a_stack_through_an_update_and_the_loss_of_a_node():

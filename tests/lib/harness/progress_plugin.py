@@ -1,4 +1,4 @@
-"""A pytest plugin for `make test-all`: record each test's outcome, and leave out the files that have already passed.
+"""A pytest plugin for run_suites.py: record each test's outcome, and leave out the files that have already passed.
 
 A file is the unit, because its tests may share a lab and build on each other.
 """

@@ -1,4 +1,4 @@
-"""What `make test-all` stores about one commit, and its report. Uses only the standard library, as run_suites.py does."""
+"""What run_suites.py stores about one commit, and its report. Both use only the standard library."""
 
 import json
 import os

@@ -12,7 +12,8 @@ import pytest
 
 TIERS = ("quick", "long", "thorough", "exhaustive", "platform", "vm", "cloud")
 
-_TIER_MARKER = re.compile(rf"\bpytest\.mark\.({'|'.join(TIERS)})\b")
+_TIER_BY_MARKER = {tier: tier for tier in TIERS} | {"journey": "long"}
+_TIER_MARKER = re.compile(rf"\bpytest\.mark\.({'|'.join(_TIER_BY_MARKER)})\b")
 _FILE_MARKERS = re.compile(r"^pytestmark = (\[[^\]]*|.*)", re.MULTILINE)
 _OPERATORS = frozenset({"and", "or", "not"})
 _SELECTED = pytest.StashKey[frozenset[str]]()
@@ -47,12 +48,12 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 def tiers_in(source: str) -> set[str]:
     """Return the tiers that the tests of a file can be in."""
-    return {tier_of_file(source), *_TIER_MARKER.findall(source)}
+    return {tier_of_file(source), *(_TIER_BY_MARKER[name] for name in _TIER_MARKER.findall(source))}
 
 
 def tier_of_file(source: str) -> str:
     marker = _TIER_MARKER.search("".join(_FILE_MARKERS.findall(source)))
-    return marker[1] if marker else "quick"
+    return _TIER_BY_MARKER[marker[1]] if marker else "quick"
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -66,5 +67,5 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def tier_of(item: pytest.Item) -> str:
-    names = [marker.name for node in item.listchain() for marker in node.own_markers if marker.name in TIERS]
-    return names[-1] if names else "quick"
+    names = [marker.name for node in item.listchain() for marker in node.own_markers]
+    return next((_TIER_BY_MARKER[name] for name in reversed(names) if name in _TIER_BY_MARKER), "quick")
