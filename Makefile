@@ -157,7 +157,7 @@ test: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests and one journ
 	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m quick; status=$$?; $(or $(RETURN_FILES),true); exit $$status
 
 # Tests that are slow or need large packages, each feature's journey on a lab, and the property tests with all their examples.
-test-long: long-prerequisites  ## Run the slower tests, which CI runs too
+test-long: long-prerequisites prepare-migration  ## Run the slower tests, which CI runs too
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "long or (quick and hypothesis)"
 
 # Skips the tests whose programs are not installed.
@@ -197,7 +197,6 @@ coverage: long-prerequisites  ## Report branch coverage by package; TESTS=PATH s
 # Seeded sequences of commands and faults around a site with PostgreSQL: 1,000 steps.
 .PHONY: test-lifecycle
 test-lifecycle: test-prerequisites  ## Check a site through 1,000 random commands and faults
-	@deploy/install-prerequisites.sh keepalived
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/lifecycle.py $(OPTIONS)
 
 # A year of a cluster's life on five hosts, after which nothing may have grown. The short form, for CI, has one host.

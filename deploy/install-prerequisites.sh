@@ -64,6 +64,7 @@ long_tests=(
   golang-github-containers-common # a distribution's seccomp profile
   iptables            # other firewalls beside the node's rules
   jq                  # scenarios for Docker's clients
+  keepalived          # the floating address
   libfaketime         # simulated clock jumps
   nftables            # to list and break a node's rules
   nginx               # a backend that speaks HTTPS; copied into images too

@@ -22,7 +22,7 @@ _BENCHMARK_PARTS = {"consensus_api", "consensus_member", "operations_client", "p
 _OTHER_FEATURES = {
     "services", "networks", "secrets", "jobs", "images", "exec", "users", "root rotation", "autolock", "failover",
     "projects", "manifests", "migration", "synchronous standby", "floating address", "dashboard", "upgrade",
-    "Docker Engine workers", "doctor", "packages",
+    "Docker Engine workers", "doctor",
 }  # fmt: skip
 """Those that are not a folder of manager/features."""
 
@@ -49,7 +49,7 @@ def test_every_benchmark_is_a_suite():
 
 
 def test_every_feature_has_a_journey():
-    sources = [(ROOT / file).read_text() for file in files_of_tests() if file.parts[1] in ("e2e", "package")]
+    sources = [(ROOT / file).read_text() for file in files_of_tests() if file.parts[1] == "e2e"]
     markers = [marker for source in sources for marker in re.findall(r"mark\.journey\(([^)]*)\)", source)]
     folders = {file.parent.name for file in ROOT.glob("manager/features/*/feature.py")}
     assert set(re.findall(r'"([^"]+)"', " ".join(markers))) == folders | _OTHER_FEATURES

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 from lib.labs.cluster import REGISTRY, Cluster, daemon_pid
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 FIRST, SECOND = "w2", "w1"
 
@@ -41,6 +41,7 @@ def unlocked(cluster: Cluster, name: str, key: str) -> bool:
     return done.returncode == 0
 
 
+@pytest.mark.journey("autolock")
 def test_managers_need_the_unlock_key_after_a_reboot_and_follow_its_rotation(locked: Cluster):
     first, second = locked.lab.host(FIRST), locked.lab.host(SECOND)
     output = locked.pyswarm("init", "--autolock", "--advertise-addr", first.address, on=FIRST)

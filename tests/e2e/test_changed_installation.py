@@ -13,7 +13,7 @@ from lib.routes.route_lab import RouteLab
 
 from pyswarm.proto.version import VERSION
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(300)]
 
 NEWER = "99.0.0"
 

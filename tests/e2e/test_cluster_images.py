@@ -11,7 +11,7 @@ from lib.labs.cluster import Cluster, by_host
 from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.deploy.lab.topology import REGISTRY
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("images")
 
 NAME = f"{REGISTRY}/nowhere:1"
 

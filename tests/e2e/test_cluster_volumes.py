@@ -5,7 +5,7 @@ from lib.labs.cluster import Cluster
 from lib.labs.startup import formed_lab
 from lib.volumes.volume_lab import Databases, cluster_status, mount_flags, wait_for_standby
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("volumes")
 
 
 @pytest.mark.timeout(420)

@@ -5,7 +5,7 @@ import json
 import pytest
 from lib.labs.cluster import REGISTRY, Cluster
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 
 def test_a_scheduled_job_runs_once_at_its_minute_although_the_leader_changed(web: Cluster):

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from lib.labs.cluster import Cluster, Replica, daemon_pid
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 WRITES = "echo started >> /data/starts; exec sleep 1000000"
 

@@ -11,7 +11,7 @@ from lib.labs.cluster import Cluster
 
 from pyswarm.deploy.lab.lab import records
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("doctor")
 
 Found = list[dict[str, Any]]
 

@@ -4,7 +4,7 @@ import pytest
 from lib.labs.cluster import Cluster
 from lib.windows.engine_node_scenario import WORKER, LinuxNode, Scenario, cluster_with_dockerd
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("Docker Engine workers")
 
 
 def test_a_worker_runs_tasks_on_dockerd_and_leaves_its_other_containers_alone():

@@ -21,7 +21,7 @@ from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.host.ipam import SUBNET6, address6_of
 
-pytestmark = [pytest.mark.long, pytest.mark.kernel]
+pytestmark = [pytest.mark.thorough, pytest.mark.kernel]
 
 NODE6, NEIGHBOUR6 = "fd77::2", "fd77::1"
 OVERLAY_SUBNET, OVERLAY_GATEWAY = "10.5.0.0/24", "10.5.0.1"

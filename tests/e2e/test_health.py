@@ -5,7 +5,7 @@ from lib.labs.cluster import Cluster, Replica
 
 from pyswarm.deploy.lab import demo
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 NAME = "probed"
 OFTEN = ("--health-interval", "200ms", "--health-retries", "2", "--health-timeout", "5s")

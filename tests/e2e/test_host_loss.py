@@ -9,9 +9,10 @@ from contextlib import contextmanager
 import pytest
 from lib.labs.cluster import SERVICE, Cluster, by_host, daemon_pid
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 
+@pytest.mark.journey("failover")
 def test_replicas_of_a_killed_worker_move_and_are_not_duplicated_on_its_return(web: Cluster, record_property):
     victim = max((h for h in by_host(web.running()) if h.startswith("w")), key=by_host(web.running()).__getitem__)
     before = {replica.id for replica in web.running() if replica.host != victim}
@@ -57,6 +58,7 @@ def test_a_clean_shutdown_moves_replicas_before_the_heartbeat_timeout(web: Clust
     )
 
 
+@pytest.mark.journey("failover")
 def test_another_manager_acknowledges_a_write_after_the_leaders_death(web: Cluster, record_property):
     leader = web.leader()
     other = next(h.name for h in web.up() if h.plan.is_manager and h.name != leader)

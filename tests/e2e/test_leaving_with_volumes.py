@@ -4,7 +4,7 @@ import pytest
 from lib.labs.cluster import Cluster
 from lib.labs.startup import formed_lab
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 
 @pytest.mark.timeout(240)

@@ -7,7 +7,7 @@ from lib.lifecycle.plan import Plan, Step
 from lib.lifecycle.run import run_plan
 from lib.lifecycle.terminal import Actor
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 
 
 def plan(storage: str, *actions: str, operator: tuple[str, ...] = ()) -> Plan:
@@ -24,7 +24,6 @@ def test_the_site_keeps_its_rows_through_commands_and_faults(tmp_path: Path):
     assert report.remedies
 
 
-@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("fix", "actions", "violation"),
     [

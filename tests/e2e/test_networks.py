@@ -11,7 +11,7 @@ from lib.network.connectivity import PORT, ConnectivityProbe
 
 from pyswarm.deploy.lab.topology import GATEWAY
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("networks")
 
 BLOG = f"""
 services:

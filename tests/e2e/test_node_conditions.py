@@ -6,7 +6,7 @@ import pytest
 from lib.labs.cluster import Cluster, by_host, daemon_pid
 from lib.labs.startup import formed_lab
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 REPORT_SECONDS = 30.0
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from lib.labs.cluster import Cluster, daemon_pid
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 STACK = """services:
   watch: {{image: "{image}", pid: host, shm_size: 1m, devices: ["/dev/zero:/dev/more"]}}

@@ -10,7 +10,7 @@ from pyswarm.deploy.lab.lab import records
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH
 from pyswarm.proto.version import VERSION
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 
 def _status(cluster: Cluster, host: str) -> str:
@@ -144,6 +144,7 @@ def test_a_service_without_a_stack_is_created_scaled_and_removed(web: Cluster):
     web.until(lambda: "solo" not in web.pyswarm("service", "ls", "--format", "{{.Name}}"), "it to be gone")
 
 
+@pytest.mark.journey("jobs")
 def test_a_job_runs_to_completion_and_a_failing_one_is_reported(web: Cluster):
     job = ("service", "create", "--mode", "replicated-job", "--replicas", "4", "--max-concurrent", "2")
     done = web.pyswarm(*job, "--name", "sums", "--entrypoint", "/bin/true", f"{REGISTRY}/web:1")

@@ -3,7 +3,7 @@
 import pytest
 from lib.labs.cluster import SERVICE, Cluster
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 
 def test_a_cut_off_manager_refuses_writes_and_rejoins_without_disturbing_the_majority(web: Cluster):

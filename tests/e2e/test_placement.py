@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from lib.labs.cluster import REGISTRY, SERVICE, Cluster, by_host
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import VolumeDataStub
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 
 async def create_copy(host: LabHost) -> None:

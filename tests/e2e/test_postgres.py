@@ -11,7 +11,7 @@ from lib.images.debian_image import USER_ID, debian_image, push_to_lab
 from lib.labs.cluster import Cluster
 from lib.labs.startup import formed_lab
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 VOLUME = "var/lib/pyswarm/runtime/volumes/pg/_data"
 START_FIRST = ("--update-order", "start-first", "--rollback-order", "start-first")

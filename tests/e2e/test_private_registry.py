@@ -14,7 +14,7 @@ from pyswarm.common.values.logins import password_login
 from pyswarm.deploy.lab.images import BUSYBOX
 from pyswarm.proto.paths import NodePaths
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 SERVICES = ("ours", "theirs", "shared")
 FLAGS = ("-d", "--stop-grace-period", "0s", "--restart-delay", "1s", "--constraint", "node.hostname==w1")

@@ -5,7 +5,7 @@ import json
 import pytest
 from lib.labs.cluster import SERVICE, Cluster
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 
 def _rejoin(cluster: Cluster, host: str, first: str) -> None:

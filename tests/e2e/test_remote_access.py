@@ -9,7 +9,7 @@ from lib.labs.laptop import Laptop, sshd_on
 
 from pyswarm.deploy.lab.topology import REGISTRY
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("users")
 
 
 def test_a_laptop_and_a_ci_job_deploy_until_their_keys_are_revoked(cluster: Cluster, tmp_path: Path) -> None:

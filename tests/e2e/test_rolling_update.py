@@ -16,12 +16,13 @@ from lib.labs.cluster import REGISTRY, SERVICE, Cluster, daemon_pid
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.machine import LabHost
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 REPLICAS = 6
 PARALLELISM = 2
 
 
+@pytest.mark.journey("services")
 def test_a_rolling_update_replaces_every_replica_in_order_and_keeps_enough_running(web: Cluster, record_property):
     image = web.web_image("2")
     load = _load(web)

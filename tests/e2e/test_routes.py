@@ -10,7 +10,7 @@ from lib.routes.route_lab import CLIENT_ADDRESS, RouteClient, RouteLab, route_la
 
 from pyswarm.proto.model.routes import PROXY_NAME
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("routes")
 
 STACK = """\
 services:

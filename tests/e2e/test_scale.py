@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from lib.scale.run import Size, measure
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 
 async def test_many_agents_and_three_managers_complete_every_phase(tmp_path: Path):

@@ -3,7 +3,7 @@
 import pytest
 from lib.labs.cluster import Cluster
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("secrets")
 
 # Prints the secret at startup, and again on every SIGHUP.
 SCRIPT = 'say() { echo "holds $(cat /run/secrets/key)"; }; trap say HUP; say; while :; do sleep 1; done'

@@ -3,7 +3,7 @@
 import pytest
 from lib.labs.cluster import Cluster, daemon_pid
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 
 def test_a_mistake_in_the_file_is_reported_and_stops_no_container(web: Cluster):

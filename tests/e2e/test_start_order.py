@@ -3,7 +3,7 @@
 import pytest
 from lib.labs.cluster import REGISTRY, Cluster
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 STACK = f"""
 services:

@@ -10,7 +10,7 @@ import pytest
 from lib.labs.bare_lab import bare_lab, firewall
 from lib.labs.cluster import Cluster
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 UNUSED_ADDRESS = "10.77.1.9"
 """In the lab's own network."""

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 from lib.labs.cluster import Cluster
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.thorough
 
 NAME = "rolled"
 

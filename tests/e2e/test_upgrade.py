@@ -27,7 +27,8 @@ from pyswarm.proto.v1 import types_pb2
 from pyswarm.proto.version import VERSION
 
 FORMAT_1_RELEASE, FORMAT_2_RELEASE, FORMAT_3_RELEASE = "7de8cba", "7e450e6c", "f4c4e27c"
-FORMAT_4_RELEASE = "6106a13d"
+FORMAT_4_RELEASE, FORMAT_5_RELEASE = "6106a13d", "1ea9e419"
+MANAGERS_FIRST, WORKER_FIRST = "m1 m2 m3 w1", "w1 m3 m2 m1"
 IMAGE = f"{REGISTRY}/web:1"
 NEW = ("pyswarm",)
 LONE_PORT, OWN_PORT = 8081, 8082
@@ -294,8 +295,19 @@ def test_a_cluster_with_networks_and_volumes_keeps_serving_during_the_upgrade(
     _check_container_connectivity(walk)
 
 
-@pytest.mark.parametrize("versions", [FORMAT_3_RELEASE, FORMAT_4_RELEASE], ids=["format_3", "format_4"], indirect=True)
-@pytest.mark.parametrize("order", ["m1 m2 m3 w1", "w1 m3 m2 m1"], ids=["managers_first", "worker_first"])
+@pytest.mark.parametrize(
+    ("versions", "order"),
+    [
+        *(
+            (commit, order)
+            for commit in (FORMAT_3_RELEASE, FORMAT_4_RELEASE)
+            for order in (MANAGERS_FIRST, WORKER_FIRST)
+        ),
+        pytest.param(FORMAT_5_RELEASE, MANAGERS_FIRST, marks=pytest.mark.journey("upgrade")),
+        (FORMAT_5_RELEASE, WORKER_FIRST),
+    ],
+    indirect=["versions"],
+)
 def test_a_route_and_a_cluster_volume_keep_serving_during_the_upgrade(walk: UpgradeScenario, order: str) -> None:
     cluster, hosts, routes = walk.cluster, order.split(), RouteLab(walk.cluster)
     deploy = ("stack", "deploy", "-q", "-c", "-", "vault")

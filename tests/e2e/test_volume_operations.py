@@ -5,7 +5,7 @@ from lib.labs.cluster import Cluster
 from lib.labs.startup import formed_lab
 from lib.volumes.volume_lab import Databases
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("backups")
 
 
 def test_databases_survive_a_drain_and_the_loss_of_their_node():

@@ -4,7 +4,7 @@ import pytest
 from lib.labs.cluster import Cluster
 from lib.pki.rotation_lab import assert_only_root, without_disruption
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("root rotation")
 
 
 def test_a_rotation_replaces_every_certificate_and_restarts_nothing(web: Cluster) -> None:

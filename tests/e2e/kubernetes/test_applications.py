@@ -96,6 +96,7 @@ def test_three_etcd_members_form_by_name_and_keep_their_data_through_an_update_a
     stacks.run("stack", "rm", "--wait", "kv")
 
 
+@pytest.mark.journey("manifests")
 def test_postgres_runs_as_non_root_and_keeps_its_password_which_is_on_no_disk(stacks: Stacks):
     lab = stacks.cluster.lab
     image = push_to_lab(lab, debian_image(replace(POSTGRES, directories=())), "postgres:15")

@@ -3,7 +3,7 @@
 import pytest
 from lib.docker_migration.migration_lab import BUSYBOX_IMAGE, migration_lab, serving
 
-pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.journey("migration"), pytest.mark.timeout(600)]
 
 
 def test_it_goes_back_after_its_database_and_a_writer_with_a_new_name_is_reported() -> None:

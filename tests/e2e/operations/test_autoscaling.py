@@ -12,7 +12,7 @@ from lib.labs.startup import formed_lab
 
 from pyswarm.deploy.lab.demo import fetch
 
-pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.journey("autoscaling", "usage"), pytest.mark.timeout(400)]
 
 STACK = """
 services:

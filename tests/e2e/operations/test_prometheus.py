@@ -9,7 +9,7 @@ import pytest
 from lib.labs.cluster import Cluster
 from lib.labs.startup import formed_lab
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = pytest.mark.journey("metrics")
 
 STACK = """\
 services:

@@ -4,7 +4,7 @@ import pytest
 from lib.labs.cluster import Cluster
 from lib.labs.task_commands import in_background
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.journey("exec")
 
 SERVE = "mkdir /www; hostname | tee /www/index.html; exec busybox httpd -f -p 127.0.0.1:81 -h /www"
 

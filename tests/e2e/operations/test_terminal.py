@@ -27,6 +27,7 @@ def small_cluster() -> Iterator[Cluster]:
         yield cluster
 
 
+@pytest.mark.journey("dashboard")
 def test_a_shell_in_the_browser_takes_input_is_resized_and_reports_its_exit_status(small_cluster: Cluster):
     from playwright.sync_api import expect
 

@@ -53,6 +53,7 @@ def versions(developer: Developer) -> str:
     return developer.ok("service", "inspect", "-f", "{{.Spec.Name}} {{.Version.Index}}", *sorted(names))
 
 
+@pytest.mark.journey("projects")
 def test_a_project_is_built_edited_rolled_back_and_removed(cluster: Cluster, developer: Developer) -> None:
     def site() -> list[str]:
         return [developer.get(developer.url(8001, path)).strip() for path in ("/", "/static/style.css")]

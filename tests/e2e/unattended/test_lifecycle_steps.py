@@ -7,7 +7,7 @@ from lib.lifecycle.plan import Plan, Step
 from lib.lifecycle.run import run_plan
 from lib.lifecycle.terminal import Actor
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = pytest.mark.journey("alerts", "reboots", "floating address")
 
 ADMIN_ONLY_ACTIONS = ("notify", "change_floating_address", "reboot_nodes")
 STEPS = (

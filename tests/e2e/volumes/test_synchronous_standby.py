@@ -26,7 +26,9 @@ def databases(cluster: SyncCluster) -> SyncDatabases:
     return SyncDatabases(cluster)
 
 
-@pytest.mark.parametrize("fault", ["power", "network", "worker", "disk"])
+@pytest.mark.parametrize(
+    "fault", [pytest.param("power", marks=pytest.mark.journey("synchronous standby")), "network", "worker", "disk"]
+)
 def test_the_standby_takes_over_and_the_old_primary_catches_up(cluster, databases, fault):
     old, standby = databases.roles()
     copied_bytes = cluster.resynchronized_bytes(old)
