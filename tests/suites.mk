@@ -19,7 +19,7 @@ PREPARE_projects = deploy/install-prerequisites.sh --projects && PYTHONPATH=test
   && deploy/install-prerequisites.sh mmdebstrap \
   && PYTHONPATH=tests $(PY) -c "from lib import log_collector, vault; log_collector.collector_files(); vault.install()"
 PREPARE_routes = deploy/install-prerequisites.sh libnginx-mod-stream && $(PY) tests/lib/kubernetes/manifest_tools.py
-PREPARE_unattended = deploy/install-prerequisites.sh wireguard-go wireguard-tools
+PREPARE_unattended = deploy/install-prerequisites.sh wireguard-go
 PREPARE_volumes = $(PY) tests/lib/volumes/backup_stores.py
 PREPARE_windows = deploy/install-prerequisites.sh binutils wine wine64
 .PHONY: $(DIRECTORY_SUITES) test-exhaustive

@@ -44,7 +44,6 @@ ip link set wg0 mtu 1280 up
 def vpn_lab() -> Iterator["VpnLab"]:
     """Yield booted hosts with the VPN up, and no cluster yet."""
     declare_group("wireguard-go")
-    declare_group("wireguard-tools")
     with new_lab(managers=1, workers=2) as lab:
         vpn = VpnLab(lab)
         try:

@@ -23,7 +23,7 @@ from pyswarm.worker.network.datapath.wireguard import DEVICE, WireGuard
 from pyswarm.worker.network.model.tunnel_addressing import tunnel_address
 from pyswarm.worker.network.model.views import Delta
 
-pytestmark = pytest.mark.kernel
+pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 LOST_SECONDS = 1.0
 
