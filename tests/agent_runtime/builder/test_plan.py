@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from lib.complexity.growth import GROWTH_MAX, growth
 from lib.harness.examples import examples
 
+from pyswarm.agent_runtime.builder.plan import pruning
 from pyswarm.agent_runtime.builder.plan.cache_keys import key_of
 from pyswarm.agent_runtime.builder.plan.pruning import STEP, Record, select_for_prune
 from pyswarm.agent_runtime.builder.plan.stages import plan
@@ -196,3 +197,18 @@ def _many_records(size: int) -> Any:
 @pytest.mark.parametrize("shape", [_many_stages, _many_records])
 def test_planning_cost_grows_linearly(shape: Any) -> None:
     assert growth(shape, (10, 100)) <= GROWTH_MAX
+
+
+@pytest.mark.parametrize(("keep_bytes", "evicted"), [(0, ["old", "child", "new"]), (25, ["old", "child"]), (40, [])])
+def test_a_prune_stops_at_the_space_to_keep_and_spares_what_is_in_use(keep_bytes: int, evicted: list[str]) -> None:
+    def record(id: str, used_at: float, **fields: object) -> pruning.Record:
+        return pruning.Record(id, pruning.STEP, "", 10, 0, used_at, **fields)
+
+    records = [record("busy", 0, is_in_use=True), record("old", 1), record("child", 2, parent="old"), record("new", 3)]
+    assert [each.id for each in pruning.select_for_prune(records, lambda _: True, keep_bytes)] == evicted
+
+
+def test_a_full_prune_also_takes_records_that_free_nothing() -> None:
+    shared = pruning.Record("shared", pruning.STEP, "", 10, 0, 0, is_shared=True)
+    assert pruning.select_for_prune([shared], lambda _: True) == [shared]
+    assert pruning.select_for_prune([shared], lambda _: False) == []

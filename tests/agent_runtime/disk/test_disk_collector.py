@@ -26,7 +26,7 @@ from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason
 from pyswarm.agent_runtime.volume.kept.store import KeptFiles
 from pyswarm.common.node.kept_images import write_kept_images
-from pyswarm.proto.errors import ResourceExhausted
+from pyswarm.proto.errors import NotFound, ResourceExhausted
 
 pytestmark = pytest.mark.kernel  # only root can give unpacked files their owners
 
@@ -317,3 +317,67 @@ async def test_no_registry_is_asked_for_an_image_of_the_cluster(node: Node) -> N
         node.pinned_file.unlink()
         assert await node.why_it_stays(image) == "no registry is known to have it"
         assert not registry.seen
+
+
+def keep_sets_of_a_crash_loop(node: Node) -> KeptFiles:
+    """Leave three sets, of which only the second is spare: the first is of the longest run."""
+    kept = KeptFiles(node.folder / "kept-files", time.time)
+    for number, run_seconds in enumerate((100, 1, 1)):
+        (directory := node.folder / f"task{number}").mkdir()
+        (directory / "db").write_text(str(number))
+        origin = KeptOrigin(stack="", service="web", task_id=f"t{number}", target="/a", reason=KeptReason.DISCARDED)
+        with directory_descriptor(directory) as root:
+            kept.link(origin, root, ["db"], run_seconds=run_seconds)
+    return kept
+
+
+@pytest.mark.parametrize("days", [1, 31])
+async def test_a_safe_prune_deletes_no_kept_files(node: Node, days: int) -> None:
+    kept = keep_sets_of_a_crash_loop(node)
+    node.disk, node.later = DiskUsage(100_000_000, 0), days * DAY
+    await node.collector.prune()
+    await node.collector.make_room()
+    assert len(kept.all()) == 3
+
+
+async def test_a_full_disk_costs_only_the_spare_kept_files(node: Node) -> None:
+    kept = keep_sets_of_a_crash_loop(node)
+    node.disk = DiskUsage(100_000_000, 0)
+    await node.collector.collect()
+    assert [each.origin.task_id for each in kept.all()] == ["t0", "t2"]
+
+
+async def test_nothing_goes_for_space_while_removed_layers_wait_for_a_pull(node: Node, monkeypatch) -> None:
+    await node.build("old")
+    await node.build("new")
+    node.later = 100
+    monkeypatch.setattr(ImageStore, "has_garbage", True)
+    assert await node.collector.collect() == []
+
+
+async def test_an_image_goes_if_any_of_its_registries_has_it_and_one_that_lacks_it_is_asked_hourly(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with faulty_registry(WEB) as first, faulty_registry(WEB) as second:
+        for registry in (first, second):
+            await node.store.pull(registry.reference, lambda _: None)
+    asked: list[str] = []
+    answers = [False, False, False, True]
+
+    async def check_in_registry(source: str) -> None:
+        asked.append(source)
+        if not answers[len(asked) - 1]:
+            raise NotFound("no such manifest")
+
+    monkeypatch.setattr(node.store, "check_in_registry", check_in_registry)
+    assert (await node.why_it_stays()).endswith("no longer has it")
+    assert not await node.collector._images.confirm(node.collector._images.items(confirms_copies=False))
+    assert len(asked) == 2
+    node.later += 3601
+    assert (await node.why_it_stays(), len(asked)) == ("", 4)
+
+
+async def test_a_copy_whose_registry_has_not_refused_has_no_reason_to_stay(node: Node) -> None:
+    await node.pull(WEB, for_task=True)
+    write_kept_images(node.pinned_file, {})
+    assert [turn.id for turn in (await node.collector.forecast()).turns] == [WEB.id]

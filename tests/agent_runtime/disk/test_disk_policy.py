@@ -4,7 +4,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyswarm.agent_runtime.disk.policy import DiskSnapshot, DiskUsage, Item, Kind, plan_removals, pressure_of
+from pyswarm.agent_runtime.disk.policy import (
+    DiskSnapshot,
+    DiskUsage,
+    Item,
+    Kind,
+    Pressure,
+    keep_reason,
+    plan_removals,
+    pressure_of,
+)
 
 GB, HOUR = 10**9, 3600.0
 NOW = 1000 * 24 * HOUR
@@ -70,3 +79,39 @@ def test_a_plan_frees_what_it_claims_and_enough_if_that_is_possible(
     assert freed == 3 * len({part for item in items for part in item.parts} - left)
     assert not any(item.keep_reason for item in gone)
     assert used <= 85 or used - freed <= 80 or left == {part for i in items if i.keep_reason for part in i.parts}
+
+
+def snapshot_of(*items: Item) -> DiskSnapshot:
+    return DiskSnapshot(items=items, part_bytes={"layer": GB}, disk=DiskUsage(GB, 999 * GB), mark_percent=85, now=NOW)
+
+
+@pytest.mark.parametrize(
+    ("kind", "days", "pressure", "is_removed"),
+    [
+        (Kind.TASK_COPY, 31, Pressure.NONE, True),
+        (Kind.TASK_COPY, 1, Pressure.NEAR_RESERVE, False),
+        (Kind.BUILD_CACHE, 31, Pressure.NONE, False),
+    ],
+)
+def test_what_frees_nothing_goes_only_if_it_is_an_expired_image(kind, days, pressure, is_removed: bool) -> None:
+    item = Item(kind, "old", ("layer",), NOW - days * 24 * HOUR)
+    snapshot = snapshot_of(item, Item(Kind.PULLED_IMAGE, "running", ("layer",), keep_reason="needed"))
+    assert [each.item for each in plan_removals(snapshot, pressure, everything=True)] == [item] * is_removed
+
+
+def test_only_a_request_for_everything_removes_more_than_is_needed() -> None:
+    snapshot = snapshot_of(Item(Kind.BUILD_CACHE, "step", ("layer",), NOW))
+    assert not plan_removals(snapshot, Pressure.NEAR_RESERVE)
+    assert plan_removals(snapshot, Pressure.NEAR_RESERVE, everything=True)
+
+
+def test_without_pressure_spare_kept_files_stay_also_on_a_disk_that_looks_full() -> None:
+    items = [Item(Kind.SPARE_KEPT_FILES, "set", ("set",), NOW)]
+    snapshot = DiskSnapshot(items=items, part_bytes={}, disk=DiskUsage(1000 * GB, 0), mark_percent=85, now=NOW)
+    assert not plan_removals(snapshot, Pressure.NONE)
+
+
+@pytest.mark.parametrize(("pressure", "unit"), [(Pressure.ABOVE_MARK, "hour"), (Pressure.NEAR_RESERVE, "minute")])
+def test_the_reason_to_keep_an_image_names_the_time_that_applies(pressure: Pressure, unit: str) -> None:
+    item = Item(Kind.TASK_COPY, "new", (), NOW)
+    assert keep_reason(item, snapshot_of(item), pressure) == f"used within the last {unit}"

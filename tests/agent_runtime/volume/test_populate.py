@@ -1,5 +1,6 @@
 """Populating a volume from an image survives SIGKILL at each step, and never replaces a user's file."""
 
+import errno
 import os
 import signal
 import subprocess
@@ -9,11 +10,13 @@ from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import NamedTuple
+from unittest.mock import Mock
 
 import pytest
 from lib.volumes import killed_population
 from lib.volumes.pool import job_volume, open_pool
 
+from pyswarm.agent_runtime.volume import populate
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 
 pytestmark = pytest.mark.kernel
@@ -100,3 +103,14 @@ def test_a_symbolic_link_is_not_taken_for_an_interrupted_copy(driver: Driver, im
     (directory / link).symlink_to(image)
     driver.populate("data")
     assert (os.listdir(directory), sorted(os.listdir(image))) == ([link], [*FILES])
+
+
+def test_without_atomic_renames_an_interrupted_copy_still_replaces_no_file(tmp_path: Path, monkeypatch) -> None:
+    complete = populate._complete_copy(tmp_path, "mark")
+    complete.mkdir()
+    for file in (complete / "written", complete / "missing"):
+        file.write_text("image")
+    (tmp_path / "written").write_text("program")
+    monkeypatch.setattr(populate, "syscall", Mock(side_effect=OSError(errno.EINVAL, "NFS lacks RENAME_NOREPLACE")))
+    assert populate.finish_move(tmp_path, "mark")
+    assert {file.name: file.read_text() for file in tmp_path.iterdir()} == {"written": "program", "missing": "image"}

@@ -1,22 +1,32 @@
 """Volumes on the disk: removed while others list volumes and create containers with them, and after a power cut."""
 
 import asyncio
+import errno
 import os
 import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.container.inventory import Inventory
+from pyswarm.agent_runtime.container.mounts.anonymous_volumes import anonymous_volume_name, containers_by_volume
+from pyswarm.agent_runtime.container.record import ContainerRecord, Created
+from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
+from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.v1.runtime_pb2 import CreateVolumeRequest
+from pyswarm.proto.v1 import types_pb2 as types
+from pyswarm.proto.v1.runtime_pb2 import ContainerConfig, CreateVolumeRequest
 
 
 @pytest.fixture
@@ -94,3 +104,79 @@ async def test_an_unreadable_disk_and_a_link_to_an_unmounted_one_are_named(volum
     with pytest.raises(FailedPrecondition, match="failed to create volume data"):
         await node.create(CreateVolumeRequest(name="data"))
     assert not volumes.root.with_name("unmounted").exists()
+
+
+MOUNTS = [
+    types.Mount(type=types.VOLUME, source="data", target="/data"),
+    types.Mount(type=types.VOLUME, target="/anonymous"),
+    types.Mount(type=types.BIND, source="/srv", target="/srv"),
+    types.Mount(type=types.TMPFS, target="/memory"),
+]
+RECORD = ContainerRecord("c1", ContainerConfig(mounts=MOUNTS), Created(0.0, "", (), {}))
+
+
+def node_with_a_container(volumes: Volumes) -> NodeVolumes:
+    inventory: Any = [SimpleNamespace(record=RECORD)]
+    return NodeVolumes(volumes, Plugins(""), inventory, HostInfo(frozenset(), 0, "", False))
+
+
+async def test_only_a_volume_that_no_container_mounts_can_be_removed(volumes: Volumes) -> None:
+    node, anonymous = node_with_a_container(volumes), anonymous_volume_name("c1", "/anonymous")
+    for name in ("data", "unused"):
+        volumes.create(name, {})
+    for name in ("data", anonymous):
+        with pytest.raises(FailedPrecondition, match="is in use by c1"):
+            await node.remove(name)
+    await node.remove("unused")
+    assert [volume.name for volume in await node.all()] == ["data", anonymous]
+    assert containers_by_volume([RECORD]) == {"data": ["c1"]}
+
+
+async def test_the_old_directory_of_a_volume_in_the_pool_can_be_removed(volumes: Volumes, monkeypatch) -> None:
+    volumes.create("data", {})
+    monkeypatch.setattr(volumes, "is_in_pool", lambda _: True)
+    await node_with_a_container(volumes).remove("data")
+    assert volumes.all() == []
+
+
+@pytest.mark.parametrize(("is_anonymous", "has_record"), [(False, True), (False, False), (True, True)])
+async def test_only_a_named_volumes_removal_is_recorded(volumes: Volumes, is_anonymous: bool, has_record: bool) -> None:
+    node = node_with_a_container(volumes)
+    name = (await node.create(CreateVolumeRequest(name="old", anonymous=is_anonymous))).name
+    if not has_record:
+        (volumes.root / name / "volume.json").unlink()
+    volumes.required = Mock()
+    await node.remove(name)
+    assert volumes.required.record_removal.called != is_anonymous
+
+
+def test_a_volume_that_is_being_moved_cannot_be_removed(volumes: Volumes) -> None:
+    volumes.create("data", {})
+    volumes.switching.add("data")
+    with pytest.raises(FailedPrecondition, match="is being moved"):
+        volumes.unlink("data")
+
+
+@pytest.mark.parametrize(("number", "remaining"), [(errno.EBUSY, ["share"]), (errno.ENOTEMPTY, [])])
+def test_a_volume_is_not_erased_while_its_file_system_is_mounted(volumes: Volumes, monkeypatch, number, remaining):
+    volumes.create("share", {}, VolumeOrigin(options={"type": "nfs", "device": ":/share"}))
+    restarted = Volumes(volumes.root, lambda: 0.0)
+    restarted.prepare()
+    monkeypatch.setattr(Path, "rmdir", Mock(side_effect=OSError(number, "failed")))
+    with pytest.raises(FailedPrecondition, match="is still mounted") if remaining else nullcontext():
+        restarted.unlink("share")
+    assert [volume.name for volume in restarted.all()] == remaining
+
+
+def test_a_private_volume_is_populated_once_and_creates_no_named_one(volumes: Volumes, tmp_path: Path) -> None:
+    (tmp_path / "image/data").mkdir(parents=True)
+    (tmp_path / "image/data/file").write_text("image")
+    directory = tmp_path / "container/private/_data"
+    directory.mkdir(parents=True)
+    with directory_descriptor(tmp_path / "image") as rootfs:
+        volumes.populate(directory, rootfs, "/data", copy=False)
+        assert os.listdir(directory) == []
+        volumes.populate(directory, rootfs, "/data", copy=True)
+        (directory / "file").write_text("program")
+        volumes.populate(directory, rootfs, "/data", copy=True)
+    assert ((directory / "file").read_text(), volumes.all()) == ("program", [])

@@ -2,13 +2,17 @@
 
 import json
 from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
 from lib.fakes.control import serving
+from lib.specs.builders import a_node
 
+from pyswarm.cli.client.volume_lookup import VolumeLookup
 from pyswarm.cli.commands import prune
+from pyswarm.cli.commands.volumes import remove
 from pyswarm.cli.flags.values import parse_mount
 from pyswarm.common.node.kept_volumes import write_kept_volumes
 from pyswarm.proto.errors import FailedPrecondition, NotFound
@@ -151,10 +155,8 @@ def test_prune_removes_nothing_if_the_user_declines(pyswarm: Any, runtime: FakeR
     [("--all", "y", set()), ("--volumes", "n", set()), ("--all --volumes", "y", {"0a1b"})],
 )
 def test_system_prune_removes_only_anonymous_volumes_without_service_data_and_only_on_request(
-    pyswarm: Any, runtime: FakeRuntime, monkeypatch: pytest.MonkeyPatch, options: str, answer: str, removed: set[str]
+    pyswarm: Any, runtime: FakeRuntime, prune_steps: object, options: str, answer: str, removed: set[str]
 ) -> None:
-    for step in ("_remove_containers", "remove_unused_networks", "remove_images", "prune_cache"):
-        monkeypatch.setattr(prune, step, AsyncMock(return_value=0 if step == "prune_cache" else (0, [])))
     runtime.kept |= {name: pb.Volume(name=name, anonymous=True) for name in ("0a1b", "restored")}
     pyswarm.paths.kept_volumes_file.parent.mkdir(parents=True)
     write_kept_volumes(pyswarm.paths.kept_volumes_file, {"restored": ""})
@@ -186,3 +188,88 @@ def test_system_prune_removes_only_anonymous_volumes_without_service_data_and_on
 )
 def test_a_mount_without_a_type_is_a_volume(text: str, mount: Mount) -> None:
     assert parse_mount(text) == mount
+
+
+def test_prune_keeps_a_volume_that_mounts_another_file_system(pyswarm: Any, runtime: FakeRuntime) -> None:
+    runtime.kept["left"].options["type"] = "nfs"
+    assert "left is kept: it mounts another file system" in pyswarm.run("volume", "prune", "-a", "-f").err
+
+
+@pytest.fixture
+def prune_steps(monkeypatch: pytest.MonkeyPatch) -> dict[str, AsyncMock]:
+    """What `system prune` does besides removing volumes."""
+    names = ("_remove_containers", "remove_unused_networks", "remove_images", "_prune_safely")
+    steps = {name: AsyncMock(return_value=(0, [])) for name in names} | {"prune_cache": AsyncMock(return_value=0)}
+    for name, step in steps.items():
+        monkeypatch.setattr(prune, name, step)
+    return steps
+
+
+def test_system_prune_asks_nothing_with_force_and_a_safe_one_removes_no_container(pyswarm, runtime, prune_steps):
+    pyswarm.ok("system", "prune", "--safe")
+    assert [name for name, step in prune_steps.items() if step.called] == ["_prune_safely"]
+    assert pyswarm.ok("system", "prune", "--force", "--volumes") == "Total reclaimed space: 0B\n"
+    assert prune_steps["_remove_containers"].called
+
+
+@pytest.mark.parametrize(
+    ("command", "is_manager", "question"),
+    [
+        ("system prune", False, "all stopped containers, unused networks, build cache, and all dangling images."),
+        (
+            "system prune -a --volumes",
+            True,
+            "node's unused networks, unused anonymous volumes, build cache, and all unused",
+        ),
+        ("container prune", False, "all stopped containers and their logs."),
+        ("image prune", False, "all dangling images."),
+        ("image prune -a", False, "all unused images."),
+    ],
+)
+def test_a_prune_says_what_it_would_remove_and_stops_at_no(
+    pyswarm, prune_steps, monkeypatch, command, is_manager, question
+):
+    monkeypatch.setattr(prune, "is_served", lambda _: is_manager)
+    result = pyswarm.run(*command.split(), input="n\n")
+    assert (result.status, question in result.err) == (130, True)
+    assert not any(step.called for step in prune_steps.values())
+
+
+def test_a_prune_of_selected_nodes_goes_on_after_one_has_failed(pyswarm: Any, control: Any, monkeypatch) -> None:
+    monkeypatch.setattr(prune, "select_nodes", AsyncMock(return_value={id: a_node(id) for id in ("n1", "n2")}))
+    results = {"n2": pb.CollectGarbageResponse()}, {"n1": FailedPrecondition("it is down")}
+    monkeypatch.setattr(prune, "prune_nodes", AsyncMock(return_value=results))
+    result = pyswarm.run("system", "prune", "--nodes", "--filter", "node=n")
+    assert (result.status, result.out.startswith("n2: "), "cannot prune n1" in result.err) == (1, True, True)
+
+
+@pytest.mark.parametrize(
+    ("flags", "is_interactive", "answer", "is_removed"),
+    [("", True, "n", False), ("", True, "y", True), ("--force", True, "n", True), ("", False, "n", True)],
+)
+def test_rm_of_a_cluster_volume_with_data_asks_only_at_a_shell(
+    pyswarm, monkeypatch, flags, is_interactive, answer, is_removed
+):
+    monkeypatch.setattr(VolumeLookup, "remove", lookup := AsyncMock(side_effect=["the volume has data.", ""]))
+    monkeypatch.setattr(remove, "_is_run_interactively", lambda: is_interactive)
+    result = pyswarm.run("volume", "rm", *flags.split(), "orders", input=f"{answer}\n")
+    assert "volume has data" in result.err
+    assert [call.kwargs["has_warned"] for call in lookup.call_args_list] == [False, *[True] * is_removed]
+
+
+@pytest.mark.parametrize(
+    ("platform", "terminals", "is_leader", "expected"),
+    [
+        ("linux", (True, True), True, True),
+        ("linux", (True, True), False, False),
+        ("linux", (False, True), True, False),
+        ("linux", (True, False), True, False),
+        ("win32", (True, True), True, False),
+    ],
+)
+def test_only_a_command_that_was_typed_at_a_shell_is_interactive(monkeypatch, platform, terminals, is_leader, expected):
+    stdin, stderr = (SimpleNamespace(isatty=lambda each=each: each, fileno=int) for each in terminals)
+    monkeypatch.setattr(remove, "sys", SimpleNamespace(platform=platform, stdin=stdin, stderr=stderr))
+    processes = SimpleNamespace(tcgetpgrp=lambda _: 7 if is_leader else 6, getpid=lambda: 7, getsid=lambda _: 5)
+    monkeypatch.setattr(remove, "os", processes)
+    assert remove._is_run_interactively() == expected

@@ -12,14 +12,15 @@ from lib.specs.builders import a_node, a_revision, a_service
 from msgspec.structs import replace
 
 from pyswarm.cli.client import stack_volumes
-from pyswarm.cli.commands.projects import down
+from pyswarm.cli.commands.projects import down, written_files
+from pyswarm.cli.commands.projects.written_files import Writes
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import DeployedMounts
 from pyswarm.cli.projects.pipeline import translate_project
 from pyswarm.cli.projects.takeover import with_project_label
 from pyswarm.common.rules.agent_features import TASK_FEATURES
 from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
-from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.changes import Create, Delete
 from pyswarm.proto.model.objects import STACK_LABEL, VolumeHome
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import node_storage_pb2 as pb
@@ -151,3 +152,65 @@ def test_the_volumes_of_a_node_that_is_down_are_neither_deleted_nor_forgotten(py
     shop.live.node_is("n1", NodeState.DOWN)
     assert "its node n1 is down" in pyswarm.fails("down", "--volumes")
     assert set(shop.volumes) == shop.expected_volumes == ALL
+
+
+def test_a_name_with_a_file_still_spares_what_the_file_leaves_out(pyswarm: Any, shop: Shop, file: Path) -> None:
+    pyswarm.ok("down", "--name", "shop", "-f", str(file), "--volumes")
+    assert (shop.services, set(shop.volumes)) == ({"shop_report"}, {"shop_shared", "shop_archive"})
+
+
+def test_a_name_selects_the_stack_of_another_project_too(pyswarm: Any, cluster: Shop, file: Path) -> None:
+    cluster.deploy(file, project_label="other")
+    pyswarm.ok("down", "--name", "shop", "-f", str(file))
+    assert cluster.services == {"shop_report"}
+
+
+def test_a_name_alone_ignores_the_file_in_the_current_folder(pyswarm: Any, shop: Shop) -> None:
+    pyswarm.ok("down", "--name", "shop")
+    assert shop.services == set()
+
+
+@pytest.mark.parametrize(("flag", "are_limited"), [("--rmi", [False]), ("--volumes", [True]), ("--yes", [])])
+def test_images_go_only_with_rmi_and_seeds_also_with_the_volumes(pyswarm: Any, shop: Shop, flag, are_limited) -> None:
+    output = pyswarm.ok("down", flag)
+    assert [call.kwargs["only"] is not None for call in down.remove_stack_images.call_args_list] == are_limited
+    assert ("kept files stay" in output, "shop_data" in shop.volumes) == (flag == "--volumes", flag != "--volumes")
+
+
+def test_a_project_without_data_gets_no_note_about_it(pyswarm: Any, cluster: Shop) -> None:
+    assert [pyswarm.ok("down", "--name", "shop", flag) for flag in ("--yes", "--volumes")] == ["", ""]
+
+
+@pytest.mark.parametrize(
+    ("flags", "agrees", "is_removed"),
+    [("", False, False), ("", True, True), ("--discard-writes", False, True), ("--yes", False, True)],
+)
+def test_written_files_are_lost_only_with_the_users_consent(
+    pyswarm, shop: Shop, monkeypatch, flags, agrees, is_removed
+):
+    monkeypatch.setattr(down, "describe_writes", AsyncMock(return_value=Writes(["db.1 wrote /a"], [])))
+    monkeypatch.setattr(written_files, "confirm", lambda *_, **__: agrees)
+    assert ("db.1 wrote /a" in pyswarm.run("down", "--dry-run", *flags.split()).err) == (not flags)
+    pyswarm.run("down", *flags.split())
+    assert ("shop_db" not in shop.services) == is_removed
+
+
+def test_the_volumes_of_a_removed_node_are_forgotten_with_a_warning(pyswarm: Any, shop: Shop) -> None:
+    pyswarm.ok("down", "--name", "shop")
+    shop.live.write(Delete("node", "n1", shop.live.snapshot.node("n1").version))
+    assert "has left the cluster" in pyswarm.run("down", "--volumes").err
+    assert (set(shop.volumes), shop.expected_volumes) == (ALL, {"shop_archive"})
+
+
+def test_an_agent_that_ignores_the_removal_is_reported(pyswarm: Any, shop: Shop, monkeypatch) -> None:
+    monkeypatch.setattr(shop._servicer, "_query_node", AsyncMock(return_value=b""))
+    assert "too old to remove volumes" in pyswarm.fails("down", "--name", "shop", "--volumes")
+    assert shop.expected_volumes == ALL
+
+
+def test_a_volume_goes_once_its_last_task_container_has_gone(pyswarm: Any, shop: Shop, monkeypatch) -> None:
+    answers = [pb.NodeStorageAnswer(has_task_containers=True), pb.NodeStorageAnswer(is_removed=True)]
+    query_node = AsyncMock(side_effect=[answer.SerializeToString() for answer in answers])
+    monkeypatch.setattr(shop._servicer, "_query_node", query_node)
+    assert "Deleted volume shop_data" in pyswarm.ok("down", "--volumes")
+    assert query_node.await_count == 2

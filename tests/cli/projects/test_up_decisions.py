@@ -1,9 +1,15 @@
 """What `up` decides without I/O: which services, in which order, whose data, when to undo, and what it shows."""
 
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import click
 import pytest
 from lib.specs.builders import a_revision, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
+from pyswarm.cli.client.stack_volumes import StackVolume
+from pyswarm.cli.commands.projects import conflicts, seeds
 from pyswarm.cli.commands.projects.seeds import filled_volumes, without_seeds_of
 from pyswarm.cli.progress.convergence import Observation
 from pyswarm.cli.projects.mounts import MountKind, MountRow
@@ -12,13 +18,24 @@ from pyswarm.cli.projects.service_state import should_undo, state_of
 from pyswarm.cli.projects.summary import ServiceSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.summary_output import summary_text
 from pyswarm.cli.projects.takeover import MACHINE_LABEL, check_takeover, with_machine_constraint
-from pyswarm.cli.records import TaskList
+from pyswarm.cli.records import StackDeploy, TaskList
 from pyswarm.cli.view.services.project_addresses import endpoints_of
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import PROJECT_LABEL, TaskStatus, UpdateStatus
-from pyswarm.proto.model.spec import ContainerSpec, Dependency, Mount, PortConfig, RestartPolicy, VolumeSpec, map_mounts
+from pyswarm.proto.model.spec import (
+    ContainerSpec,
+    Dependency,
+    GlobalMode,
+    Mount,
+    PortConfig,
+    RestartPolicy,
+    ServiceMode,
+    VolumeSpec,
+    map_mounts,
+)
 from pyswarm.proto.model.states import MountType, RestartCondition, StartCondition, TaskState, UpdateState
 from pyswarm.proto.v1 import control_pb2 as pb
+from pyswarm.proto.v1.runtime_pb2 import FolderConflict
 
 SPECS = [
     a_service_spec("shop_db"),
@@ -192,3 +209,67 @@ def test_addresses_use_the_users_host_and_never_promise_a_loopback_port():
     web, database = endpoints_of([a_service("web", ports=ports)], TaskList((), {}, {}, {}), "cluster.example.com")
     assert str(web) == "http://cluster.example.com:8080 -> web:80"
     assert (database.url, database.command) == ("tcp://127.0.0.1:15432", "pyswarm service port-forward web 15432:5432")
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_dropped"),
+    [
+        ({}, True),
+        ({"seed": ""}, False),
+        ({"data_volumes": ()}, False),
+        ({"has_revision": False}, False),
+        ({"is_global": True}, False),
+        ({"action": "updated"}, False),
+    ],
+)
+async def test_a_seed_image_is_removed_only_when_nothing_needs_it(monkeypatch, changes, is_dropped):
+    spec = database("shop_data", seed=changes.get("seed", "shop_seed:latest"))
+    if changes.get("is_global"):
+        spec = replace(spec, mode=ServiceMode(global_mode=GlobalMode()))
+    service = a_service("shop_db", spec=spec)
+    task = replace(a_task(service=service), status=TaskStatus(running_at=1.0))
+    client, remove_image = AsyncMock(), AsyncMock()
+    client.services.return_value = [SimpleNamespace(spec=spec)]
+    revisions = {task.revision_id: a_revision(service)} if changes.get("has_revision", True) else {}
+    client.tasks.return_value = TaskList((task,), revisions, {}, {})
+    client.plan_deploy.return_value.services = [Mock(change=Mock(action=changes.get("action", "unchanged")))]
+    monkeypatch.setattr(seeds, "_remove_image", remove_image)
+
+    await seeds.drop_used_seeds(client, StackDeploy("shop", [spec]), changes.get("data_volumes", {"shop_data"}))
+
+    assert (client.deploy_stack.called, remove_image.called) == (is_dropped, is_dropped)
+    assert client.services.called == changes.keys().isdisjoint({"seed", "data_volumes"})
+
+
+def conflict(name, winner=FolderConflict.UNDECIDED, volume="shop_site"):
+    return conflicts.Conflict(StackVolume(volume, "n1", "n1"), name.encode(), name, winner)
+
+
+def test_a_preference_decides_all_conflicts_but_those_of_databases():
+    found = conflicts.Conflicts(
+        [conflict("new"), conflict("old", FolderConflict.LOCAL), conflict("db", FolderConflict.DATABASE)]
+    )
+    assert found.undecided == [conflict("new")]
+    assert found.choices({"new": True}, prefers_local=None) == {"new": True}
+    assert found.choices({}, prefers_local=False) == {"new": False, "old": False}
+
+
+@pytest.mark.parametrize(("count", "local_wins"), [(2, [True, False]), (11, [True] * 11)])
+def test_the_user_is_asked_about_each_of_a_few_conflicts_and_once_about_many(monkeypatch, count, local_wins):
+    files = [conflict(f"file{number}") for number in range(count)]
+    monkeypatch.setattr(click, "prompt", Mock(side_effect=["local", "cluster"]))
+    monkeypatch.setattr(conflicts, "has_terminal", lambda: False)
+    with pytest.raises(FailedPrecondition, match="both you and a program"):
+        conflicts.ask_about(files)
+    monkeypatch.setattr(conflicts, "has_terminal", lambda: True)
+    assert list(conflicts.ask_about(files).values()) == local_wins
+
+
+async def test_each_volume_records_only_the_choices_for_its_own_files(monkeypatch):
+    monkeypatch.setattr(conflicts, "query_folder", query := AsyncMock())
+    files = [conflict("mine"), conflict("theirs"), conflict("open"), conflict("other", volume="shop_other")]
+    await conflicts.record_choices(None, "shop", files, {"mine": True, "theirs": False, "other": True})
+    assert {call.args[2].name: call.kwargs for call in query.call_args_list} == {
+        "shop_site": {"prefer_local": [b"mine"], "prefer_cluster": [b"theirs"]},
+        "shop_other": {"prefer_local": [b"other"], "prefer_cluster": []},
+    }

@@ -10,7 +10,7 @@ from pyswarm.common.docker_api import container_list, image_list
 from pyswarm.common.docker_api.container_json import inspect_json
 from pyswarm.common.docker_api.container_state import ContainerView, join_records
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.docker_api.prune import select_images
+from pyswarm.common.docker_api.prune import select_containers, select_images, select_volumes
 from pyswarm.engine.docker_json.container_rows import RowCache
 from pyswarm.engine.docker_json.image_json import summary_json
 from pyswarm.engine.docker_json.image_removal import check_removal
@@ -193,3 +193,47 @@ def test_when_an_image_may_be_removed(name: str, image: pb.Image, state: int | N
             remove()
     else:
         remove()
+
+
+@pytest.mark.parametrize(
+    ("image", "kept", "by_key", "is_pruned"),
+    [
+        ({}, None, {}, True),
+        ({}, {DIGEST: "task"}, {}, False),
+        ({}, {DIGEST: "task"}, {"dangling": ("false",)}, True),
+        ({}, {DIGEST: "cluster"}, {"dangling": ("false",)}, False),
+        ({}, None, {"label": ("tier",)}, False),
+        ({"created_at": 990}, None, {"until": ("1m",)}, False),
+        ({"id": "used"}, None, {}, False),
+        ({"references": ["web:1"]}, {}, {}, False),
+        ({"references": [f"web@{DIGEST}"]}, {}, {}, True),
+        ({"references": [f"web@{DIGEST}"]}, None, {}, False),
+        ({"is_private": True}, {}, {}, True),
+        ({"is_private": True}, None, {}, False),
+        ({"is_private": True, "details": {"tagged_at": 990}}, {}, {}, False),
+    ],
+)
+def test_a_prune_spares_the_images_that_the_cluster_may_need(image, kept, by_key, is_pruned: bool) -> None:
+    images = [pb.Image(digest=DIGEST, **image)]
+    assert bool(select_images(images, Filters(by_key), used_ids={"used"}, kept=kept, now=1000)) == is_pruned
+
+
+@pytest.mark.parametrize(
+    ("container", "name", "by_key", "is_pruned"),
+    [
+        ({"state": pb.STOPPED}, "", {}, True),
+        ({"state": pb.STOPPED, "created_at": 990}, "", {"until": ("1m",)}, False),
+        ({"state": pb.STOPPED}, "", {"label": ("tier",)}, False),
+        ({"state": pb.CREATED}, "standalone", {}, True),
+        ({"state": pb.CREATED}, "", {}, False),
+        ({"state": pb.CONTAINER_RUNNING}, "standalone", {}, False),
+    ],
+)
+def test_a_prune_spares_a_tasks_container_that_is_about_to_start(container, name, by_key, is_pruned: bool) -> None:
+    view = ContainerView(pb.Container(id="c", **container), local_pb2.StandaloneContainer(spec={"name": name}))
+    assert bool(select_containers([view], {}, Filters(by_key), now=1000)) == is_pruned
+
+
+def test_a_prune_spares_volumes_that_are_newer_than_its_limit() -> None:
+    volumes = [pb.Volume(name="old", anonymous=True), pb.Volume(name="new", anonymous=True, created_at=990)]
+    assert select_volumes(volumes, Filters({"until": ("1m",)}), service_data={}, now=1000).removed == ["old"]

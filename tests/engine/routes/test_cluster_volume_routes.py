@@ -10,7 +10,7 @@ from lib.docker_api.fake_daemons import FakeNode
 from lib.volumes.backup_samples import CLUSTER_VOLUMES, SHOP_DATA
 
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import NoLeader, NotFound
+from pyswarm.proto.errors import FailedPrecondition, NoLeader, NotFound
 from pyswarm.proto.v1 import control_pb2, runtime_pb2
 from pyswarm.proto.v1 import volumes_pb2 as pb
 
@@ -91,3 +91,25 @@ async def test_their_events_have_the_scope_swarm(engine: EngineClient, node: Fak
     event = (await engine.ask("GET", "/events?since=1&until=9")).json
     assert (event["Type"], event["Action"], event["scope"]) == ("volume", "create", "swarm")
     assert event["Actor"] == {"ID": "orders", "Attributes": attributes}
+
+
+@pytest.mark.parametrize("version", ["1.41", "1.42"])
+async def test_removing_a_missing_volume_fails_unless_it_is_forced(engine: EngineClient, version: str):
+    answers = [await engine.ask("DELETE", f"/v{version}/volumes/missing{query}") for query in ("", "?force=1")]
+    assert [answer.status for answer in answers] == [404, 204]
+
+
+@pytest.mark.parametrize(("containers", "message"), [(["c1"], "volume is in use - ["), ([], "sealed")])
+async def test_a_refused_removal_names_its_cause(engine: EngineClient, node: FakeNode, containers, message: str):
+    node.replies["ListVolumes"].volumes[0].containers.extend(containers)
+    node.replies["RemoveVolume"] = FailedPrecondition("it is sealed")
+    assert message in (await engine.ask("DELETE", "/volumes/cache")).json["message"]
+
+
+@pytest.mark.parametrize(("version", "deleted"), [("1.41", ["cache"]), ("1.42", [])])
+async def test_a_prune_takes_named_volumes_only_for_old_clients(engine: EngineClient, node: FakeNode, version, deleted):
+    node.replies["RemoveVolume"] = runtime_pb2.RemoveVolumeResponse()
+    node.replies["GetDiskUsage"] = runtime_pb2.DiskUsage(volumes={"cache": 5})
+    body = (await engine.ask("POST", f"/v{version}/volumes/prune")).json
+    assert body == {"VolumesDeleted": deleted, "SpaceReclaimed": 5 * len(deleted)}
+    assert len(requests(node, "GetDiskUsage")) == len(deleted)

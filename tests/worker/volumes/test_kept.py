@@ -1,8 +1,10 @@
 """What a node remembers of the volumes in which services have their data."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 from pyswarm.common.node.kept_volumes import read_kept_volumes, read_kept_volumes_for_pruning
+from pyswarm.common.node.required_volumes import RequiredVolume
 from pyswarm.worker.volumes.kept import KeptVolumes
 
 
@@ -40,3 +42,12 @@ def test_a_failed_write_is_repeated_at_the_next_update(tmp_path: Path):
     file.parent.mkdir()
     kept.take({})
     assert read_kept_volumes(file) == {"a": "db"}
+
+
+def test_an_unchanged_list_is_not_written_again(tmp_path: Path):
+    required = Mock(read=Mock(return_value={"a": RequiredVolume("db")}))
+    kept = KeptVolumes(file := tmp_path / "volumes.json", required)
+    kept.take({"b": "web"})
+    file.unlink()
+    kept.take({"b": "web"})
+    assert (file.exists(), required.write.called) == (False, False)

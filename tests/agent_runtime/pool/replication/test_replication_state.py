@@ -4,11 +4,13 @@ import pytest
 
 from pyswarm.agent_runtime.pool.replication.state import (
     HOLD_SECONDS,
+    Replica,
     ReplicationState,
     Timestamp,
     age_seconds,
     with_hold,
     without_expired_holds,
+    without_superseded_replica,
 )
 
 
@@ -37,3 +39,22 @@ def test_idle_rounds_renew_a_hold_before_it_expires() -> None:
     for now in range(0, 3 * int(HOLD_SECONDS), 3600):
         state = with_hold(state, "standby", ["base"], now=now, interval_seconds=3600)
         assert without_expired_holds(state, now=now + 3600) == state
+
+
+REPLICA = Replica("last", epoch=2, requested_at=Timestamp("a", 0, 0))
+
+
+@pytest.mark.parametrize(("granted_epoch", "kept"), [(1, {"last"}), (2, {"last"}), (3, set())])
+def test_a_replica_is_dropped_only_if_this_node_has_been_the_primary_since(granted_epoch: int, kept: set[str]) -> None:
+    assert without_superseded_replica(ReplicationState(REPLICA), granted_epoch=granted_epoch).kept_uuids == kept
+    assert without_superseded_replica(ReplicationState(), granted_epoch=granted_epoch) == ReplicationState()
+
+
+def test_a_hold_is_replaced_when_its_snapshots_change_and_renewed_when_half_expired() -> None:
+    def hold(state: ReplicationState, uuid: str, now: float) -> ReplicationState:
+        return with_hold(state, "standby", [uuid], now=now, interval_seconds=0)
+
+    state = hold(ReplicationState(), "first", 0)
+    assert hold(state, "first", 1) is state
+    assert hold(state, "second", 1).kept_uuids == {"second"}
+    assert [each.expires_at for each in hold(state, "first", HOLD_SECONDS).holds] == [2 * HOLD_SECONDS]

@@ -3,20 +3,23 @@
 import os
 import shutil
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import count
 from pathlib import Path
 from typing import Any
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from pyswarm.agent_runtime.volume import volumes as volumes_module
+from pyswarm.agent_runtime.volume.copies import jobs
 from pyswarm.agent_runtime.volume.copies import switch as switch_module
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
 from pyswarm.agent_runtime.volume.copies.switch import Seal, VolumeSwitch
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.agent_runtime.volume.volumes import Volume, Volumes, write_volume
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob as Job
 
 
 class Node:
@@ -191,3 +194,53 @@ def test_only_the_latest_retirements_are_remembered(node: Node, monkeypatch: pyt
         assert not node.switch.needs_retiring("db", f"copy{number}")
     assert not node.switch.needs_retiring("db", "copy18")
     assert len(list((node.copies.root / "_retired").iterdir())) <= 5
+
+
+def test_a_mounted_file_system_is_not_retired(node: Node) -> None:
+    node.volumes.create("share", {}, VolumeOrigin(options={"type": "nfs", "device": ":/share"}))
+    node.switch.retire("share", "old")
+    assert node.volumes.find("share") is not None
+
+
+def test_a_copy_without_a_record_replaces_no_volume(node: Node) -> None:
+    node.add("new", "new")
+    (node.copies.path("new") / "volume.json").unlink()
+    with pytest.raises(NotFound):
+        node.switch.activate("db", "new", "old")
+    assert node.contents()["db"] == "old"
+
+
+@pytest.mark.parametrize(
+    ("action", "fields", "contents"),
+    [
+        (Job.ACTIVATE, {"copy_id": "new", "replaced_copy_id": "kept"}, {"db": "new", "kept": "old"}),
+        (Job.RETIRE, {"copy_id": "kept"}, {"new": "new", "kept": "old"}),
+    ],
+)
+async def test_a_job_locks_out_containers_but_its_repetition_does_not(node: Node, action, fields, contents) -> None:
+    node.add("new", "new")
+    runner = jobs.CopyJobs(node.volumes, node.copies, Mock(), Mock())
+    runner._exclusion = MagicMock()
+    for _ in range(2):
+        await runner.run(Job(action=action, volumes=[{"name": "db", **fields}]))
+    assert [name for call in runner._exclusion.without_containers.call_args_list for name in call.args[0]] == ["db"]
+    assert node.contents() == contents
+
+
+@pytest.mark.parametrize(
+    ("action", "operation_id", "volumes", "is_valid"),
+    [
+        (Job.SEAL, "op", [("db", "")], True),
+        (Job.SEAL, "../x", [("db", "")], False),
+        (Job.SEAL, "op", [("db", "../x")], False),
+        (Job.RETIRE, "", [("db", "")], False),
+        (Job.RETIRE, "", [("../x", "c1")], False),
+        (Job.RETIRE, "", [("db", "c1"), ("db", "c2")], False),
+        (Job.RETIRE, "", [("db", "c1"), ("log", "c1")], False),
+        (Job.DISCARD, "", [("", "c1"), ("", "c2")], True),
+    ],
+)
+def test_a_job_is_checked_before_a_name_becomes_a_path(action, operation_id: str, volumes, is_valid: bool) -> None:
+    entries = [{"name": name, "copy_id": copy_id} for name, copy_id in volumes]
+    with nullcontext() if is_valid else pytest.raises(InvalidArgument):
+        jobs._validate(Job(action=action, operation_id=operation_id, volumes=entries))

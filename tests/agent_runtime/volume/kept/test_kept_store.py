@@ -1,5 +1,6 @@
 """The store of kept files."""
 
+import errno
 import os
 from itertools import count
 from pathlib import Path
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.volume.kept import records
+from pyswarm.agent_runtime.volume.kept import store as store_module
 from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason, KeptSet
 from pyswarm.agent_runtime.volume.kept.store import KeptFiles
 
@@ -117,3 +119,62 @@ def test_the_largest_user_of_a_full_disk_loses_only_its_spare_sets() -> None:
 
     assert [each.id for each in records.sets_over_quota(sets, disk_bytes=100 * 2**30)] == ["loop3"]
     assert [each.id for each in records.spare_sets(sets)] == ["loop3", "loop2", "loop1", "other1"]
+
+
+def link(store: KeptFiles, directory: Path, files: dict[str, str], of: KeptOrigin) -> None:
+    """A text that starts with `->` is a link."""
+    directory.mkdir()
+    for name, text in files.items():
+        (directory / name).symlink_to(text[2:]) if text.startswith("->") else (directory / name).write_text(text)
+    with directory_descriptor(directory) as root:
+        store.link(of, root, list(files), run_seconds=1)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "sets"),
+    [
+        ({"a": "1"}, {"a": "1", "b": "1"}, 2),
+        ({"a": "->b"}, {"a": "->b"}, 1),
+        ({"a": "->b"}, {"a": "->c"}, 2),
+        ({"a": "->b", "b": "1"}, {"a": "1", "b": "1"}, 2),
+        ({"a": "1", "b": "1"}, {"a": "->b", "b": "1"}, 2),
+    ],
+)
+def test_only_the_same_files_and_links_renew_a_set(store: KeptFiles, tmp_path: Path, first, second, sets: int) -> None:
+    link(store, tmp_path / "first", first, origin(KeptReason.DISCARDED))
+    link(store, tmp_path / "second", second, origin(KeptReason.DISCARDED))
+    assert len(store.all()) == sets
+
+
+@pytest.mark.parametrize("other", [origin(), replace(origin(KeptReason.DISCARDED), service="shop_api")])
+def test_a_set_of_another_mount_or_reason_is_not_renewed(store: KeptFiles, tmp_path: Path, other: KeptOrigin) -> None:
+    link(store, tmp_path / "first", {"a": "1"}, other)
+    link(store, tmp_path / "second", {"a": "1"}, origin(KeptReason.DISCARDED))
+    assert {kept.origin for kept in store.all()} == {other, origin(KeptReason.DISCARDED)}
+
+
+def test_copies_are_synced_and_links_need_not_be(store: KeptFiles, tmp_path: Path, monkeypatch) -> None:
+    synced: list[int] = []
+    monkeypatch.setattr(store_module, "syncfs", synced.append)
+    end_task(store, tmp_path, "t1", "linked")
+    assert not synced
+    with TemporaryDirectory(dir="/dev/shm") as directory:
+        end_task(store, Path(directory), "t2", "copied")
+    assert synced
+
+
+def test_a_link_that_fails_on_a_full_disk_is_not_tried_as_a_copy(store: KeptFiles, tmp_path: Path, monkeypatch) -> None:
+    def fail(*_: object, **__: object) -> None:
+        raise OSError(errno.ENOSPC, "full")
+
+    monkeypatch.setattr(os, "link", fail)
+    with pytest.raises(OSError, match="full"):
+        end_task(store, tmp_path, "t1", "rows")
+
+
+def test_several_files_of_one_directory_are_kept_and_a_set_can_be_removed_twice(store: KeptFiles, folder: Path) -> None:
+    kept_id = save(store, folder, "a/b/db", "a/other")
+    assert [kept.paths for kept in store.all()] == [("a/b/db", "a/other")]
+    store.remove(kept_id)
+    store.remove(kept_id)
+    assert store.all() == []

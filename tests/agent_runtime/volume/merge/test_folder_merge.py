@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.volume.kept.records import KeptReason
-from pyswarm.agent_runtime.volume.merge import files
+from pyswarm.agent_runtime.volume.merge import files, plan
 from pyswarm.agent_runtime.volume.merge import folder as folder_module
 from pyswarm.agent_runtime.volume.merge.folder import Folder
-from pyswarm.agent_runtime.volume.merge.plan import Conflict, Deploy, is_superseded
-from pyswarm.common.specs.folder_manifest import FileVersion, Manifest, Origin, decode_manifest
+from pyswarm.agent_runtime.volume.merge.plan import Conflict, Deploy, MergeState, Observed, is_superseded
+from pyswarm.common.specs.folder_manifest import AUTHOR, FileVersion, Manifest, Origin, decode_manifest
 from pyswarm.proto.errors import InvalidArgument
 
 SQLITE = "SQLite format 3\0"
@@ -296,3 +296,182 @@ def test_a_choice_for_an_added_file_outlasts_the_merge_of_another_mount(volume):
     volume.choose(added=True)
     volume.deploy({"a": "2"}, top="static")
     assert volume.deploy({"static/a": "2", "added": "author"}) == {b"added": Conflict.PROGRAM_WINS}
+
+
+def test_a_programs_file_in_place_of_a_deleted_directory_stays(volume):
+    volume.deploy({"x/a": "1"})
+    shutil.rmtree(volume.data / "x")
+    write(volume.data, {"x": "program"})
+    assert not volume.deploy({})
+    assert volume.files == {"x": "program"}
+
+
+def test_a_deleted_file_stays_if_the_user_has_chosen_the_programs_version(volume):
+    volume.deploy({"a": "1"})
+    write(volume.data, {"a": "program"})
+    volume.choose(a=True)
+    assert volume.deploy({}) == {b"a": Conflict.PROGRAM_WINS}
+    assert volume.files == {"a": "program"}
+
+
+def test_only_an_unchanged_file_that_git_lacks_is_kept_as_deleted(volume, monkeypatch):
+    volume.deploy({"dir/tracked": "1"})
+    volume.deploy({"dir/tracked": "1", "dir/notes": "1", "changed": "1"}, origin=Origin.UNVERSIONED)
+    state = volume.folder.read_state()
+    origins = {b"dir": Origin.UNVERSIONED, b"dir/tracked": Origin.TRACKED}
+    versions = {path: replace(state.files[path], origin=origin) for path, origin in origins.items()}
+    volume.folder.write_state(replace(state, files={**state.files, **versions}))
+    write(volume.data, {"changed": "program"})
+    kept = []
+    monkeypatch.setattr(volume, "keep", lambda reason, _, paths: kept.append((reason, paths)))
+
+    volume.deploy({})
+
+    assert kept == [(KeptReason.DELETED, [b"dir/notes"]), (KeptReason.CONFLICT, [b"changed"])]
+
+
+def test_a_mounted_folder_that_a_program_has_removed_is_made_again(volume):
+    volume.deploy({"a": "1"}, top="config")
+    shutil.rmtree(volume.data / "config")
+    volume.deploy({"a": "1", "b": "1"}, top="config")
+    assert volume.files == {"config/b": "1"}
+
+
+def test_a_mounted_path_that_is_in_conflict_is_kept_under_its_own_name(volume):
+    volume.deploy({"a": "1"}, top="config")
+    shutil.rmtree(volume.data / "config")
+    write(volume.data, {"config": "program"})
+    volume.deploy({"a": "1", "b": "1"}, top="config")
+    assert volume.kept == {"config": (KeptReason.CONFLICT, "program")}
+
+
+def test_a_fifo_in_a_private_copy_is_not_carried_over(volume, tmp_path):
+    volume.deploy({"a": "1"})
+    write(tmp_path / "view", {"b": "web"})
+    os.mkfifo(tmp_path / "view/pipe")
+    with directory_descriptor(tmp_path / "view") as view:
+        assert volume.folder.carry_over(view, b"", [b"b", b"pipe"], b"", volume.keep)
+    assert sorted(os.listdir(volume.data)) == ["a", "b"]
+
+
+def test_only_files_of_an_expected_size_are_hashed(volume):
+    write(volume.data, {"a": "1"})
+    with directory_descriptor(volume.data) as root:
+        assert [bool(files.observe(root, b"a", sizes).version.digest) for sizes in (None, [1], [2])] == [1, 1, 0]
+        assert [*files.paths_below(root, b"")] == [b"", b"a"]
+
+
+DIRECTORY = FileVersion(stat.S_IFDIR | 0o755)
+ONE, TWO, WRITTEN = (FileVersion(stat.S_IFREG | 0o644, 1, digest) for digest in (b"1", b"2", b"p"))
+EXECUTABLE = replace(ONE, mode=stat.S_IFREG | 0o755)
+
+
+def observer(versions):
+    return {path: Observed(version) for path, version in versions.items() if version}.get
+
+
+@pytest.mark.parametrize("new_directory", [DIRECTORY, replace(DIRECTORY, mode=stat.S_IFDIR | 0o700)])
+@pytest.mark.parametrize("old", [{b"x": DIRECTORY, b"x/y": DIRECTORY}, {}], ids=["replaced", "added"])
+def test_nothing_is_written_below_a_programs_file_that_the_user_has_chosen(old, new_directory):
+    new = {b"x": new_directory, b"x/y": DIRECTORY, b"x/y/a": ONE, b"x/y/b": ONE}
+    changes = plan.plan_merge(old, new, observer({b"x": WRITTEN}), {b"x": True})
+    assert changes == plan.MergePlan({}, (), {}, (), {b"x": Conflict.PROGRAM_WINS})
+
+
+def test_a_directory_stays_deleted_if_the_user_has_chosen_so():
+    changes = plan.plan_merge({b"x": ONE}, {b"x": DIRECTORY, b"x/a": ONE}, observer({}), {b"x": True})
+    assert (changes.writes, changes.conflicts) == ({}, {b"x": Conflict.PROGRAM_WINS})
+
+
+def test_a_programs_file_is_kept_once_when_a_directory_replaces_it():
+    changes = plan.plan_merge({}, {b"x": DIRECTORY, b"x/a": ONE, b"x/b": ONE}, observer({b"x": WRITTEN}), {})
+    assert (list(changes.writes), changes.overwritten) == ([b"x", b"x/a", b"x/b"], (b"x",))
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "actual", "is_restyled"),
+    [
+        (ONE, EXECUTABLE, ONE, True),
+        (ONE, EXECUTABLE, None, False),
+        (ONE, EXECUTABLE, DIRECTORY, False),
+        (ONE, replace(ONE, origin=Origin.UNVERSIONED), EXECUTABLE, False),
+        (None, DIRECTORY, replace(DIRECTORY, uid=0, gid=0), True),
+        (None, DIRECTORY, replace(DIRECTORY, uid=70, gid=70), False),
+        (None, replace(DIRECTORY, uid=33), replace(DIRECTORY, uid=70, gid=70), True),
+        (None, replace(DIRECTORY, mode=stat.S_IFDIR | 0o777), replace(DIRECTORY, uid=70, gid=70), True),
+    ],
+)
+def test_a_programs_owner_and_mode_change_only_if_the_author_has_chosen_others(old, new, actual, is_restyled):
+    changes = plan.plan_merge({b"a": old} if old else {}, {b"a": new}, observer({b"a": actual}), {})
+    assert changes == plan.MergePlan({}, (), {b"a": new} if is_restyled else {}, (), {})
+
+
+@pytest.mark.parametrize(
+    ("old", "pending", "actual", "settled"),
+    [
+        (ONE, TWO, TWO, TWO),
+        (ONE, TWO, replace(TWO, mode=stat.S_IFREG | 0o600), TWO),
+        (ONE, TWO, WRITTEN, ONE),
+        (ONE, TWO, None, ONE),
+        (ONE, None, None, None),
+        (ONE, None, ONE, ONE),
+        (None, ONE, None, None),
+        (ONE, DIRECTORY, None, None),
+        (ONE, DIRECTORY, ONE, ONE),
+        (ONE, EXECUTABLE, EXECUTABLE, EXECUTABLE),
+        (ONE, EXECUTABLE, ONE, ONE),
+        (ONE, replace(ONE, uid=70), replace(ONE, uid=0), ONE),
+        (ONE, replace(ONE, gid=70), replace(ONE, gid=0), ONE),
+    ],
+)
+def test_only_the_changes_that_an_interrupted_merge_has_made_count_as_deployed(old, pending, actual, settled):
+    state = MergeState(files={b"a": old} if old else {}, pending={b"a": pending})
+    assert plan.settled(state, observer({b"a": actual})).files.get(b"a") == settled
+
+
+def test_a_programs_deletion_in_a_directory_counts_as_a_change():
+    assert plan.with_contents(Observed(DIRECTORY), {b"x/a": None}, {b"x/a": ONE}).version != DIRECTORY
+
+
+def test_a_later_deploy_of_the_whole_volume_does_not_hide_a_mounts_files():
+    state = MergeState(deploys={b"": Deploy("later", 20)})
+    assert plan.updated_files(state, b"static", Manifest({b"a": ONE}), 10) == {b"static/a": ONE}
+
+
+@pytest.mark.parametrize(("parent", "stays"), [({b"x": ONE}, False), ({b"x": DIRECTORY}, True), ({}, True)])
+def test_an_untracked_file_is_forgotten_only_if_its_directory_becomes_a_file(parent, stays):
+    state = MergeState(files={b"x": DIRECTORY, b"x/.env": replace(ONE, origin=Origin.UNTRACKED), b"x/a": ONE})
+    assert plan.updated_files(state, b"", Manifest(parent), 1).keys() == {*parent, *[b"x/.env"] * stays}
+
+
+def test_sparing_a_path_spares_no_other_and_the_mounted_path_stays():
+    state = MergeState(files={b"top": DIRECTORY, b"top/spool": ONE, b"top/deleted": ONE})
+    assert plan.updated_files(state, b"top", Manifest({}, spared=(b"spool",)), 1).keys() == {b"top", b"top/spool"}
+
+
+@pytest.mark.parametrize(
+    ("deploy", "remaining"),
+    [(Deploy("new", 20), {b"a", b"a/later", b"b"}), (None, {b"a/earlier", b"a/later", b"b"})],
+)
+def test_a_finished_deploy_covers_only_the_earlier_ones_inside_its_mount(deploy, remaining):
+    times = {b"a": 30, b"a/earlier": 10, b"a/later": 30, b"b": 10}
+    state = MergeState(deploys={path: Deploy("image", since) for path, since in times.items()})
+    assert plan.with_deploy(state, b"a", deploy).deploys.keys() == remaining
+    assert not is_superseded(state, b"b", Deploy("image", 20))
+
+
+def test_a_file_and_a_link_with_the_same_digest_differ():
+    link = replace(ONE, mode=stat.S_IFLNK | 0o777)
+    assert plan.plan_merge({b"a": ONE}, {b"a": link}, observer({b"a": ONE}), {}).writes == {b"a": link}
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize(("uid", "expected"), [(AUTHOR, 70), (33, 0)])
+def test_new_files_belong_to_the_folders_owner_unless_the_author_has_named_that(volume, tmp_path, uid, expected):
+    write(tmp_path / "image", {"a": "1"})
+    volume.folder.write_state(MergeState(files={b"": replace(DIRECTORY, uid=uid)}))
+    os.chown(volume.data, 70, 70)
+    with directory_descriptor(tmp_path / "image") as image:
+        manifest = Manifest({**files.read_manifest(image, "/").files, b"": replace(DIRECTORY, uid=uid)})
+        volume.folder.merge(image, manifest, b"", Deploy("image", 1), author=(0, 0), keep=volume.keep)
+    assert (volume.data / "a").stat().st_uid == expected

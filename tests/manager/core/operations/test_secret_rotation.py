@@ -11,8 +11,11 @@ from pyswarm.manager.core.operations.payload_removal import remove_payload
 from pyswarm.manager.core.operations.secret_rotation import Rotation, prune_payloads
 from pyswarm.manager.core.operations.secrets import create_payload
 from pyswarm.manager.core.references.payloads import newest_config, newest_secret
+from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
+from pyswarm.manager.store.changes import Delete
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, InvalidArgument
-from pyswarm.proto.model.objects import VERSION_LABEL, Secret
+from pyswarm.proto.model.objects import VERSION_LABEL, Config, Secret
 from pyswarm.proto.model.spec import (
     ConfigReference,
     ConfigSpec,
@@ -257,3 +260,10 @@ def test_changing_how_a_file_is_mounted_replaces_the_task(steady: World):
 def test_a_file_replaced_in_place_needs_a_dedicated_directory(world: World, container: ContainerSpec):
     with pytest.raises(InvalidArgument, match="/run/secrets is the target of a mount or file, and also"):
         world.create(a_service_spec("crowded", container=container))
+
+
+def test_a_prune_spares_the_proxys_configs() -> None:
+    labels = {"unused": {}, "proxy": {PROXY_LABEL: ""}}
+    snapshot = Snapshot.of(*(Config(name, version=1, spec=ConfigSpec(name, labels[name])) for name in labels))
+    plan, _ = prune_payloads(snapshot, "config", everything=True)
+    assert (plan.changes, plan.why) == ((Delete("config", "unused", 1),), "1 config pruned")

@@ -1,6 +1,7 @@
 """A stack's volumes are known after its removal, and only its own unused ones can be removed."""
 
 import pytest
+from lib.specs.builders import a_node, a_revision, a_service, a_task
 from lib.worlds.volume_world import OperationWorld, mounting
 from msgspec.structs import replace
 
@@ -9,14 +10,21 @@ from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.core.ownership.volume_owners import record_owners
-from pyswarm.manager.features.volumes.stack_volumes import check_removable, forget_volume, remaining_data, stack_volumes
-from pyswarm.manager.store.changes import Update
+from pyswarm.manager.features.volumes.stack_volumes import (
+    check_removable,
+    forget_volume,
+    has_stopping_tasks,
+    remaining_data,
+    stack_volumes,
+)
+from pyswarm.manager.store.changes import Delete, Update
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied
-from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.objects import STACK_LABEL, VolumeHome
 from pyswarm.proto.model.spec import Mount, ServiceSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.model.volumes import ManagedVolume, VolumeCopy
+from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, VolumeCopy, VolumeOwner
 
 
 def service(stack: str, *volumes: str, on: str = "", replicas: int = 1) -> ServiceSpec:
@@ -94,3 +102,59 @@ def test_a_moved_stack_starts_afresh_on_any_node_and_keeps_its_retained_copy():
     world.run(service("shop", "shop_data", "shop_log", on="n3"))
     assert world.nodes_of("shop_db") == ["n3"]
     assert not required_volumes_on(world.snapshot, "n2")
+
+
+def home(slot: int, node_id: str, *volumes: str) -> VolumeHome:
+    return VolumeHome(f"shop_db.{slot}", version=1, node_id=node_id, hostname=node_id, volumes=volumes)
+
+
+def test_neither_a_cluster_volume_nor_another_name_is_one_of_the_stacks_local_volumes():
+    snapshot = Snapshot.of(
+        a_node("n1"),
+        home(1, "n1", "shop_data", "shop_pool", "shop_{{.Task.ID}}"),
+        ManagedVolume("v1", name="shop_pool", node_id="n1", cluster=ClusterVolume()),
+        VolumeOwner("media", stack="shop"),
+    )
+    assert [volume.name for volume in stack_volumes(snapshot, "shop")] == ["shop_data"]
+    for name in ("shop_pool", "media"):
+        with pytest.raises(NotFound):
+            check_removable(snapshot, "shop", name, "n1")
+
+
+def test_the_stacks_own_service_keeps_a_volume_but_a_name_that_is_all_placeholders_does_not():
+    others = (home(1, "n1", "shop_data"), a_service("s1", spec=service("bank", "{{.Node.Hostname}}")))
+    check_removable(Snapshot.of(*others), "shop", "shop_data", "n1")
+    with pytest.raises(FailedPrecondition, match="in use by service shop_db"):
+        check_removable(
+            Snapshot.of(*others, a_service("s2", spec=service("shop", "shop_data"))), "shop", "shop_data", "n1"
+        )
+
+
+def test_only_a_task_of_a_removed_service_with_that_volume_counts_as_stopping():
+    database = a_service("s1", spec=service("shop", "shop_data"))
+    task, revision = a_task(service=database, node="n1"), a_revision(database)
+    assert has_stopping_tasks(Snapshot.of(task, revision), "shop_data", "n1")
+    assert not has_stopping_tasks(Snapshot.of(task, revision), "shop_log", "n1")
+    assert not has_stopping_tasks(Snapshot.of(task, revision, database), "shop_data", "n1")
+    assert not has_stopping_tasks(Snapshot.of(task), "shop_data", "n1")
+
+
+def test_a_volume_of_the_same_name_on_another_node_is_not_forgotten():
+    records = (ManagedVolume(f"v{number}", version=1, name="shop_data", node_id=f"n{number}") for number in (1, 2))
+    snapshot = Snapshot.of(a_node("n1"), home(1, "n1", "shop_data"), home(2, "n2", "shop_data"), *records)
+    assert forget_volume(snapshot, "shop_data", "n1").changes == (
+        Delete("home", "shop_db.1", 1),
+        Delete("volume", "v1", 1),
+    )
+    assert remaining_data(snapshot, "shop_data", "n1") == ""
+    assert "has left the cluster" in remaining_data(snapshot, "shop_data", "n2")
+
+
+@pytest.mark.parametrize(("others", "nodes"), [(["shop_log"], ["n2"]), (["shop_log", "shop_cache"], [])])
+def test_a_slots_record_is_rewritten_only_if_its_other_volumes_are_on_one_node(others: list[str], nodes: list[str]):
+    moved = (
+        ManagedVolume(name, name=name, node_id="n2", former_node_ids=("n1",), relocated_at=5.0)
+        for name in ("shop_data", "shop_log")
+    )
+    changes = forget_volume(Snapshot.of(home(1, "n1", "shop_data", *others), *moved), "shop_data", "n2").changes
+    assert [change.object.node_id for change in changes if isinstance(change, Update)] == nodes
