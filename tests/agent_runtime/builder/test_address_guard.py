@@ -1,7 +1,9 @@
 """Downloads and git checkouts of relayed builds cannot reach the node's own addresses."""
 
+import os
 import subprocess
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -15,7 +17,7 @@ from pyswarm.agent_runtime.builder.files.download import download
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.threads import run_to_completion
-from pyswarm.proto.errors import PermissionDenied, Unavailable
+from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
 
 
 class Site:
@@ -87,3 +89,60 @@ async def test_git_reaches_only_the_checked_address(sites: tuple[Site, Site], tm
 async def test_a_repository_on_the_node_is_refused_before_git_runs(remote: str) -> None:
     with pytest.raises(PermissionDenied, match="a build through a manager cannot"):
         await git_confinement(remote)
+
+
+@pytest.mark.parametrize(
+    ("environment", "address", "is_allowed"),
+    [
+        ({"HTTP_PROXY": "http://127.0.0.1:3128"}, "127.0.0.1", True),
+        ({"https_proxy": "127.0.0.1:3128"}, "127.0.0.1", True),
+        ({"HTTP_PROXY": "http://127.0.0.1:3128"}, "169.254.0.1", False),
+        ({"HTTP_PROXY": "http://127.0.0.1:8080"}, "127.0.0.1", False),
+        ({"DATABASE": "http://127.0.0.1:3128", "HTTP_PROXY": ""}, "127.0.0.1", False),
+    ],
+)
+def test_of_the_nodes_own_ports_only_that_of_its_proxy_is_allowed(monkeypatch, environment, address, is_allowed):
+    monkeypatch.setattr(os, "environ", environment)
+    with nullcontext() if is_allowed else pytest.raises(OSError, match="cannot reach"):
+        address_guard.check_connection(address, 3128)
+
+
+@pytest.mark.parametrize(
+    ("remote", "environment", "settings", "ssh_options"),
+    [
+        (
+            "https://192.0.2.1/a",
+            {},
+            ["http.https://192.0.2.1.proxy=", "http.curloptResolve=192.0.2.1:443:192.0.2.1"],
+            " -o HostName=192.0.2.1",
+        ),
+        (
+            "https://192.0.2.1/a",
+            {"https_proxy": "http://192.0.2.9"},
+            ["http.https://192.0.2.1.proxy=http://192.0.2.9"],
+            "",
+        ),
+        (
+            "git@192.0.2.1:a",
+            {"all_proxy": "http://192.0.2.9", "ssh_proxy": "http://192.0.2.9"},
+            [],
+            " -o HostName=192.0.2.1",
+        ),
+    ],
+)
+async def test_git_is_tied_to_the_checked_address_or_to_the_proxy(
+    monkeypatch, remote, environment, settings, ssh_options
+):
+    """The addresses are numeric, so nothing is resolved or contacted."""
+    monkeypatch.setattr(os, "environ", environment)
+    options, actual_ssh_options = await git_confinement(remote)
+    assert (options[5::2], actual_ssh_options) == (settings, ssh_options)
+
+
+def test_an_ipv6_address_is_pinned_in_brackets() -> None:
+    assert git_options(URL("https://git.test/a"), ["2001:db8::1", "192.0.2.1"])[-1].endswith(":[2001:db8::1],192.0.2.1")
+
+
+async def test_a_repository_without_a_host_is_refused() -> None:
+    with pytest.raises(InvalidArgument, match="has no host"):
+        await git_confinement("file:///srv/a.git")

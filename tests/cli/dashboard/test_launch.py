@@ -48,3 +48,10 @@ def test_a_taken_port_and_a_lost_quorum_are_reported(pyswarm: Any):
         assert f"cannot listen on 127.0.0.1:{port}: Address already in use\nChoose another" in pyswarm.fails(*words)
         cluster.consensus.lose_quorum()
         assert "no quorum" in pyswarm.fails(*words)
+
+
+def test_a_wrong_key_gets_no_token_and_uses_up_no_key():
+    credentials = Credentials(FakeClock())
+    key = credentials.new_key()
+    assert credentials.redeem("wrong") is None
+    assert credentials.redeem(key) is not None

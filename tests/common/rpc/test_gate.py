@@ -5,6 +5,7 @@ import errno
 from collections.abc import AsyncIterator, Collection
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import msgspec
@@ -13,10 +14,12 @@ from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.pki.grpc_servers import Greeter, connect, info, listen, publish, raw, renew, serving
 from lib.specs.builders import FakeClock
 
+from pyswarm.common.rpc.access import rule_of
 from pyswarm.common.rpc.client import open_channel, open_unix_channel
-from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY, Caller
-from pyswarm.common.rpc.server import ListenerKind, serve_unix
+from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY, USER_CERTIFICATE_KEY, Caller
+from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, serve_unix
 from pyswarm.common.rpc.tls import pinned_root_credentials
+from pyswarm.common.rpc.user_access import check_may_call
 from pyswarm.proto.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -28,6 +31,7 @@ from pyswarm.proto.errors import (
     SwarmError,
 )
 from pyswarm.proto.model.states import Role
+from pyswarm.proto.model.users import User, UserRole, UserSpec
 from pyswarm.proto.v1 import ca_pb2, ca_pb2_grpc, logs_pb2, logs_pb2_grpc
 
 
@@ -356,3 +360,47 @@ async def test_an_internal_error_is_logged_with_its_traceback_and_named(world: W
     assert record.exc_info is not None
     assert "ZeroDivisionError" in caplog.text
     assert "RenewNodeCertificate" in record.getMessage()
+
+
+@pytest.mark.parametrize(
+    ("listener", "metadata", "message"),
+    [
+        (ListenerKind.MUTUAL, (), "presented no certificate"),
+        (ListenerKind.LOCAL, ((USER_CERTIFICATE_KEY, b""),), "not a manager"),
+    ],
+)
+def test_a_caller_that_cannot_be_identified_is_refused(listener: ListenerKind, metadata: Any, message: str):
+    context = Mock(auth_context=dict, invocation_metadata=lambda: metadata)
+    with pytest.raises(PermissionDenied, match=message):
+        AuthInterceptor(listener)._peer_identity(context, "peer")
+
+
+def test_a_forwarded_call_without_a_caller_is_the_managers_own():
+    manager, context = Caller("m2", Role.MANAGER), Mock(invocation_metadata=lambda: ((FORWARDED_KEY, "1"),))
+    assert AuthInterceptor(ListenerKind.MUTUAL)._original_caller(manager, context) is manager
+
+
+def test_a_server_without_a_cluster_id_checks_only_the_expiry():
+    interceptor = AuthInterceptor(ListenerKind.MUTUAL, clock=FakeClock(100.0))
+    interceptor._check_membership(Caller(cluster_id="any", user_id="u1", expires_at=101.0))
+    with pytest.raises(PermissionDenied, match="the user's certificate has expired"):
+        interceptor._check_membership(Caller(cluster_id="any", user_id="u1", expires_at=99.0))
+
+
+def test_a_user_is_never_admitted_as_a_node_or_as_root():
+    rule = rule_of("/pyswarm.v1.Control/GetInfo")
+    assert rule.admits(Caller(role=Role.MANAGER))
+    assert not rule.admits(Caller(role=Role.MANAGER, user_id="u1"))
+
+
+@pytest.mark.parametrize(
+    ("method", "stacks", "suggests_role"),
+    [("CreateService", ("shop",), True), ("UpdateCluster", (), True), ("UpdateCluster", ("shop",), False)],
+)
+def test_a_refusal_suggests_only_a_role_that_the_user_can_have(
+    method: str, stacks: tuple[str, ...], suggests_role: bool
+):
+    path = f"/pyswarm.v1.Control/{method}"
+    with pytest.raises(PermissionDenied) as refused:
+        check_may_call(User("u1", spec=UserSpec("victor", UserRole.VIEWER, stacks)), path, rule_of(path))
+    assert ("--role" in refused.value.remedy) == suggests_role

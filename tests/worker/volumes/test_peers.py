@@ -3,11 +3,12 @@
 import asyncio
 import socket
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from lib.pki.certificates import CertificateMaker
@@ -17,14 +18,17 @@ from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rpc.server import serve_unix
-from pyswarm.proto.errors import FailedPrecondition, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.v1 import volume_jobs_pb2
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 from pyswarm.worker.peer_listener import PeerListener
 from pyswarm.worker.volumes import receiver
 from pyswarm.worker.volumes.node_jobs import NodeVolumeJobs
+from pyswarm.worker.volumes.peer_servicer import VolumePeerServicer
+from pyswarm.worker.volumes.replication.source import SnapshotSource, _ServedJob
 
 CLUSTER = "cluster-1"
 
@@ -189,3 +193,29 @@ async def test_a_source_that_never_serves_is_given_up(root: Path, monkeypatch: p
     async with three_nodes(root) as nodes:
         nodes.receive("b", "data", source="a")
         assert f"failed to read volume data from 127.0.0.1:{nodes.port}" in (await nodes.reports.get()).error
+
+
+@pytest.mark.parametrize(
+    ("caller_id", "operation_id", "epochs", "is_allowed"),
+    [
+        ("n2", "op", {"v2": 3}, True),
+        ("n3", "op", {"v2": 3}, False),
+        ("n2", "other", {"v2": 3}, False),
+        ("n2", "op", {"v2": 2}, False),
+        ("n2", "op", {}, False),
+    ],
+)
+def test_a_peer_reads_snapshots_only_of_its_jobs_volumes_in_their_epoch(caller_id, operation_id, epochs, is_allowed):
+    volumes = [{"name": id, "pool": {"volume_id": id, "epoch": 3}} for id in ("v1", "v2")]
+    job = volume_jobs_pb2.VolumeJob(peer_node_id="n2", operation_id="op", volumes=volumes)
+    source = SnapshotSource(Mock(), Mock(), Mock())
+    source._served.add(_ServedJob(lambda: job))
+    with nullcontext() if is_allowed else pytest.raises(PermissionDenied):
+        source._authorize(caller_id, operation_id, epochs)
+    request = volume_jobs_pb2.SnapshotTransfer(operation_id="op", volume=volumes[1] | {"name": "forged"})
+    assert source._authorize_transfer(request, "n2")[1].volume == job.volumes[1]
+
+
+def test_a_move_that_the_source_has_not_received_can_be_tried_again():
+    with pytest.raises(Unavailable, match="has not received this move"):
+        VolumePeerServicer(Mock(), {}, Mock())._authorize(volume_jobs_pb2.ExportVolumeRequest(operation_id="op"), "n2")

@@ -4,13 +4,17 @@ from typing import Any
 
 import pytest
 from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack
+from lib.specs.builders import a_service
 from lib.specs.elevated import container, template
 from msgspec.structs import replace
 
 from pyswarm.common.specs.replica_alias import replica_alias
+from pyswarm.manager.api.access.dns_names import dns_name_refusals
+from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
-from pyswarm.proto.model.networks import NetworkReference, NetworkSpec
+from pyswarm.proto.model.networks import PROXY_NETWORK_ID, NetworkReference, NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.users import User, UserRole, UserSpec
 
@@ -78,3 +82,15 @@ async def test_a_name_that_the_service_has_can_be_kept() -> None:
     await api.deploy("shop", named("mail.provider.test"))
     api.act_as(ALICE)
     await api.deploy("shop", container(env=("A=1",))(named("mail.provider.test")))
+
+
+async def test_a_template_is_refused_although_its_text_has_no_dot() -> None:
+    api = await cluster()
+    with pytest.raises(PermissionDenied, match="outside your domains"):
+        await api.deploy("shop", named('{{printf "mail%cprovider" 46}}', "hostname"))
+
+
+@pytest.mark.parametrize(("id", "name"), [("", "bridge"), (PROXY_NETWORK_ID, "routes")])
+def test_a_network_without_dns_has_no_such_rule(id: str, name: str) -> None:
+    spec = template(networks=(NetworkReference(id, name, aliases=("mail.provider.test",)),))(in_stack("shop_web"))
+    assert not [*dns_name_refusals(Scope(("shop",), (name,)), Snapshot.of(), None, a_service(spec=spec))]

@@ -9,10 +9,11 @@ from pyswarm.manager.api.access.checks import authorize
 from pyswarm.manager.api.access.images import is_foreign, owner_of
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights, rights_of
 from pyswarm.manager.api.access.view import view_of
+from pyswarm.manager.api.relay.images import _check_may_write
 from pyswarm.manager.store.changes import Create, Delete
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
-from pyswarm.proto.model.objects import ClusterImage
+from pyswarm.proto.model.objects import ClusterImage, Stack
 from pyswarm.proto.model.spec import ContainerSpec
 from pyswarm.proto.model.users import User, UserRole, UserSpec
 
@@ -138,3 +139,29 @@ def test_loading_a_copy_of_a_registrys_image_does_not_restrict_the_services_that
     database = a_service("s1", spec=in_stack("shop_db", image=reference))
     assert not is_foreign(SCOPED, Snapshot.of(a_cluster(), FOREIGN, database), reference)
     assert is_foreign(SCOPED, Snapshot.of(a_cluster(), replace(FOREIGN, built_on="n1"), database), reference)
+
+
+@pytest.mark.parametrize(
+    ("rights", "name", "requested", "owner"),
+    [
+        (UNRESTRICTED, "postgres:16", "shop", ""),
+        (UNRESTRICTED, "shop_base:1", "shop", "shop"),
+        (SCOPED, "bank_new:1", "", ""),
+        (SCOPED, "review-1_web:1", "", "review-1"),
+    ],
+)
+def test_a_stack_owns_only_a_name_that_starts_with_it(rights: Rights, name: str, requested: str, owner: str) -> None:
+    assert owner_of(rights, SNAPSHOT, name, requested) == owner
+
+
+def test_a_build_is_checked_before_it_starts() -> None:
+    _check_may_write(UNRESTRICTED, SNAPSHOT, {"postgres:16": ""})
+    _check_may_write(SCOPED, SNAPSHOT, {"shop_tool:2": "shop"})
+    with pytest.raises(PermissionDenied, match="only images named STACK_NAME"):
+        _check_may_write(SCOPED, SNAPSHOT, {"postgres:16": "shop"})
+    with pytest.raises(PermissionDenied, match="needs the role operator"):
+        _check_may_write(Rights(UserRole.VIEWER), SNAPSHOT, {})
+
+
+def test_a_stack_that_existed_before_an_overlapping_scope_can_still_store_images() -> None:
+    _check_may_write(UNSCOPED, Snapshot.of(ALICE, Stack("shop_x")), {"shop_x_web:latest": "shop_x"})

@@ -1,24 +1,27 @@
 """What an operator who is limited to stacks may write, and that errors reveal nothing of other stacks."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 
 import pytest
 from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of
-from lib.specs.builders import a_service
+from lib.specs.builders import a_revision, a_service
 from lib.specs.elevated import container, port, template, volume
 from msgspec.structs import replace
 
 from pyswarm.common.specs.compose_labels import NAME_LABEL, SERVICE_LABEL
 from pyswarm.manager.api.access.scope import Scope, check_scope
+from pyswarm.manager.core.ownership.references import Dependent, Need, spec_of_revision
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
-from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL
+from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Stack
 from pyswarm.proto.model.spec import ConfigReference, ConfigSpec, Dependency, NodeSpec, SecretReference, SecretSpec
 from pyswarm.proto.model.states import Availability, PublishMode, StartCondition
 from pyswarm.proto.model.users import PortRange, User, UserRole, UserSpec
+from pyswarm.proto.model.volumes import BackupTarget
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import networks_pb2, types_pb2
 
@@ -298,3 +301,40 @@ async def test_a_stack_that_shares_names_with_a_scope_cannot_be_created() -> Non
     with pytest.raises(PermissionDenied, match="also belongs to another stack"):
         await api.create(volume("shop_x_data")(WEB))
     await api.create(volume("shop_data")(WEB))
+
+
+@pytest.mark.parametrize(
+    ("name", "stack", "is_own"),
+    [("shop_old", None, True), ("shop_old", "shop", True), ("shop_old", "blog", False), ("blog_old", "shop", False)],
+)
+def test_a_removed_service_is_in_a_scope_by_its_name_unless_its_label_disagrees(name: str, stack, is_own: bool) -> None:
+    revision = a_revision(a_service(name, spec=container(labels=label_of(stack) if stack else {})(in_stack(name))))
+    dependent = Dependent(holder=revision, need=Need.TASK, spec=spec_of_revision(Snapshot.of(), revision))
+    assert Scope(("shop",)).has_dependent(Snapshot.of(), dependent) == is_own
+
+
+@pytest.mark.parametrize(
+    ("holder", "is_own"), [(Stack("shop"), True), (Stack("blog"), False), (BackupTarget("shop"), False)]
+)
+def test_of_other_dependents_only_its_stacks_are_in_a_scope(holder: object, is_own: bool) -> None:
+    assert Scope(("shop",)).has_dependent(Snapshot.of(), Dependent(holder=holder, need=Need.NOW, spec=None)) == is_own
+
+
+@pytest.mark.parametrize(
+    ("existing", "name", "stacks", "is_allowed"),
+    [
+        (("shop",), "BOB", ("shop_x",), True),
+        (("shop",), "alice", ("shop_x",), False),
+        (("shop",), "alice", ("shop", "shop_x"), False),
+        (("shop", "shop_x"), "alice", ("shop",), False),
+        (("shop*",), "alice", ("shop_x",), False),
+        (("shop_x",), "alice", ("*",), True),
+        (("*",), "alice", ("_",), True),
+    ],
+)
+def test_a_scope_may_collide_only_with_the_same_users_earlier_one(
+    existing, name: str, stacks, is_allowed: bool
+) -> None:
+    snapshot = Snapshot.of(User("bob", spec=UserSpec("bob", UserRole.OPERATOR, existing)))
+    with nullcontext() if is_allowed else pytest.raises(FailedPrecondition):
+        check_scope(snapshot, UserSpec(name, UserRole.OPERATOR, stacks))

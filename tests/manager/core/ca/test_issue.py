@@ -1,17 +1,22 @@
 """A certificate's content comes from the CA's record; the request contributes only its public key."""
 
+from contextlib import nullcontext
+from datetime import UTC, datetime
+
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import NameOID
 from lib.pki.cluster_ca import DAY, ClusterCA
 
-from pyswarm.common.pki.csr import check_issued, make_csr
-from pyswarm.common.pki.identity import NodeIdentity, identity_of
+from pyswarm.common.pki.csr import check_issued, is_renewal_signed, make_csr
+from pyswarm.common.pki.identity import NodeIdentity, check_time, identity_of, identity_of_subject, user_identity_of
+from pyswarm.common.pki.roles import USER_OU
+from pyswarm.common.pki.trust import check_not_older
 from pyswarm.manager.core.ca.issue import check_clock
 from pyswarm.manager.core.ca.tokens import role_of_token, rotate_join_token
-from pyswarm.proto.errors import FailedPrecondition, Internal, InvalidArgument, JoinTokenInvalid
+from pyswarm.proto.errors import FailedPrecondition, Internal, InvalidArgument, JoinTokenInvalid, PermissionDenied
 from pyswarm.proto.model.states import Role
 
 NOW = 1_700_000_000.0
@@ -105,3 +110,36 @@ def test_a_token_gives_its_role_until_it_is_rotated(ca: ClusterCA):
 def test_a_token_of_another_cluster_is_distinguished_from_a_rotated_one(ca: ClusterCA):
     with pytest.raises(JoinTokenInvalid, match="another cluster"):
         role_of_token(ca.root, ClusterCA(now=NOW).root.join_tokens.worker)
+
+
+def test_a_request_with_a_wrong_signature_is_refused(ca: ClusterCA):
+    der = x509.load_pem_x509_csr(make_csr()[1].encode()).public_bytes(serialization.Encoding.DER)
+    forged = x509.load_der_x509_csr(der[:-1] + bytes([der[-1] ^ 1]))
+    with pytest.raises(InvalidArgument, match="not signed with its own key"):
+        ca.sign(forged.public_bytes(serialization.Encoding.PEM).decode(), "n1")
+
+
+def _self_signed(unit: str, *oids: x509.ObjectIdentifier) -> x509.Certificate:
+    attributes = [x509.NameAttribute(oid, "x") for oid in oids]
+    name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, unit), *attributes])
+    key, now = ed25519.Ed25519PrivateKey.generate(), datetime.fromtimestamp(NOW, UTC)
+    return x509.CertificateBuilder(name, name, key.public_key(), 1, now, now).sign(key, None)
+
+
+@pytest.mark.parametrize("oid", [NameOID.COMMON_NAME, NameOID.ORGANIZATION_NAME])
+def test_a_certificate_without_a_name_or_a_cluster_identifies_nobody(oid: x509.ObjectIdentifier):
+    assert user_identity_of(_self_signed(USER_OU, oid).public_bytes(serialization.Encoding.PEM)) is None
+    with pytest.raises(PermissionDenied, match="not a node certificate"):
+        identity_of_subject(_self_signed("swarm-worker", oid).subject)
+
+
+def test_a_renewal_needs_an_ecdsa_certificate():
+    assert not is_renewal_signed("request", b"signature", _self_signed("swarm-worker"))
+
+
+@pytest.mark.parametrize(("days", "problem"), [(-1, "not valid yet"), (1, ""), (3, "has expired")])
+def test_a_certificate_counts_only_within_its_period(ca: ClusterCA, days: int, problem: str):
+    certificate = ca.sign(make_csr()[1], "n1", expiry_seconds=2 * DAY).encode()
+    with pytest.raises(PermissionDenied, match=problem) if problem else nullcontext():
+        check_time(certificate, now=NOW + days * DAY)
+    check_not_older(certificate, current=certificate, bundle=ca.root.certificate_pem.encode())

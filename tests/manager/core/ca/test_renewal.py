@@ -7,7 +7,7 @@ import pytest
 from cryptography import x509
 from lib.pki.ca_manager import CAManager
 from lib.pki.cluster_ca import DAY, ClusterCA
-from lib.specs.builders import a_node
+from lib.specs.builders import a_cluster, a_node
 from msgspec.structs import replace
 
 from pyswarm.common.pki.csr import make_csr
@@ -17,10 +17,11 @@ from pyswarm.common.rpc.identity import Caller
 from pyswarm.common.rpc.tls import Certificates, read_certificates
 from pyswarm.manager.core.ca.issue import sign_locally
 from pyswarm.manager.core.ca.profile import node_profile
-from pyswarm.manager.core.ca.renewal import check_renewable, renewal
+from pyswarm.manager.core.ca.renewal import certified_role, check_renewable, renewal, valid_since
 from pyswarm.manager.core.ca.root import certificate_to_pem
 from pyswarm.manager.store.changes import Create, Delete, Expect, Update
 from pyswarm.manager.store.formats import FORMAT
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import NotFound, PermissionDenied
 from pyswarm.proto.model.objects import ManagerStatus
 from pyswarm.proto.model.states import Role
@@ -155,3 +156,20 @@ async def test_a_promoted_nodes_first_manager_certificate_is_valid_from_its_own_
     certificate = ca.issue(cluster.directory / "m3", "m3", Role.MANAGER, issued_at=now) / "node.crt"
     shown = x509.load_pem_x509_certificate(certificate.read_bytes())
     assert check_renewable(cluster.manager.store.view, shown).role is Role.MANAGER
+
+
+def test_a_workers_certificate_buys_a_managers_only_while_the_node_joins_the_group():
+    manager = a_node("m2", role=Role.MANAGER)
+    assert certified_role(replace(manager, manager_status=None), Role.MANAGER, presented=Role.WORKER) is Role.MANAGER
+    with pytest.raises(PermissionDenied, match="is a manager already"):
+        certified_role(manager, Role.MANAGER, presented=Role.WORKER)
+
+
+def test_a_managers_two_certificates_are_superseded_separately():
+    node = replace(a_node("m2", role=Role.MANAGER), manager_certificate_since=10.0, agent_certificate_since=20.0)
+    assert (valid_since(node, Role.MANAGER), valid_since(node, Role.WORKER)) == (10.0, 20.0)
+    snapshot, caller = (
+        Snapshot.of(replace(a_cluster(), format=FORMAT), node),
+        Caller("m2", Role.MANAGER, issued_at=30.0),
+    )
+    assert renewal(snapshot, caller, Role.WORKER, now=1e6).changes == (Expect("node", "m2", 1),)

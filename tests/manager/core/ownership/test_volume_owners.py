@@ -11,11 +11,12 @@ from msgspec.structs import replace
 from pyswarm.manager.core.leader.offload import run_inline
 from pyswarm.manager.core.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.core.ownership import volume_owners
-from pyswarm.manager.core.ownership.volume_owners import record_owners
+from pyswarm.manager.core.ownership.volume_names import VolumeUse
+from pyswarm.manager.core.ownership.volume_owners import possible_stacks, record_owners
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.volumes import ManagedVolume, VolumeOwner
+from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, VolumeOwner
 
 
 async def test_the_leader_records_owners_once_all_managers_can_store_them_and_keeps_them() -> None:
@@ -66,3 +67,28 @@ def test_what_a_name_says_anyway_is_forgotten_first(monkeypatch: pytest.MonkeyPa
     snapshot = Snapshot.of(*records, service, ManagedVolume("v", name="managed_data"))
     changes = record_owners(snapshot, [service]).changes
     assert [change.id for change in changes if isinstance(change, Delete)] == ["c_data", "d_data"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "may_be_same"),
+    [
+        ("a", "a", True),
+        ("a", "b", False),
+        ("a{{.X}}z", "a1z", True),
+        ("a{{.X}}z", "b1z", False),
+        ("a{{.X}}z", "a1y", False),
+        ("a{{.X}}z", "ab{{.Y}}yz", True),
+        ("a{{.X}}z", "b{{.Y}}z", False),
+        ("a{{.X}}z", "a{{.Y}}y", False),
+    ],
+)
+def test_two_names_may_be_the_same_volume_if_their_fixed_ends_agree(first: str, second: str, may_be_same: bool) -> None:
+    one, other = VolumeUse(first, "", read_only=False), VolumeUse(second, "", read_only=False)
+    assert one.may_be(other) == other.may_be(one) == may_be_same
+
+
+@pytest.mark.parametrize(
+    ("cluster", "stacks"), [(None, {"shop"}), (ClusterVolume(epoch=1), {"shop"}), (ClusterVolume(), set())]
+)
+def test_a_volume_without_an_owner_may_be_a_stacks_only_if_it_has_data(cluster, stacks: set[str]) -> None:
+    assert possible_stacks(Snapshot.of(ManagedVolume("v1", name="shop_data", cluster=cluster)), "shop_data") == stacks

@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from pyswarm.common.node_config.parse import read_text
 from pyswarm.common.specs.gpu_reservations import with_gpus_named
-from pyswarm.common.specs.privileges import denial_reason, privileges_of, remedy_for
+from pyswarm.common.specs.privileges import Privilege, denial_reason, privileges_of, remedy_for
 from pyswarm.manager.api.explain.privileges import NodePolicies
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.confinement import Confinement, Device, DeviceRequest, Tuning
+from pyswarm.proto.model.confinement import CDI, Confinement, Device, DeviceRequest, Tuning
 from pyswarm.proto.model.objects import Node, Service, Task
-from pyswarm.proto.model.spec import ContainerSpec, Mount
+from pyswarm.proto.model.spec import ContainerSpec, Hook, Mount
 from pyswarm.proto.model.states import NodeState, PlacementStrategy, TaskState
 from pyswarm.worker.agent.describe import node_policy_in
 
@@ -120,3 +120,28 @@ def test_no_key_that_was_once_ignored_takes_a_service_off_a_node_that_it_is_boun
         "privileged",
     )
     assert policies.keys_to_skip(a_service_spec(container=with_data), ContainerSpec(), {"open"}).keys == ()
+
+
+UNCONFINED = Privilege("unconfined")
+
+
+@pytest.mark.parametrize(("container", "privileges"), [
+    (ContainerSpec(post_start=(Hook(privileged=True),)), {Privilege("privileged")}),
+    (ContainerSpec(post_start=(Hook(),), mounts=(Mount(),), capability_add=("CHOWN",)), set()),
+    (ContainerSpec(new_privileges=True), {Privilege("new_privileges")}),
+    (ContainerSpec(domainname="example.test"), {Privilege()}),
+    (ContainerSpec(tuning=Tuning()), {Privilege("tuning")}),
+    (ContainerSpec(tuning=Tuning(oom_kill_disable=True)), {Privilege("tuning"), UNCONFINED}),
+    (ContainerSpec(tuning=Tuning(cpu_realtime_runtime_us=1)), {Privilege("tuning"), UNCONFINED}),
+    (asking(), {Privilege()}),
+    (asking(own_paths=True), {Privilege(), UNCONFINED}),
+    (asking(apparmor="unconfined"), {Privilege(), UNCONFINED}),
+    (asking(shm_size_bytes=1), {Privilege(), Privilege("shm_size")}),
+    (asking(device_requests=(DeviceRequest(driver=CDI, ids=("a=b",)),)), {Privilege(), Privilege("devices", "a=b")}),
+])  # fmt: skip
+def test_each_setting_needs_exactly_its_privileges(container: ContainerSpec, privileges: set[Privilege]):
+    assert set(privileges_of(container)) == privileges
+
+
+def test_another_named_resource_is_no_gpu():
+    assert denial_reason(privileges_of(ONE_GPU), node("n", generic=("fpga=a",)).description) == "no GPUs"

@@ -1,10 +1,15 @@
 """Restoring a removed volume from its repository, and when a backup can be protected."""
 
+from contextlib import nullcontext
+
 import pytest
 from lib.worlds.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.core.operations.services import remove_service
+from pyswarm.manager.features.backups.rights import check_may_read_files, is_visible
 from pyswarm.manager.features.backups.target_contents import (
     RestoreDestination,
     TargetVolume,
@@ -16,8 +21,10 @@ from pyswarm.manager.features.volumes import requests
 from pyswarm.manager.features.volumes.cluster.requests import create, remove
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from pyswarm.proto.model.volumes import OperationPhase, VolumeOperation
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, PermissionDenied
+from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.model.volumes import ManagedVolume, OperationPhase, VolumeOperation, VolumeOwner
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 
 PG = RestoreDestination("pg", is_cluster=True)
@@ -121,3 +128,21 @@ def test_protection_waits_for_older_managers_and_for_a_running_backup() -> None:
 def test_a_path_cannot_leave_the_volume(path: str) -> None:
     with pytest.raises(InvalidArgument):
         snapshot_path(path)
+
+
+@pytest.mark.parametrize(
+    ("rights", "has_record", "sees", "may_read"),
+    [
+        (Rights(UserRole.ADMIN), False, True, True),
+        (Rights(UserRole.OPERATOR), False, True, False),
+        (Rights(UserRole.OPERATOR, Scope(("shop",))), True, True, True),
+        (Rights(UserRole.OPERATOR, Scope(("shop",))), False, False, False),
+        (Rights(UserRole.OPERATOR, Scope(("blog",))), True, False, False),
+    ],
+)
+def test_backups_are_open_to_whoever_could_mount_their_volume(rights, has_record, sees, may_read) -> None:
+    records = [ManagedVolume("v1", name="shop_data")] * has_record
+    snapshot, volume = Snapshot.of(VolumeOwner("shop_data", stack="shop"), *records), TargetVolume("shop_data", "v1")
+    assert is_visible(rights, snapshot, volume) == sees
+    with nullcontext() if may_read else pytest.raises(PermissionDenied):
+        check_may_read_files(rights, snapshot, volume)

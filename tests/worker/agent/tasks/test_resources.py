@@ -2,16 +2,20 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import nullcontext
+from unittest.mock import Mock
 
 import pytest
 from lib.fakes.task_harness import TaskHarness
 from lib.util.timeouts import TIMEOUT_SECONDS, eventually
 from msgspec.structs import replace
 
-from pyswarm.proto.errors import NotFound
+from pyswarm.proto.errors import NotFound, PermissionDenied
 from pyswarm.proto.model.confinement import Confinement
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.proto.v1.runtime_pb2 import ExecConfig
+from pyswarm.worker.agent.relay.operations import Operations
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 from pyswarm.worker.agent.tasks.resources import Prepared, TaskResource
 
@@ -117,3 +121,10 @@ async def test_the_node_policy_rejects_a_task_whatever_a_manager_sends(driven: T
     status = await driven.until(TaskState.RUNNING)
     assert status.state is TaskState.REJECTED
     assert "privileged not allowed on host1" in status.err
+
+
+@pytest.mark.parametrize(("is_privileged", "is_allowed_by_node"), [(True, True), (True, False), (False, False)])
+def test_the_node_policy_also_decides_on_a_privileged_exec(is_privileged: bool, is_allowed_by_node: bool) -> None:
+    operations = Operations(Mock(), allows_privileged=is_allowed_by_node, open_stream=Mock())
+    with pytest.raises(PermissionDenied) if is_privileged and not is_allowed_by_node else nullcontext():
+        operations._check_policy(ExecConfig(privileged=is_privileged))

@@ -1,0 +1,143 @@
+"""Each kind of change in a plan: what an operator may write, and the nearest change that is refused."""
+
+from contextlib import nullcontext
+from typing import Any
+
+import pytest
+from lib.managers.access_api import in_stack, label_of
+from lib.specs.builders import a_cluster, a_network, a_node, a_revision, a_service, a_task
+from lib.specs.elevated import volume
+from msgspec.structs import replace
+
+from pyswarm.manager.api.access.checks import authorize, permitted
+from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
+from pyswarm.manager.api.access.scope import Scope
+from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
+from pyswarm.manager.store.changes import Create, Delete, Expect, Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import PermissionDenied
+from pyswarm.proto.model.networks import PROXY_NETWORK_ID, NetworkSpec, Subnet
+from pyswarm.proto.model.objects import (
+    VERSION_OF_LABEL,
+    Attachment,
+    ClusterImage,
+    Config,
+    FolderHome,
+    Network,
+    Scale,
+    Stack,
+    VolumeHome,
+)
+from pyswarm.proto.model.spec import ConfigSpec
+from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.model.volumes import BackupPolicy, ClusterVolume, ManagedVolume, VolumeCopy, VolumeOwner
+
+SCOPED, UNSCOPED = Rights(UserRole.OPERATOR, Scope(("shop",), ("shared",))), Rights(UserRole.OPERATOR)
+
+WEB = a_service("web", spec=volume("shop_new")(in_stack("shop_web")))
+BLOG = a_service("blog", spec=in_stack("blog_web"))
+PROXY = a_service("proxy", labels={PROXY_LABEL: ""})
+NETWORK = a_network("shop_net", labels=label_of("shop"))
+PROXY_NETWORK = a_network(PROXY_NETWORK_ID)
+OWN_TASK, BLOGS_TASK, ORPHAN = a_task("t1", service=WEB), a_task("t2", service=BLOG), a_task("t3", service="removed")
+HOME = VolumeHome("shop_web.1", version=1, volumes=("shop_data", "shop_log"))
+LOCAL = ManagedVolume("local", version=1, name="shop_data", policy=BackupPolicy("target"))
+WITH_COPY = replace(LOCAL, id="copied", copies=(VolumeCopy("c1"),))
+NEW = ManagedVolume("new", version=1, name="shop_new", cluster=ClusterVolume())
+OLD_IMAGE = ClusterImage("old", version=1, name="any:1", stack="shop", former_since=1.0)
+SNAPSHOT = Snapshot.of(
+    *(a_cluster(), a_node(), WEB, BLOG, PROXY, NETWORK, PROXY_NETWORK, OWN_TASK, BLOGS_TASK, ORPHAN, OLD_IMAGE),
+    *(Stack("shop", version=1), Stack("blog", version=1), Scale("blog", version=1)),
+    Attachment("attached", version=1, network_id="shop_net"),
+    *(
+        HOME,
+        VolumeHome("blog_web.1", version=1, volumes=("blog_data",)),
+        FolderHome("blog_web.1"),
+        FolderHome("shop_web.1"),
+    ),
+    *(LOCAL, WITH_COPY, NEW, replace(NEW, id="created", cluster=ClusterVolume(epoch=1))),
+    *(replace(NEW, id="unmounted", name="shop_other"), replace(LOCAL, id="foreign", name="blog_data")),
+    *(VolumeOwner(name, stack="shop") for name in ("shop_data", "shop_log")),
+    Config("blogs", version=1, spec=ConfigSpec("shop_taken", label_of("blog"))),
+    Config("own", version=1, spec=ConfigSpec("legacy", label_of("shop"))),
+)
+
+
+def version_of(base: str) -> Create:
+    return Create(Config("c2", spec=ConfigSpec(f"{base}.2", label_of("shop") | {VERSION_OF_LABEL: base})))
+
+
+CASES = {
+    "an object that is gone": (SCOPED, [Delete("user", "gone")], True),
+    "an expectation": (Rights(UserRole.VIEWER), [Expect("service", "blog", 1)], True),
+    "marking a network": (SCOPED, [Update(replace(NETWORK, is_going=True))], True),
+    "editing a network": (SCOPED, [Update(replace(NETWORK, vni=7))], False),
+    "an attachment with its network": (SCOPED, [Delete("attachment", "attached"), Delete("network", "shop_net")], True),
+    "an attachment alone": (SCOPED, [Delete("attachment", "attached")], False),
+    "writing the own stack": (SCOPED, [Update(Stack("shop"))], True),
+    "writing another stack": (SCOPED, [Update(Stack("blog"))], False),
+    "removing another stack": (SCOPED, [Delete("stack", "blog")], False),
+    "a scale alone": (UNSCOPED, [Update(Scale("blog"))], False),
+    "removing a scale alone": (UNSCOPED, [Delete("scale", "blog")], False),
+    "a scale with its service": (UNSCOPED, [Delete("scale", "blog"), Delete("service", "blog")], True),
+    "the revision of a written service": (SCOPED, [Update(WEB), Create(a_revision(WEB, version=0))], True),
+    "another revision": (SCOPED, [Update(WEB), Create(a_revision(WEB, spec_version=9, version=0))], False),
+    "a running service's location": (SCOPED, [Delete("folders", "blog_web.1")], False),
+    "a location with its service": (SCOPED, [Delete("folders", "shop_web.1"), Delete("service", "web")], True),
+    "moving an own task": (SCOPED, [Update(OWN_TASK)], True),
+    "editing an own task": (SCOPED, [Update(replace(OWN_TASK, slot=9))], False),
+    "moving another stack's task": (SCOPED, [Update(BLOGS_TASK)], False),
+    "moving a removed service's task": (SCOPED, [Update(ORPHAN)], False),
+    "a mounted volume without data": (SCOPED, [Update(WEB), Delete("volume", "new")], True),
+    "a mounted volume with data": (SCOPED, [Update(WEB), Delete("volume", "created")], False),
+    "an unmounted volume": (SCOPED, [Update(WEB), Delete("volume", "unmounted")], False),
+    "creating a mounted volume": (SCOPED, [Update(WEB), Create(replace(NEW, id="v9"))], True),
+    "creating another volume": (SCOPED, [Update(WEB), Create(replace(NEW, id="v9", name="shop_x"))], False),
+    "forgetting an own volume": (SCOPED, [Delete("volume", "local")], True),
+    "forgetting another stack's volume": (SCOPED, [Delete("volume", "foreign")], False),
+    "forgetting any volume": (UNSCOPED, [Delete("volume", "foreign")], True),
+    "editing an own volume": (SCOPED, [Update(replace(LOCAL, policy=BackupPolicy()))], False),
+    "keeping only the copies": (SCOPED, [Update(replace(WITH_COPY, policy=BackupPolicy()))], True),
+    "forgetting the copies": (SCOPED, [Delete("volume", "copied")], False),
+    "a location without one volume": (SCOPED, [Update(replace(HOME, volumes=("shop_log",)))], True),
+    "a location without any": (SCOPED, [Delete("home", HOME.id)], True),
+    "a location with another volume": (SCOPED, [Update(replace(HOME, volumes=("blog_data",)))], False),
+    "a location on another node": (SCOPED, [Update(replace(HOME, node_id="n9"))], False),
+    "a replaced image of the stack": (SCOPED, [Update(OLD_IMAGE)], True),
+    "a version of an own config": (SCOPED, [version_of("legacy")], True),
+    "a version of a future config": (SCOPED, [version_of("shop_future")], True),
+    "a version of a future foreign config": (SCOPED, [version_of("blog_future")], False),
+    "a version of another stack's config": (SCOPED, [version_of("shop_taken")], False),
+    "the proxy's network": (SCOPED, [Update(PROXY_NETWORK)], True),
+    "removing the proxy's network": (SCOPED, [Update(replace(PROXY_NETWORK, is_going=True))], False),
+    "removing the proxy": (SCOPED, [Delete("service", "proxy")], True),
+    "editing the proxy": (SCOPED, [Update(PROXY)], False),
+    "removing another stack's service": (SCOPED, [Delete("service", "blog")], False),
+    "removing a node": (UNSCOPED, [Delete("node", "n1")], False),
+}
+
+
+@pytest.mark.parametrize(("rights", "changes", "is_allowed"), CASES.values(), ids=CASES)
+def test_a_change_is_refused_unless_a_rule_allows_it(rights: Rights, changes: list[Any], is_allowed: bool) -> None:
+    with nullcontext() if is_allowed else pytest.raises(PermissionDenied):
+        authorize(rights, SNAPSHOT, changes)
+    assert permitted(UNRESTRICTED, SNAPSHOT, changes) == changes
+
+
+@pytest.mark.parametrize(
+    ("rights", "fields", "is_allowed"),
+    [
+        (UNSCOPED, {"driver": "macvlan"}, False),
+        (UNSCOPED, {"subnets": (Subnet("10.9.0.0/16"),)}, True),
+        (UNSCOPED, {"subnets": (Subnet("10.0.0.0/7"),)}, False),
+        (UNSCOPED, {"config_from": "missing"}, True),
+        (SCOPED, {"config_from": "shop_net"}, True),
+        (SCOPED, {"config_from": "missing"}, False),
+        (SCOPED, {"config_from": PROXY_NETWORK_ID}, False),
+    ],
+)
+def test_a_new_network_has_a_plain_driver_a_private_subnet_and_a_visible_base(rights, fields, is_allowed: bool) -> None:
+    with nullcontext() if is_allowed else pytest.raises(PermissionDenied):
+        authorize(
+            rights, SNAPSHOT, [Create(Network("new", spec=NetworkSpec("shop_new", labels=label_of("shop"), **fields)))]
+        )
