@@ -69,6 +69,7 @@ def _created_now(manager: NemesisHost) -> float:
     return datetime.fromisoformat(inspected[0]["CreatedAt"]).timestamp()
 
 
+@pytest.mark.thorough
 def test_the_faults_are_real(tmp_path_factory: pytest.TempPathFactory):
     directory = tmp_path_factory.mktemp("f")
     with nemesis_lab(NemesisOptions(seed=0, rounds=0), directory) as (one, two, three):

@@ -99,6 +99,7 @@ def site() -> Iterator[Site]:
             print(*site.texts()[0], sep="\n-----\n")
 
 
+@pytest.mark.journey("alerts")
 def test_heartbeats_are_sent_in_a_cluster_with_a_route(site: Site) -> None:
     """The leader's loop then queries the proxies through the relay, outside any call."""
     cluster = site.cluster

@@ -89,6 +89,7 @@ def test_unusable_addresses_are_refused_with_the_cause(cluster: Cluster) -> None
     assert "FloatingAddress" not in cluster.info("m1")
 
 
+@pytest.mark.journey("floating address")
 def test_one_node_holds_the_address_and_serves_published_ports(cluster: Cluster) -> None:
     output = cluster.pyswarm("update", "--floating-address", ADDRESS)
     (name,) = holders(cluster)

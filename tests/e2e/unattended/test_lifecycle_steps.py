@@ -7,7 +7,7 @@ from lib.lifecycle.plan import Plan, Step
 from lib.lifecycle.run import run_plan
 from lib.lifecycle.terminal import Actor
 
-pytestmark = pytest.mark.journey("alerts", "reboots", "floating address")
+pytestmark = pytest.mark.exhaustive
 
 ADMIN_ONLY_ACTIONS = ("notify", "change_floating_address", "reboot_nodes")
 STEPS = (

@@ -15,7 +15,7 @@ import grpc
 import pytest
 from lib.applications.postgres import BIN, DATA, PORT, POSTGRES, RowWriter
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.labs.cluster import Cluster
+from lib.labs.cluster import SERVICE, Cluster
 from lib.labs.laptop import Laptop
 from lib.labs.rebooting_lab import rebooting_lab
 from lib.monitoring.notification_receivers import HttpReceiver
@@ -174,6 +174,20 @@ def test_five_nodes_reboot_under_load_without_a_failed_request_or_a_lost_row(tmp
         assert all(host.is_running and host.init != first_boots[name] for name, host in lab.hosts.items())
         assert cluster.leader() != first_leader
         assert set(writer.acknowledged) <= writer.stored()
+
+
+@pytest.mark.journey("reboots")
+def test_a_worker_is_drained_rebooted_and_used_again():
+    with rebooting_lab(managers=1, workers=1) as cluster:
+        cluster.deploy_web(2)
+        first_boot = cluster.lab.host("w1").init
+        cluster.pyswarm(*REBOOT, "--yes", "w1", timeout_seconds=180)
+
+        cluster.lab.refresh()
+        assert cluster.lab.host("w1").init != first_boot
+        assert [replica.host for replica in cluster.running()] == ["m1", "m1"]
+        cluster.pyswarm("service", "scale", f"{SERVICE}=3")
+        assert "w1" in {replica.host for replica in cluster.running()}
 
 
 @pytest.mark.timeout(600)
