@@ -146,3 +146,14 @@ def test_an_ipv6_address_is_pinned_in_brackets() -> None:
 async def test_a_repository_without_a_host_is_refused() -> None:
     with pytest.raises(InvalidArgument, match="has no host"):
         await git_confinement("file:///srv/a.git")
+
+
+async def test_neither_an_empty_proxy_nor_a_proxy_for_ssh_nor_the_git_protocol_gets_around_the_check(
+    monkeypatch,
+) -> None:
+    monkeypatch.setattr(os, "environ", {"HTTP_PROXY": "", "ssh_proxy": "http://192.0.2.9"})
+    with pytest.raises(OSError, match="cannot reach"):
+        address_guard.check_connection("127.0.0.1", 80)
+    assert (await git_confinement("ssh://192.0.2.1/a"))[1] == " -o HostName=192.0.2.1"
+    with pytest.raises(PermissionDenied, match="git:// URLs"):
+        await git_confinement("git://192.0.2.1/a")

@@ -13,6 +13,7 @@ import pytest
 from lib.images.faulty_registry import faulty_registry
 from lib.images.oci_images import MadeImage, entry, layer_tar, make_image, oci_layout
 from lib.runtime.disk_collector import collector_of
+from msgspec.structs import replace
 
 from pyswarm.agent_runtime.builder.directories import BuildDirectories
 from pyswarm.agent_runtime.container.inventory import Inventory
@@ -148,6 +149,7 @@ async def test_an_image_that_becomes_needed_during_the_registry_check_stays(node
     async with faulty_registry(WEB) as registry:
         await node.store.pull(registry.reference, lambda _: None)
         registry.on_manifest = lambda: node.run_container(WEB)
+        assert await node.collector.collect() == []
         assert await node.why_it_stays() == "needed by a container"
 
 
@@ -221,6 +223,7 @@ async def test_a_prune_frees_what_the_forecast_promises_but_spares_an_image_that
     node.later = 61
     forecast, pruned = await node.collector.forecast(), await node.collector.prune()
     assert pruned.freed_bytes == forecast.cache_bytes + sum(turn.frees_bytes for turn in forecast.turns) == 2500
+    assert (pruned.images, pruned.cache_records) == (2, 3)
     assert not [*node.folder.glob("layers/*")]
 
 
@@ -381,3 +384,18 @@ async def test_a_copy_whose_registry_has_not_refused_has_no_reason_to_stay(node:
     await node.pull(WEB, for_task=True)
     write_kept_images(node.pinned_file, {})
     assert [turn.id for turn in (await node.collector.forecast()).turns] == [WEB.id]
+
+
+async def test_a_copy_that_has_a_tag_is_not_replaceable_as_a_copy(node: Node) -> None:
+    await node.pull(WEB, for_task=True)
+    node.store.writer.catalogue.references.assign_names(["example.org/mine:1"], WEB.digest, for_task=True)
+    write_kept_images(node.pinned_file, {})
+    assert await node.why_it_stays() == "has a name that no registry knows"
+
+
+async def test_the_digests_of_a_private_image_name_no_registry(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    await node.pull(WEB, for_task=True)
+    origins = node.store.writer.catalogue.references.origins
+    private = replace(origins.of(WEB.digest), is_private=True)
+    monkeypatch.setattr(origins, "of", lambda _: private)
+    assert await node.why_it_stays() == "no registry is known to have it"

@@ -115,3 +115,8 @@ def test_without_pressure_spare_kept_files_stay_also_on_a_disk_that_looks_full()
 def test_the_reason_to_keep_an_image_names_the_time_that_applies(pressure: Pressure, unit: str) -> None:
     item = Item(Kind.TASK_COPY, "new", (), NOW)
     assert keep_reason(item, snapshot_of(item), pressure) == f"used within the last {unit}"
+
+
+def test_an_item_that_has_expired_is_not_counted_again_under_pressure() -> None:
+    snapshot = snapshot_of(Item(Kind.BUILD_CACHE, "step", ("layer",)))
+    assert [each.freed_bytes for each in plan_removals(snapshot, Pressure.NEAR_RESERVE, everything=True)] == [GB]

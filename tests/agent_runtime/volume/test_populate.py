@@ -114,3 +114,15 @@ def test_without_atomic_renames_an_interrupted_copy_still_replaces_no_file(tmp_p
     monkeypatch.setattr(populate, "syscall", Mock(side_effect=OSError(errno.EINVAL, "NFS lacks RENAME_NOREPLACE")))
     assert populate.finish_move(tmp_path, "mark")
     assert {file.name: file.read_text() for file in tmp_path.iterdir()} == {"written": "program", "missing": "image"}
+
+
+def test_a_failed_move_is_not_repeated_without_its_protection(tmp_path: Path, monkeypatch) -> None:
+    (populate._complete_copy(tmp_path, "mark") / "file").mkdir(parents=True)
+    monkeypatch.setattr(populate, "syscall", Mock(side_effect=OSError(errno.EIO, "broken")))
+    with pytest.raises(OSError, match="broken"):
+        populate.finish_move(tmp_path, "mark")
+
+
+def test_a_volume_with_only_a_directory_is_not_empty(tmp_path: Path) -> None:
+    (tmp_path / "rows").mkdir()
+    assert not populate.needs_populating(tmp_path, "mark")

@@ -22,7 +22,8 @@ from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
 from pyswarm.agent_runtime.volume.plugins import Plugins
-from pyswarm.agent_runtime.volume.volumes import Volumes
+from pyswarm.agent_runtime.volume.populate import DEFAULT_MARK, _complete_copy
+from pyswarm.agent_runtime.volume.volumes import SEAL, Volumes
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1 import types_pb2 as types
@@ -180,3 +181,38 @@ def test_a_private_volume_is_populated_once_and_creates_no_named_one(volumes: Vo
         (directory / "file").write_text("program")
         volumes.populate(directory, rootfs, "/data", copy=True)
     assert ((directory / "file").read_text(), volumes.all()) == ("program", [])
+
+
+def populated(volumes: Volumes, directory: Path, *, copy: bool = True) -> list[str]:
+    (image := volumes.root.with_name("image") / "data").mkdir(parents=True, exist_ok=True)
+    (image / "image").touch()
+    with directory_descriptor(image.parent) as rootfs:
+        volumes.populate(directory, rootfs, "/data", copy=copy)
+    return os.listdir(directory)
+
+
+def test_a_sealed_volume_is_not_populated(volumes: Volumes) -> None:
+    directory = volumes.directory("data")
+    assert populated(volumes, directory, copy=False) == []
+    assert (volumes.root / "data/volume.json").exists()
+    (volumes.root / "data" / SEAL).touch()
+    assert populated(volumes, directory, copy=False) == []
+    with pytest.raises(FailedPrecondition, match="is sealed"):
+        populated(volumes, directory)
+
+
+def test_a_volume_that_is_named_like_a_seal_seals_no_private_volume(volumes: Volumes, tmp_path: Path) -> None:
+    volumes.create(SEAL, {})
+    assert populated(volumes, tmp_path / "container/private/_data") == ["image"]
+
+
+def test_an_interrupted_copy_is_completed_and_not_mixed_with_another_images(volumes: Volumes) -> None:
+    volumes.create("data", {})
+    (_complete_copy(volumes.directory("data"), DEFAULT_MARK) / "earlier").mkdir(parents=True)
+    assert populated(volumes, volumes.directory("data")) == ["earlier"]
+
+
+def test_a_volume_that_another_container_has_just_populated_is_left_alone(volumes: Volumes, monkeypatch) -> None:
+    volumes.create("data", {})
+    monkeypatch.setattr(volumes, "check_unsealed", lambda name: (volumes.directory(name) / "other").mkdir(parents=True))
+    assert populated(volumes, volumes.directory("data")) == ["other"]

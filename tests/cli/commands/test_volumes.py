@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 from lib.fakes.control import serving
@@ -12,12 +12,14 @@ from lib.specs.builders import a_node
 
 from pyswarm.cli.client.volume_lookup import VolumeLookup
 from pyswarm.cli.commands import prune
-from pyswarm.cli.commands.volumes import remove
+from pyswarm.cli.commands.images import prune as image_prune
+from pyswarm.cli.commands.volumes import history, remove
 from pyswarm.cli.flags.values import parse_mount
 from pyswarm.common.node.kept_volumes import write_kept_volumes
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.spec import Mount, VolumeSpec
 from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, VolumeCopy
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
 
@@ -273,3 +275,44 @@ def test_only_a_command_that_was_typed_at_a_shell_is_interactive(monkeypatch, pl
     processes = SimpleNamespace(tcgetpgrp=lambda _: 7 if is_leader else 6, getpid=lambda: 7, getsid=lambda _: 5)
     monkeypatch.setattr(remove, "os", processes)
     assert remove._is_run_interactively() == expected
+
+
+@pytest.mark.parametrize(
+    ("is_remote", "only_cluster", "warning"), [(False, False, "lost"), (False, True, ""), (True, False, "missing")]
+)
+def test_a_forced_rm_warns_of_what_it_could_not_reach_or_has_lost(
+    monkeypatch, is_remote, only_cluster, warning
+) -> None:
+    warnings: list[str] = []
+    monkeypatch.setattr(VolumeLookup, "remove", AsyncMock(side_effect=NotFound("missing")))
+    monkeypatch.setattr(remove, "_lost_volume_warnings", lambda *_: ["lost"])
+    monkeypatch.setattr(remove, "echo_warnings", warnings.extend)
+    remove._remove_one(Mock(is_remote=is_remote), "data", only_cluster=only_cluster, force=True)
+    assert "".join(warnings) == warning
+
+
+@pytest.mark.parametrize("may_be_needed", [False, True])
+def test_discard_warns_if_the_copy_may_be_the_last_data(pyswarm: Any, monkeypatch, may_be_needed: bool) -> None:
+    volume = ManagedVolume("v1", copies=(VolumeCopy("c1"),), cluster=ClusterVolume())
+    monkeypatch.setattr(history, "find_volume", lambda *_, **__: Mock(volume=volume))
+    monkeypatch.setattr(history, "may_need_copies", lambda _: may_be_needed)
+    monkeypatch.setattr(history, "call", Mock())
+    assert "has no snapshot or retained copy" in pyswarm.fails("volume", "discard", "data", "other")
+    assert (history.KEEP_REMEDY in pyswarm.run("volume", "discard", "--yes", "data", "c1").err) == may_be_needed
+
+
+@pytest.mark.parametrize("cached_bytes", [0, 5])
+def test_image_prune_lists_what_it_deleted_and_what_the_cache_still_holds(
+    pyswarm: Any, monkeypatch, cached_bytes
+) -> None:
+    connection = MagicMock()
+    connection.__aenter__.return_value.remove_and_measure.return_value = Mock(
+        untagged=[], deleted=["i1"], freed_bytes=1
+    )
+    results = {"connect_containers": connection, "connect_runtime": connection, "select_images": [pb.Image(id="i1")]}
+    for name, result in (results | {"cache_totals": Mock(reclaimable_bytes=cached_bytes)}).items():
+        monkeypatch.setattr(image_prune, name, Mock(return_value=result))
+    for name in ("report_event", "cache_records"):
+        monkeypatch.setattr(image_prune, name, AsyncMock())
+    result = pyswarm.run("image", "prune", "--force")
+    assert ("deleted: i1" in result.out, "builder prune" in result.err) == (True, bool(cached_bytes))

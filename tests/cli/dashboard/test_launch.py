@@ -2,10 +2,15 @@
 
 import socket
 from typing import Any
+from unittest.mock import AsyncMock
 
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import make_mocked_request
 from lib.managers.still_cluster import still_cluster
 from lib.specs.builders import FakeClock
 
+from pyswarm.cli.dashboard import security
 from pyswarm.cli.dashboard.credentials import KEY_SECONDS, Credentials
 from pyswarm.cli.dashboard.launch import describe, has_desktop, ssh_forward
 from pyswarm.cli.dashboard.records import Viewer
@@ -55,3 +60,9 @@ def test_a_wrong_key_gets_no_token_and_uses_up_no_key():
     key = credentials.new_key()
     assert credentials.redeem("wrong") is None
     assert credentials.redeem(key) is not None
+
+
+async def test_any_request_from_another_origin_is_refused():
+    request = make_mocked_request("GET", "/", headers={"Host": "localhost:4187", "Origin": "http://other.test"})
+    with pytest.raises(web.HTTPForbidden):
+        await security._check_request(request, AsyncMock())

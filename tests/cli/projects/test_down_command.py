@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from lib.fakes.live_manager import LiveManager, live_manager
@@ -19,6 +19,7 @@ from pyswarm.cli.projects.mounts import DeployedMounts
 from pyswarm.cli.projects.pipeline import translate_project
 from pyswarm.cli.projects.takeover import with_project_label
 from pyswarm.common.rules.agent_features import TASK_FEATURES
+from pyswarm.manager.features.volumes import stack_volumes as stack_volume_rules
 from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
 from pyswarm.manager.store.changes import Create, Delete
 from pyswarm.proto.model.objects import STACK_LABEL, VolumeHome
@@ -178,7 +179,9 @@ def test_images_go_only_with_rmi_and_seeds_also_with_the_volumes(pyswarm: Any, s
 
 
 def test_a_project_without_data_gets_no_note_about_it(pyswarm: Any, cluster: Shop) -> None:
-    assert [pyswarm.ok("down", "--name", "shop", flag) for flag in ("--yes", "--volumes")] == ["", ""]
+    for flag in ("--yes", "--volumes"):
+        result = pyswarm.run("down", "--name", "shop", flag)
+        assert (result.status, result.out, result.err) == (0, "", "Stack shop has no services.\n")
 
 
 @pytest.mark.parametrize(
@@ -195,8 +198,9 @@ def test_written_files_are_lost_only_with_the_users_consent(
     assert ("shop_db" not in shop.services) == is_removed
 
 
-def test_the_volumes_of_a_removed_node_are_forgotten_with_a_warning(pyswarm: Any, shop: Shop) -> None:
+def test_the_volumes_of_a_removed_node_are_forgotten_with_a_warning(pyswarm: Any, shop: Shop, monkeypatch) -> None:
     pyswarm.ok("down", "--name", "shop")
+    monkeypatch.setattr(stack_volume_rules, "has_stopping_tasks", Mock(side_effect=AssertionError("they never stop")))
     shop.live.write(Delete("node", "n1", shop.live.snapshot.node("n1").version))
     assert "has left the cluster" in pyswarm.run("down", "--volumes").err
     assert (set(shop.volumes), shop.expected_volumes) == (ALL, {"shop_archive"})
@@ -214,3 +218,20 @@ def test_a_volume_goes_once_its_last_task_container_has_gone(pyswarm: Any, shop:
     monkeypatch.setattr(shop._servicer, "_query_node", query_node)
     assert "Deleted volume shop_data" in pyswarm.ok("down", "--volumes")
     assert query_node.await_count == 2
+
+
+def test_a_declared_volume_goes_without_its_label_but_not_before_its_tasks(
+    pyswarm: Any, shop: Shop, monkeypatch
+) -> None:
+    shop.volumes["shop_data"].ClearField("labels")
+    monkeypatch.setattr(stack_volume_rules, "has_stopping_tasks", is_stopping := Mock(side_effect=[True, False]))
+    assert "warning" not in pyswarm.run("down", "--volumes").err.lower()
+    assert ("shop_data" in shop.volumes, is_stopping.call_count) == (False, 2)
+
+
+def test_what_stays_despite_the_volumes_flag_is_named(pyswarm: Any, shop: Shop, monkeypatch) -> None:
+    for name, value in (("unlisted_volumes", ["media"]), ("deletable_volumes", []), ("has_writable_folder", True)):
+        monkeypatch.setattr(down, name, Mock(return_value=value))
+    assert pyswarm.run("down", "--dry-run").err == ""
+    result = pyswarm.run("down", "--volumes")
+    assert ("volume media is not deleted" in result.err, "kept files stay" in result.out) == (True, True)

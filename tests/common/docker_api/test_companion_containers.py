@@ -24,3 +24,8 @@ def test_companions_are_listed_and_are_pruned_only_with_their_main_container(mai
     views = join_records(containers, local_pb2.ListOwnContainersResponse())
     assert [name_of(view.container) for view in views] == ["web.1.t1-migrate", "web.1.t1-proxy", "web.1.t1"]
     assert len(select_containers(views, {}, Filters({}), now=1.0)) == pruned
+
+
+def test_a_companion_that_is_about_to_start_is_not_pruned():
+    views = join_records([container("a", "migrate", pb.CREATED)], local_pb2.ListOwnContainersResponse())
+    assert select_containers(views, {}, Filters({}), now=1.0) == []

@@ -237,3 +237,8 @@ def test_a_prune_spares_a_tasks_container_that_is_about_to_start(container, name
 def test_a_prune_spares_volumes_that_are_newer_than_its_limit() -> None:
     volumes = [pb.Volume(name="old", anonymous=True), pb.Volume(name="new", anonymous=True, created_at=990)]
     assert select_volumes(volumes, Filters({"until": ("1m",)}), service_data={}, now=1000).removed == ["old"]
+
+
+def test_a_prune_spares_a_volume_that_no_task_has_used_since_its_move() -> None:
+    selection = select_volumes([pb.Volume(name="moved", anonymous=True)], Filters(), service_data={"moved": ""}, now=1)
+    assert selection.spared == {"moved": "it was moved or restored to this node"}

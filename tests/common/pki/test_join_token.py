@@ -4,8 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pyswarm.common.pki.invitation import parse_invitation
 from pyswarm.common.pki.join_token import JoinToken, make_join_token, parse_join_token, root_digest, same_token
-from pyswarm.proto.errors import JoinTokenInvalid
+from pyswarm.proto.errors import InvalidArgument, JoinTokenInvalid
 
 ROOT = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"
 
@@ -76,3 +77,17 @@ def test_a_secret_of_the_wrong_length_is_rejected():
 
 def test_a_token_is_a_value():
     assert JoinToken("d", "s") == JoinToken("d", "s")
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("SWMTKN-1-a", "is a join token"),
+        ("a", "does not begin"),
+        ("SWMINV-2-a", "unsupported"),
+        ("SWMINV-1-a", "damaged"),
+    ],
+)
+def test_what_is_no_invitation_is_explained(text: str, message: str):
+    with pytest.raises(InvalidArgument, match=message):
+        parse_invitation(text)

@@ -77,3 +77,7 @@ def test_no_backup_expires_sooner_than_in_earlier_releases(seed: int) -> None:
         assert set(old) <= set(new)
     older = [each for each in new if each.id not in protected and each.created_at < START + seconds - 48 * HOUR]
     assert len(older) < 40, "backups still expire"
+
+
+def test_an_empty_policy_keeps_every_backup() -> None:
+    assert expired_snapshots([a_backup("a", 0), a_backup("b", DAY)], {}, now=START + 400 * DAY) == []

@@ -5,7 +5,7 @@ import errno
 from collections.abc import AsyncIterator, Collection
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import grpc
 import msgspec
@@ -14,12 +14,14 @@ from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.pki.grpc_servers import Greeter, connect, info, listen, publish, raw, renew, serving
 from lib.specs.builders import FakeClock
 
+from pyswarm.common.pki.trust import RootRetired
+from pyswarm.common.rpc import server
 from pyswarm.common.rpc.access import rule_of
 from pyswarm.common.rpc.client import open_channel, open_unix_channel
 from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY, USER_CERTIFICATE_KEY, Caller
 from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, serve_unix
 from pyswarm.common.rpc.tls import pinned_root_credentials
-from pyswarm.common.rpc.user_access import check_may_call
+from pyswarm.common.rpc.user_access import check_may_call, check_same_rights
 from pyswarm.proto.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -29,6 +31,7 @@ from pyswarm.proto.errors import (
     PermissionDenied,
     ResourceExhausted,
     SwarmError,
+    Unavailable,
 )
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.model.users import User, UserRole, UserSpec
@@ -404,3 +407,46 @@ def test_a_refusal_suggests_only_a_role_that_the_user_can_have(
     with pytest.raises(PermissionDenied) as refused:
         check_may_call(User("u1", spec=UserSpec("victor", UserRole.VIEWER, stacks)), path, rule_of(path))
     assert ("--role" in refused.value.remedy) == suggests_role
+
+
+@pytest.mark.parametrize("user_id", ["", "u1"])
+async def test_only_a_users_call_is_looked_up_and_checked_again(monkeypatch: pytest.MonkeyPatch, user_id: str):
+    monkeypatch.setattr(server, "admit_user", AsyncMock(return_value=(find_user := Mock())))
+    interceptor, context = AuthInterceptor(ListenerKind.MUTUAL, users=Mock()), Mock(invocation_metadata=tuple)
+    interceptor._peer_identity = lambda *_: (Caller(role=Role.MANAGER, user_id=user_id), b"")
+    check, is_user = await interceptor._authorize("/pyswarm.v1.Control/GetInfo", context)
+    check()
+    assert is_user == find_user.called == bool(user_id)
+    with pytest.raises(server._CallRefused):
+        await interceptor._authorize("/pyswarm.v1.Forgotten/Open", context)
+
+
+def test_a_retired_root_is_the_fault_of_whoever_has_its_certificate():
+    interceptor = AuthInterceptor(
+        ListenerKind.MUTUAL, cluster_id="ours", check_root=Mock(side_effect=RootRetired("retired"))
+    )
+    manager, root = Caller("m2", Role.MANAGER, "ours"), Caller(is_local=True)
+    interceptor._check_certificates(root, root, b"")
+    with pytest.raises(RootRetired):
+        interceptor._check_certificates(manager, manager, b"certificate")
+    with pytest.raises(Unavailable, match="forwarding manager"):
+        interceptor._check_certificates(root, manager, b"certificate")
+
+
+def test_a_caller_that_is_named_without_forwarding_is_ignored():
+    manager, metadata = Caller("m2", Role.MANAGER), ((CALLER_KEY, msgspec.msgpack.encode(Caller("w1"))),)
+    context = Mock(invocation_metadata=lambda: metadata)
+    assert AuthInterceptor(ListenerKind.MUTUAL)._original_caller(manager, context) is manager
+
+
+def test_a_scoped_user_cannot_call_a_method_for_the_whole_cluster():
+    rule = Mock(user=UserRole.VIEWER, scoped=False)
+    with pytest.raises(PermissionDenied, match="concerns the whole cluster"):
+        check_may_call(User("u1", spec=UserSpec("alice", UserRole.OPERATOR, ("shop",))), "/pyswarm.v1.A/B", rule)
+
+
+def test_a_call_ends_when_its_users_role_changes_but_not_when_the_user_is_extended():
+    admitted = User("u1", spec=UserSpec("olga", UserRole.OPERATOR))
+    check_same_rights(User("u1", spec=UserSpec("olga", UserRole.OPERATOR, expires_at=5.0)), admitted=admitted)
+    with pytest.raises(PermissionDenied, match="was changed"):
+        check_same_rights(User("u1", spec=UserSpec("olga", UserRole.VIEWER)), admitted=admitted)

@@ -5,6 +5,7 @@ import json
 import shutil
 import ssl
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from cryptography import x509
@@ -13,8 +14,10 @@ from lib.pki.cluster_ca import ClusterCA
 from lib.pki.imported_cas import make_ca
 from msgspec.structs import replace
 
+from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.rpc.tls import CERTIFICATE, KEY
 from pyswarm.engine.http import tls
+from pyswarm.engine.http.tls import RevokedFile, TlsAcceptor
 from pyswarm.proto.model.states import Role
 
 PING = b"GET /_ping HTTP/1.0\r\n\r\n"
@@ -153,3 +156,30 @@ async def test_idle_connections_do_not_lock_clients_out(tmp_path: Path, monkeypa
         assert await asyncio.wait_for(silent[0].until(), tls.HANDSHAKE_SECONDS / 2) == b""
         for each in silent:
             each.close()
+
+
+async def test_a_custom_cas_client_need_not_name_the_cluster(tmp_path: Path) -> None:
+    paths = node_of(OURS, tmp_path)
+    paths.node_file.write_text(json.dumps({"node_id": "w1", "role": "worker", "cluster_id": "sibling"}))
+    async with over_tls(paths, client_ca="docker-api/ca.pem") as port:
+        assert await heard(port, SHOWN["a client's"](tmp_path / "client")) == b"OK"
+
+
+@pytest.mark.parametrize(
+    ("trusts_cluster", "root", "is_trusted"), [(True, OURS, True), (True, OTHERS, False), (False, OTHERS, True)]
+)
+def test_a_connection_ends_when_the_cluster_retires_its_root(
+    caplog, trusts_cluster: bool, root, is_trusted: bool
+) -> None:
+    acceptor = Mock(_trusts_cluster=trusts_cluster, _current_roots=root.root.certificate_pem.encode)
+    der = ssl.PEM_cert_to_DER_cert(OURS.sign(make_csr()[1], "w1"))
+    assert TlsAcceptor._is_trusted(acceptor, der, b"the roots at the handshake", "peer") == is_trusted
+    assert ("retired root" in caplog.text) != is_trusted
+
+
+def test_a_serial_number_that_is_added_to_the_list_is_refused_and_logged(tmp_path: Path, caplog) -> None:
+    acceptor = Mock(_revoked=RevokedFile(tmp_path / "revoked"))
+    for text, is_authorized in (("serial=0A\n", True), ("serial=0A\nserial=0B\n", False)):
+        (tmp_path / "revoked").write_text(text)
+        assert TlsAcceptor._is_authorized(acceptor, "0B", "peer") == is_authorized
+        assert ("certificate revoked" in caplog.text) != is_authorized

@@ -51,3 +51,8 @@ def test_an_unchanged_list_is_not_written_again(tmp_path: Path):
     file.unlink()
     kept.take({"b": "web"})
     assert (file.exists(), required.write.called) == (False, False)
+
+
+def test_a_missing_file_is_not_taken_for_a_damaged_one(tmp_path: Path):
+    KeptVolumes(tmp_path / "volumes.json").keep_only({})
+    assert not (tmp_path / "volumes.json").exists()

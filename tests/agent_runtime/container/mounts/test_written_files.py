@@ -30,7 +30,7 @@ class Task:
     """An ended task that had its image's /site at /app, and a volume at /app/volume."""
 
     def __init__(self, root: Path) -> None:
-        write(root / "layer/site", {"file": "old", "link": "->file"})
+        write(root / "layer/site", {"file": "old", "empty": "", "link": "->file"})
         mounts = [
             types.Mount(is_image=True, source="site", target="/app", writable=True),
             types.Mount(type=types.VOLUME, source="data", target="/app/volume"),
@@ -64,7 +64,7 @@ def task(tmp_path: Path) -> Task:
     [
         ("dir/added", "new", True),
         ("file", "new", True),
-        ("file", "older", True),
+        ("empty", "new", True),
         ("file", "old", False),
         ("file", "->link", True),
         ("link", "old", True),

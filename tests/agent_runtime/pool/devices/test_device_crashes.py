@@ -12,7 +12,7 @@ from pyswarm.agent_runtime.pool.devices import device as device_module
 from pyswarm.agent_runtime.pool.devices.device import Device
 from pyswarm.agent_runtime.pool.devices.steps import DeviceRecord
 from pyswarm.agent_runtime.pool.mounts import PoolMounts
-from pyswarm.proto.paths import DEVICES_DIRECTORY
+from pyswarm.proto.paths import DEVICES_DIRECTORY, POOL_FILE
 
 RECORD = DeviceRecord("v1", "data", is_new=True)
 
@@ -69,3 +69,17 @@ def test_the_data_of_a_device_without_a_readable_record_is_kept(device: Device, 
         (device.path / "record.json").write_text("{")
         (device.path / "unfinished").touch()
     assert "data.img" in files_after_start(device.path.parents[1])
+
+
+def test_a_half_made_pool_is_deleted_at_the_start(device: Device) -> None:
+    device.create(RECORD, 4096)
+    (unfinished := device.path.parents[1] / f"{POOL_FILE}.new").touch()
+    files_after_start(device.path.parents[1])
+    assert not unfinished.exists()
+
+
+def test_a_device_is_erased_with_its_mount_point(device: Device) -> None:
+    device.create(RECORD, 4096)
+    device.root.mkdir(exist_ok=True)
+    device.erase()
+    assert not device.path.exists()

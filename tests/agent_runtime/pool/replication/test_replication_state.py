@@ -58,3 +58,8 @@ def test_a_hold_is_replaced_when_its_snapshots_change_and_renewed_when_half_expi
     assert hold(state, "first", 1) is state
     assert hold(state, "second", 1).kept_uuids == {"second"}
     assert [each.expires_at for each in hold(state, "first", HOLD_SECONDS).holds] == [2 * HOLD_SECONDS]
+
+
+def test_a_hold_ends_when_its_peer_has_stopped_pulling() -> None:
+    state = with_hold(ReplicationState(), "standby", ["base"], now=0, interval_seconds=0)
+    assert [without_expired_holds(state, now=now).kept_uuids for now in (1, HOLD_SECONDS)] == [{"base"}, set()]

@@ -12,7 +12,7 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from pyswarm.agent_runtime.volume import volumes as volumes_module
-from pyswarm.agent_runtime.volume.copies import jobs
+from pyswarm.agent_runtime.volume.copies import jobs, store
 from pyswarm.agent_runtime.volume.copies import switch as switch_module
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies
 from pyswarm.agent_runtime.volume.copies.switch import Seal, VolumeSwitch
@@ -244,3 +244,12 @@ def test_a_job_is_checked_before_a_name_becomes_a_path(action, operation_id: str
     entries = [{"name": name, "copy_id": copy_id} for name, copy_id in volumes]
     with nullcontext() if is_valid else pytest.raises(InvalidArgument):
         jobs._validate(Job(action=action, operation_id=operation_id, volumes=entries))
+
+
+def test_neither_retiring_nor_receiving_replaces_an_existing_copy(node: Node, monkeypatch) -> None:
+    node.add("kept", "first")
+    node.add("staged", "second")
+    node.switch.retire("db", "kept")
+    monkeypatch.setattr(store, "syncfs", lambda _: None)
+    store._publish(node.copies.path("staged"), node.copies.path("kept"))
+    assert node.contents() == {"db": "old", "kept": "first", "staged": "second"}

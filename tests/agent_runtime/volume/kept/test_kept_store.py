@@ -178,3 +178,28 @@ def test_several_files_of_one_directory_are_kept_and_a_set_can_be_removed_twice(
     store.remove(kept_id)
     store.remove(kept_id)
     assert store.all() == []
+
+
+def test_only_the_daemon_can_enter_the_store(store: KeptFiles, folder: Path) -> None:
+    save(store, folder, "settings")
+    assert store.root.stat().st_mode & 0o777 == 0o700
+
+
+@pytest.mark.parametrize(("disk_gib", "count_max", "loser"), [(1000, 2, "many"), (5, 200, "large")])
+def test_the_mount_that_exceeds_a_limit_the_most_loses_a_set(
+    monkeypatch, disk_gib: int, count_max: int, loser: str
+) -> None:
+    monkeypatch.setattr(records, "SPARE_SETS_MAX", count_max)
+    sets = [
+        KeptSet(
+            id=service,
+            origin=replace(origin(KeptReason.DISCARDED), service=service),
+            kept_at=at,
+            paths=(),
+            count=1,
+            size_bytes=size,
+        )
+        for service, number, size in (("many", 4, 1), ("large", 3, 2**30))
+        for at in range(number)
+    ]
+    assert [each.id for each in records.sets_over_quota(sets, disk_bytes=disk_gib * 2**30)] == [loser]

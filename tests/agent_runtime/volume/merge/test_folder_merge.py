@@ -136,7 +136,7 @@ def test_nothing_is_replaced_if_the_programs_version_cannot_be_kept(volume, monk
 def test_a_database_is_never_replaced_or_deleted_even_if_it_looks_unchanged(volume):
     volume.deploy({"store": SQLITE})
     assert volume.deploy({"store": f"{SQLITE}new"}) == {b"store": Conflict.DATABASE}
-    volume.deploy({})
+    assert not volume.deploy({})
     assert volume.files == {"store": SQLITE}
 
 
@@ -475,3 +475,26 @@ def test_new_files_belong_to_the_folders_owner_unless_the_author_has_named_that(
         manifest = Manifest({**files.read_manifest(image, "/").files, b"": replace(DIRECTORY, uid=uid)})
         volume.folder.merge(image, manifest, b"", Deploy("image", 1), author=(0, 0), keep=volume.keep)
     assert (volume.data / "a").stat().st_uid == expected
+
+
+def test_new_files_and_their_directories_are_synced(volume, monkeypatch):
+    synced = set()
+    monkeypatch.setattr(os, "fsync", lambda file: synced.add(os.fstat(file).st_ino))
+    volume.deploy({"x/a": "1"})
+    assert synced >= {(volume.data / name).stat().st_ino for name in ("x", "x/a")}
+
+
+def test_a_directory_that_a_program_made_first_is_shared_and_an_empty_one_is_deleted(volume):
+    volume.deploy({"old/a": "1"})
+    write(volume.data, {"x/own": "program"})
+    assert not volume.deploy({"x/a": "1"})
+    assert os.listdir(volume.data) == ["x"]
+
+
+def test_only_the_paths_that_the_author_has_changed_are_considered():
+    assert plan.changed_paths({b"a": ONE, b"b": ONE}, {b"a": ONE, b"b": TWO}) == [b"b"]
+
+
+def test_an_earlier_deploy_does_not_take_the_file_of_a_later_mount():
+    state = MergeState(files={b"x": DIRECTORY, b"x/a": TWO}, deploys={b"x/a": Deploy("later", 20)})
+    assert plan.updated_files(state, b"", Manifest({b"x": ONE}), 10)[b"x/a"] == TWO

@@ -1,6 +1,7 @@
 """When a container's start merges a folder, and whose private copy it carries over. test_merger.py uses a daemon."""
 
 import os
+import stat
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, MagicMock, Mock
@@ -13,6 +14,7 @@ from pyswarm.agent_runtime.container.record import ContainerOutcome, ContainerRe
 from pyswarm.agent_runtime.volume.freeze import FreezeBroken
 from pyswarm.agent_runtime.volume.merge import merger
 from pyswarm.agent_runtime.volume.merge.files import read_manifest
+from pyswarm.agent_runtime.volume.merge.folder import Folder
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
@@ -105,6 +107,7 @@ async def test_the_replicas_private_copy_is_carried_over_once_and_undoes_no_late
     (node.root / "volume/_data/written").unlink()
     await node.start("first", since=1)
     assert node.files == {"page": "second"}
+    assert Folder(node.root / "volume").read_state().deploys[b""].image == "second"
     node.parts.kept_files.discard_of.assert_called_once_with("task1", "/site")
 
 
@@ -136,3 +139,9 @@ async def test_a_private_copy_that_is_removed_during_the_merge_is_left_out(node:
     node.parts.volumes.create.side_effect = lambda *_: (directory / SUBPATH_FILE).unlink()
     await node.start()
     assert node.files == {"page": "first"}
+
+
+async def test_a_socket_in_a_private_copy_deletes_no_file_of_the_volume(node: Node) -> None:
+    os.mknod(node.add_private_copy() / "upper/site/page", stat.S_IFSOCK)
+    await node.start()
+    assert node.files == {"page": "first", "written": "task0"}

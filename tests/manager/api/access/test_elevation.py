@@ -23,6 +23,7 @@ from pyswarm.proto.model.spec import (
     SecretSpec,
     ServiceSpec,
     Ulimit,
+    VolumeSpec,
     spec_fields,
 )
 from pyswarm.proto.model.states import MountType
@@ -137,3 +138,21 @@ async def test_no_write_of_an_operator_reaches_an_elevated_setting(case: str) ->
         )
         assert [result.error.code for result in results] == [PermissionDenied.code] * 3
     assert api.store.view.version == version
+
+
+@pytest.mark.parametrize(
+    ("fields", "elevated"),
+    [
+        ({"confinement": Confinement(privileged=True)}, ["confinement.privileged"]),
+        ({"confinement": Confinement(device_requests=(DeviceRequest(ids=("GPU-a",)),))}, []),
+        ({"mounts": (Mount(MountType.VOLUME, "data", "/data", volume=VolumeSpec(labels={"a": "b"})),)}, []),
+        ({"ulimits": (Ulimit("nice", soft=1),)}, ["ulimits"]),
+    ],
+)
+def test_a_refusal_names_the_field_whose_value_needs_an_admin(fields: dict[str, Any], elevated: list[str]) -> None:
+    assert [refusal.field for refusal in elevations(container(**fields)(in_stack("shop_web")))] == elevated
+
+
+def test_a_field_for_admins_needs_no_rule_of_its_own() -> None:
+    rule = rules_of(Confinement)["privileged"]
+    assert [bool(rule.find(None, value)) for value in (False, True)] == [False, True]

@@ -5,6 +5,7 @@ from lib.kubernetes.kubernetes_pods import config_map, pod_with, translated
 from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
+from pyswarm.manager.api.access import values
 from pyswarm.manager.api.access.redaction import redact
 from pyswarm.manager.api.access.values import without_substituted_values
 from pyswarm.proto.model.spec import ContainerSpec
@@ -57,3 +58,13 @@ def test_what_remains_of_a_word_gives_no_hint_of_the_value(values: list[str], wo
 def test_commands_that_are_too_large_to_search_are_hidden_whole() -> None:
     container = ContainerSpec(env=tuple(f"V{n}=value{n}" for n in range(3000)), args=("word " * 3000,))
     assert without_substituted_values(container, "?").args == ("?",)
+
+
+@pytest.mark.parametrize(("value", "word", "shown"), [("a-a", "xa-a-a", "*"), ("a a", "a a a", "* a")])
+def test_a_short_value_is_found_as_a_word_also_where_it_overlaps_itself(value: str, word: str, shown: str) -> None:
+    assert without_substituted_values(ContainerSpec(env=(f"A={value}",), args=(word,)), "*").args == (shown,)
+
+
+def test_commands_that_are_too_long_to_search_keep_only_their_empty_words(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(values, "SEARCH_STEPS_MAX", 0)
+    assert without_substituted_values(ContainerSpec(env=("A=1",), args=("b", "")), "*").args == ("*", "")

@@ -165,3 +165,17 @@ def test_a_build_is_checked_before_it_starts() -> None:
 
 def test_a_stack_that_existed_before_an_overlapping_scope_can_still_store_images() -> None:
     _check_may_write(UNSCOPED, Snapshot.of(ALICE, Stack("shop_x")), {"shop_x_web:latest": "shop_x"})
+
+
+def test_a_loaded_image_with_another_stacks_name_stays_foreign_although_a_service_runs_it() -> None:
+    assert is_foreign(
+        SCOPED,
+        Snapshot.of(FOREIGN, a_service(spec=in_stack("bank_db", image=f"bank_db@{FOREIGN.digest}"))),
+        f"bank_db@{FOREIGN.digest}",
+    )
+
+
+def test_a_name_that_only_its_own_stack_uses_can_be_stored() -> None:
+    _check_may_write(
+        SCOPED, Snapshot.of(a_service(spec=in_stack("shop_web", image="shop_web"))), {"shop_web:latest": "shop"}
+    )

@@ -1,16 +1,17 @@
 """What a quota counts, and which defaults a written spec gets."""
 
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
 from pyswarm.common.specs.quotas import default_warnings
-from pyswarm.manager.api.access.quotas import check_quotas, requires_user_namespace, scope_usage
+from pyswarm.manager.api.access.quotas import check_quotas, has_quotas, requires_user_namespace, scope_usage
 from pyswarm.manager.core.operations.defaults import exemption_warnings, with_defaults
 from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.core.operations.stacks import rollback_stack
-from pyswarm.manager.store.changes import Create, Delete, Update
+from pyswarm.manager.store.changes import Create, Delete, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.confinement import Confinement
@@ -226,3 +227,49 @@ def test_a_service_that_cannot_have_the_default_user_namespace_is_told_so_unless
     (warning,) = exemption_warnings(Snapshot.of(DEFAULT_ON), [*specs, service().spec])
     assert "shop_web gets no user namespace, because one cannot be combined with privileged" in warning
     assert exemption_warnings(Snapshot.of(Cluster("c")), specs) == []
+
+
+LIMITED = TaskSpec(ContainerSpec("web", user_namespace="auto"), resources=memory(10))
+
+
+@pytest.mark.parametrize(
+    ("owner", "written", "message"),
+    [
+        (user(stack="shop", tasks=2), service(replicas=2), ""),
+        (user(stack="shop", tasks=2), service(replicas=3), "service shop_web"),
+        (user(memory_bytes=10, requires=True), service(LIMITED), ""),
+        (user(memory_bytes=10), service(), "limits.memory"),
+        (user(memory_bytes=10, default_memory_bytes=5), service(), "the stack's defaults"),
+        (user(tasks=1), service(schedule=CronSchedule(concurrency=Concurrency.FORBID)), ""),
+        (user(tasks=1), replace(service(), update_status=UpdateStatus(UpdateState.UPDATING)), ""),
+        (user(disk_bytes=1 << 30), ManagedVolume("v1", name="shop_data"), ""),
+        (
+            user(disk_bytes=1 << 30),
+            ManagedVolume(
+                "v1", name="shop_data", cluster=ClusterVolume({"limit-bytes": "1000000000"}, {STACK_LABEL: "shop"})
+            ),
+            "",
+        ),
+        (
+            user(disk_bytes=1 << 30),
+            ManagedVolume("v1", name="shop_data", cluster=ClusterVolume({}, {STACK_LABEL: "shop"})),
+            "volume shop_data",
+        ),
+    ],
+)
+def test_a_write_within_the_quota_passes_and_a_refusal_names_its_object(
+    owner: User, written: Any, message: str
+) -> None:
+    written = replace(written, id="id")
+    with pytest.raises(PermissionDenied) if message else nullcontext() as refused:
+        check_quotas(Snapshot.of(owner), [Expect("user", owner.id, 0), Create(written)])
+    assert not message or message in f"{refused.value.message} {refused.value.remedy}"
+
+
+def test_a_scope_over_its_quota_can_still_be_edited() -> None:
+    snapshot = Snapshot.of(
+        owner := user(stack="shop", tasks=1), service(replicas=3), ManagedVolume("v1", name="shop_data")
+    )
+    assert scope_usage(snapshot, owner.spec).tasks == 3
+    check_quotas(snapshot, [Update(service(replicas=3))])
+    assert (has_quotas(snapshot), has_quotas(Snapshot.of())) == (True, False)

@@ -10,14 +10,14 @@ from lib.specs.elevated import container, port, template, volume
 from msgspec.structs import replace
 
 from pyswarm.common.specs.compose_labels import NAME_LABEL, SERVICE_LABEL
-from pyswarm.manager.api.access.scope import Scope, check_scope
+from pyswarm.manager.api.access.scope import Scope, check_new_stack, check_scope
 from pyswarm.manager.core.ownership.references import Dependent, Need, spec_of_revision
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
-from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Stack
+from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Secret, Stack
 from pyswarm.proto.model.spec import ConfigReference, ConfigSpec, Dependency, NodeSpec, SecretReference, SecretSpec
 from pyswarm.proto.model.states import Availability, PublishMode, StartCondition
 from pyswarm.proto.model.users import PortRange, User, UserRole, UserSpec
@@ -338,3 +338,17 @@ def test_a_scope_may_collide_only_with_the_same_users_earlier_one(
     snapshot = Snapshot.of(User("bob", spec=UserSpec("bob", UserRole.OPERATOR, existing)))
     with nullcontext() if is_allowed else pytest.raises(FailedPrecondition):
         check_scope(snapshot, UserSpec(name, UserRole.OPERATOR, stacks))
+
+
+def test_a_scope_has_neither_the_empty_stack_nor_a_secret_that_is_named_like_a_shared_network() -> None:
+    assert not Scope(("*",)).has_stack("")
+    assert not Scope(("shop",), ("proxy",)).can_see(Secret("s1", spec=SecretSpec("proxy")))
+
+
+def test_a_running_services_revision_is_in_a_scope_by_its_label_alone() -> None:
+    service = a_service("legacy", labels=label_of("shop"))
+    assert Scope(("shop",)).has_dependent(Snapshot.of(service), Dependent(a_revision(service), Need.TASK, service.spec))
+
+
+def test_a_stack_that_existed_before_an_overlapping_scope_can_still_be_deployed() -> None:
+    check_new_stack(Snapshot.of(User("alice", spec=SHOP_OPERATOR), Stack("shop_x")), "shop_x")

@@ -1,37 +1,53 @@
 """The rules for an operator's changes to services, one case at a time. test_operators.py calls them through the API."""
 
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 from lib.managers.access_api import in_stack, label_of
-from lib.specs.builders import a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_cluster, a_network, a_node, a_port, a_revision, a_service, a_task
 from lib.specs.elevated import ELEVATED, container, port, template, volume
 from msgspec.structs import replace
 
 from pyswarm.common.specs.compose_labels import NAME_LABEL, SERVICE_LABEL
-from pyswarm.manager.api.access.checks import check_may_write_volume
+from pyswarm.manager.api.access.checks import (
+    check_may_compare,
+    check_may_write_volume,
+    check_request,
+)
 from pyswarm.manager.api.access.relay import check_kept_files_permitted
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.access.services import ServiceRules
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
-from pyswarm.proto.model.networks import NetworkReference
+from pyswarm.proto.model.networks import NetworkReference, NetworkSpec
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
     AsSent,
+    Config,
     Secret,
+    Stack,
     UpdateStatus,
 )
 from pyswarm.proto.model.spec import (
+    ClusterSpec,
+    ConfigReference,
+    ConfigSpec,
     OneOff,
     SecretReference,
     SecretSpec,
     UpdateConfig,
 )
-from pyswarm.proto.model.states import FailureAction, Role, TaskState, UpdateState
+from pyswarm.proto.model.states import FailureAction, NodeState, Role, TaskState, UpdateState
 from pyswarm.proto.model.users import UserRole
-from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, VolumeOwner
+from pyswarm.proto.model.volumes import (
+    ClusterVolume,
+    ManagedVolume,
+    OperationVolume,
+    VolumeOperation,
+    VolumeOwner,
+)
 from pyswarm.proto.paths import LAYERS_PORT
 from pyswarm.proto.v1.runtime_pb2 import KeptFilesRequest
 
@@ -165,3 +181,126 @@ def test_the_kept_files_of_an_elevated_service_need_an_admin() -> None:
     check_kept_files_permitted(UNRESTRICTED, snapshot, KeptFilesRequest(service="shop_agent"))
     with pytest.raises(PermissionDenied, match="only an admin"):
         check_kept_files_permitted(SCOPED, snapshot, KeptFilesRequest(service="shop_agent"))
+
+
+KEY, CONFIG = (
+    Secret("s1", spec=SecretSpec("shop_key", label_of("shop"))),
+    Config("c1", spec=ConfigSpec("shop_conf", label_of("shop"))),
+)
+with_payloads = container(secrets=(SecretReference("s1", "shop_key"),), configs=(ConfigReference("c1", "shop_conf"),))
+USER = a_service(spec=with_payloads(WEB))
+
+
+@pytest.mark.parametrize("payload", [KEY, CONFIG])
+@pytest.mark.parametrize(
+    ("holder", "is_refused"),
+    [
+        (USER, False),
+        (replace(USER, ports=(a_port(80),)), True),
+        (replace(USER, previous_spec=privileged(USER.spec)), True),
+        (Stack("shop", replaced_payloads=("s1", "c1")), False),
+    ],
+)
+def test_a_payload_is_protected_by_any_restricted_spec_that_may_get_it(
+    payload: Any, holder: Any, is_refused: bool
+) -> None:
+    assert any(ServiceRules(SCOPED, Snapshot.of(KEY, CONFIG, holder)).payload_refusals(payload)) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("edit", "is_allowed"),
+    [
+        (container(secrets=(SecretReference("foreign", "shop_key"),)), False),
+        (container(configs=(ConfigReference("foreign", "shop_conf"),)), False),
+        (container(configs=(ConfigReference(config_name="legacy"),)), True),
+        (template(networks=(NetworkReference("shop_net", "shop_net"),)), False),
+    ],
+)
+def test_a_reference_is_judged_by_the_object_that_it_selects(edit: Any, is_allowed: bool) -> None:
+    foreign = Secret("foreign", spec=SecretSpec("a")), Config("foreign", spec=ConfigSpec("a")), a_network("shop_net")
+    own = Config("own", spec=ConfigSpec("legacy", label_of("shop")))
+    assert (refusals(None, a_service(spec=edit(WEB)), *foreign, own) == "") == is_allowed
+
+
+def test_an_unscoped_operator_takes_any_container_name_and_the_lowest_port() -> None:
+    spec = port(1, "udp")(container(labels={NAME_LABEL: "postgres"})(WEB))
+    assert refusals(None, a_service(spec=spec), a_cluster(spec=ClusterSpec(data_path_port=0)), rights=UNSCOPED) == ""
+
+
+def test_a_task_of_an_earlier_plain_revision_restricts_nothing() -> None:
+    service = a_service(spec=WEB, spec_version=2)
+    others = (a_node(), a_revision(service, spec_version=1), a_task(service=service, node="n1", spec_version=1))
+    assert refusals(service, replace(service, spec=container(env=("A=1",))(WEB)), *others) == ""
+
+
+def test_an_elevated_service_can_be_restarted_although_that_may_roll_back() -> None:
+    old = replace(AGENT, spec=replace(AGENT.spec, update_config=UpdateConfig(failure_action=FailureAction.ROLLBACK)))
+    new = replace(old, spec=template(force_update=1)(old.spec), previous_spec=old.spec)
+    assert refusals(old, replace(new, update_status=UpdateStatus(UpdateState.UPDATING))) == ""
+
+
+def mounting(name: str, source: str = "shop_data", edit: Any = lambda spec: spec) -> Any:
+    return a_service(name, spec=edit(volume(source)(in_stack(name))))
+
+
+TEMPLATE = 'shop_{{printf "data"}}'
+BLOGS_DATA = VolumeOwner("shop_data", stack="blog", guests=("ops_backup",))
+ELEVATED_USER = mounting("shop_agent", edit=privileged)
+
+
+@pytest.mark.parametrize(
+    ("rights", "source", "others", "message"),
+    [
+        (SCOPED, TEMPLATE, [mounting("shop_db", TEMPLATE), BLOGS_DATA], "does not belong to your stacks"),
+        (SCOPED, "shop_data", [ELEVATED_USER], "an elevated service uses"),
+        (SCOPED, "shop_data", [mounting("ops_backup"), BLOGS_DATA], "a service outside your stacks uses"),
+        (
+            UNSCOPED,
+            "shop_data",
+            [ELEVATED_USER, replace(a_service("db"), previous_spec=mounting("db").spec)],
+            "elevated",
+        ),
+        (
+            UNSCOPED,
+            "shop_data",
+            [a_cluster(spec=ClusterSpec(data_path_port=7000)), mounting("db", edit=port(7000, "udp"))],
+            "elevated",
+        ),
+        (UNSCOPED, "shop_data", [VolumeOperation("op", volumes=(OperationVolume(name="shop_data"),))], ""),
+        (
+            UNSCOPED,
+            "shop_data",
+            [a_node(state=NodeState.DOWN), a_revision(ELEVATED_USER), a_task(service=ELEVATED_USER, node="n1")],
+            "",
+        ),
+    ],
+)
+def test_a_new_mount_is_refused_only_for_who_else_has_the_volume(rights, source: str, others, message: str) -> None:
+    actual = refusals(None, mounting("shop_web", source), *others, rights=rights)
+    assert message in actual if message else actual == ""
+
+
+def test_a_mount_may_stay_after_a_stack_with_a_colliding_name_has_appeared() -> None:
+    old = mounting("shop_web", "shop_x_data")
+    assert "also belongs to another stack" in refusals(None, old, Stack("shop_x"))
+    assert refusals(old, replace(old, spec=container(env=("A=1",))(old.spec)), Stack("shop_x")) == ""
+
+
+@pytest.mark.parametrize(
+    ("spec", "message"),
+    [
+        (SecretSpec("shop_taken", label_of("shop")), "taken outside your stacks"),
+        (NetworkSpec("shop_new", labels=label_of("shop"), driver="macvlan"), "needs an admin"),
+        (NetworkSpec("shop_net", labels=label_of("shop"), driver="macvlan"), ""),
+    ],
+)
+def test_a_request_is_checked_only_for_what_is_new_to_the_scope(spec: Any, message: str) -> None:
+    snapshot = Snapshot.of(Secret("s1", spec=SecretSpec("shop_taken")), a_network("shop_net", labels=label_of("shop")))
+    with pytest.raises(PermissionDenied, match=message) if message else nullcontext():
+        check_request(SCOPED, snapshot, [spec])
+
+
+def test_a_secret_with_an_empty_stack_label_cannot_be_guessed_outside_a_deploy() -> None:
+    secret = Secret("s1", spec=SecretSpec("key", {STACK_LABEL: ""}))
+    with pytest.raises(PermissionDenied):
+        check_may_compare(SCOPED, Snapshot.of(secret), [secret], stack="")

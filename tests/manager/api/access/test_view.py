@@ -8,8 +8,10 @@ from lib.specs.builders import a_cluster, a_network, a_revision, a_service, a_ta
 from lib.specs.elevated import container, template, volume
 from msgspec.structs import replace
 
+from pyswarm.common.specs.image_mounts import SEED_DIGEST_LABEL
 from pyswarm.manager.api.access import redaction
-from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access import rights as rights_module
+from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.access.view import EventFilter, view_of
 from pyswarm.manager.hidden_names import VOLUME_ERROR
@@ -17,7 +19,9 @@ from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
+from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.objects import (
+    AsSent,
     Attachment,
     ClusterImage,
     FolderHome,
@@ -26,6 +30,7 @@ from pyswarm.proto.model.objects import (
     Scale,
     Secret,
     Stack,
+    TaskStatus,
     VolumeHome,
 )
 from pyswarm.proto.model.reasons import StateReason
@@ -188,3 +193,34 @@ def test_a_conflict_hides_only_the_id_of_a_service_that_has_taken_the_name(
     error = Conflict(kind, "id123", expected=expected, found=4)
     redaction.mask_error(error, SCOPE)
     assert ("id123" not in error.message) == is_hidden
+
+
+def test_a_running_services_revision_is_visible_by_the_services_label_alone() -> None:
+    service = a_service("legacy", labels=label_of("shop"))
+    assert visible(Snapshot.of(service, a_revision(service)), a_revision(service))
+
+
+def test_a_viewer_does_not_see_the_digest_of_a_volumes_first_content() -> None:
+    record = ManagedVolume("v1", cluster=ClusterVolume(labels={SEED_DIGEST_LABEL: "digest"}))
+    assert redaction.redact(record, UserRole.VIEWER, None).cluster.labels == {SEED_DIGEST_LABEL: HIDDEN}
+
+
+def test_a_tasks_message_does_not_become_its_error() -> None:
+    task = replace(a_task(), status=TaskStatus(message="started"))
+    assert redaction.redact(task, UserRole.OPERATOR, SCOPE) == task
+
+
+def test_only_a_scope_hides_names_and_only_an_admin_sees_keys() -> None:
+    text, unscoped = "published by service blog_web", Rights(UserRole.OPERATOR)
+    task, target = a_task(err=text), BackupTarget("t", key="key")
+    assert (unscoped.mask(text), unscoped.redact(task), UNRESTRICTED.redact(target)) == (text, task, target)
+    assert rights_module.storable_as_sent(UNRESTRICTED, AsSent(kept=b"field")).kept == b"field"
+
+
+@pytest.mark.parametrize(
+    ("scope", "remedy", "is_kept"), [(SCOPE, "Retry.", True), (SCOPE, HIDDEN, False), (None, HIDDEN, True)]
+)
+def test_a_remedy_is_replaced_only_if_a_scoped_user_could_not_follow_it(scope: Any, remedy: str, is_kept: bool) -> None:
+    with pytest.raises(NotFound) as raised, Rights(UserRole.OPERATOR, scope).masking_errors():
+        raise NotFound("missing", remedy=remedy)
+    assert (raised.value.remedy == remedy) == is_kept

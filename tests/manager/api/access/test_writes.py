@@ -4,20 +4,24 @@ from contextlib import nullcontext
 from typing import Any
 
 import pytest
-from lib.managers.access_api import in_stack, label_of
+from lib.managers.access_api import SHOP_OPERATOR, in_stack, label_of
 from lib.specs.builders import a_cluster, a_network, a_node, a_revision, a_service, a_task
-from lib.specs.elevated import volume
+from lib.specs.elevated import container, template, volume
 from msgspec.structs import replace
 
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.access.checks import authorize, permitted
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.access.scope import Scope
+from pyswarm.manager.api.access.writes import PlanCheck
+from pyswarm.manager.api.caller import authorize_caller
 from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
 from pyswarm.manager.store.changes import Create, Delete, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
-from pyswarm.proto.model.networks import PROXY_NETWORK_ID, NetworkSpec, Subnet
+from pyswarm.proto.model.networks import PROXY_NETWORK_ID, NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import (
+    STACK_LABEL,
     VERSION_OF_LABEL,
     Attachment,
     ClusterImage,
@@ -25,11 +29,18 @@ from pyswarm.proto.model.objects import (
     FolderHome,
     Network,
     Scale,
+    Secret,
     Stack,
     VolumeHome,
 )
-from pyswarm.proto.model.spec import ConfigSpec
-from pyswarm.proto.model.users import UserRole
+from pyswarm.proto.model.routes import PROXY_NAME, Proxy, ProxySpec, Route
+from pyswarm.proto.model.spec import (
+    ConfigSpec,
+    EndpointSpec,
+    SecretReference,
+    SecretSpec,
+)
+from pyswarm.proto.model.users import User, UserRole, UserSpec
 from pyswarm.proto.model.volumes import BackupPolicy, ClusterVolume, ManagedVolume, VolumeCopy, VolumeOwner
 
 SCOPED, UNSCOPED = Rights(UserRole.OPERATOR, Scope(("shop",), ("shared",))), Rights(UserRole.OPERATOR)
@@ -45,6 +56,7 @@ LOCAL = ManagedVolume("local", version=1, name="shop_data", policy=BackupPolicy(
 WITH_COPY = replace(LOCAL, id="copied", copies=(VolumeCopy("c1"),))
 NEW = ManagedVolume("new", version=1, name="shop_new", cluster=ClusterVolume())
 OLD_IMAGE = ClusterImage("old", version=1, name="any:1", stack="shop", former_since=1.0)
+RECORDED = replace(NETWORK.spec, driver="macvlan")
 SNAPSHOT = Snapshot.of(
     *(a_cluster(), a_node(), WEB, BLOG, PROXY, NETWORK, PROXY_NETWORK, OWN_TASK, BLOGS_TASK, ORPHAN, OLD_IMAGE),
     *(Stack("shop", version=1), Stack("blog", version=1), Scale("blog", version=1)),
@@ -59,6 +71,9 @@ SNAPSHOT = Snapshot.of(
     *(replace(NEW, id="unmounted", name="shop_other"), replace(LOCAL, id="foreign", name="blog_data")),
     *(VolumeOwner(name, stack="shop") for name in ("shop_data", "shop_log")),
     Config("blogs", version=1, spec=ConfigSpec("shop_taken", label_of("blog"))),
+    Secret("blogs", version=1, spec=SecretSpec("shop_key", label_of("blog"))),
+    Stack("shop_x", version=1, networks=(RECORDED,)),
+    User("alice", spec=SHOP_OPERATOR),
     Config("own", version=1, spec=ConfigSpec("legacy", label_of("shop"))),
 )
 
@@ -67,7 +82,49 @@ def version_of(base: str) -> Create:
     return Create(Config("c2", spec=ConfigSpec(f"{base}.2", label_of("shop") | {VERSION_OF_LABEL: base})))
 
 
+def creating(name: str, edit: Any = lambda spec: spec, labels: Any = (), id: str = "new") -> Create:
+    return Create(a_service(id, spec=edit(replace(in_stack(name), labels=label_of("shop") | dict(labels)))))
+
+
 CASES = {
+    "a secret that the plan creates": (
+        SCOPED,
+        [
+            Create(Secret("s2", spec=SecretSpec("shop_new", label_of("shop")))),
+            creating("shop_api", container(secrets=(SecretReference("s2"),))),
+        ],
+        True,
+    ),
+    "a network that the plan creates": (
+        SCOPED,
+        [
+            Create(Network("n2", spec=NetworkSpec("shop_new", labels=label_of("shop")))),
+            creating("shop_api", template(networks=(NetworkReference("n2"),))),
+        ],
+        True,
+    ),
+    "a secret with the id of a new service": (
+        SCOPED,
+        [creating("shop_api", container(secrets=(SecretReference("blogs"),)), id="blogs")],
+        False,
+    ),
+    "a name that starts with a dot": (SCOPED, [creating(".2")], False),
+    "editing an own config of any name": (
+        SCOPED,
+        [Update(Config("own", spec=ConfigSpec("legacy", label_of("shop"))))],
+        True,
+    ),
+    "a service of an existing overlapping stack": (
+        UNSCOPED,
+        [creating("shop_x_api", labels={STACK_LABEL: "shop_x"})],
+        True,
+    ),
+    "a version of another stack's secret": (
+        SCOPED,
+        [Create(Secret("s2", spec=SecretSpec("shop_key.2", label_of("shop") | {VERSION_OF_LABEL: "shop_key"})))],
+        False,
+    ),
+    "a network that the stack has recorded": (UNSCOPED, [Update(Stack("shop_x", networks=(RECORDED,)))], True),
     "an object that is gone": (SCOPED, [Delete("user", "gone")], True),
     "an expectation": (Rights(UserRole.VIEWER), [Expect("service", "blog", 1)], True),
     "marking a network": (SCOPED, [Update(replace(NETWORK, is_going=True))], True),
@@ -141,3 +198,31 @@ def test_a_new_network_has_a_plain_driver_a_private_subnet_and_a_visible_base(ri
         authorize(
             rights, SNAPSHOT, [Create(Network("new", spec=NetworkSpec("shop_new", labels=label_of("shop"), **fields)))]
         )
+
+
+def test_no_scope_reserves_the_names_outside_all_stacks() -> None:
+    authorize(
+        UNSCOPED, Snapshot.of(User("all", spec=UserSpec("all", UserRole.OPERATOR, ("*",)))), [Create(a_service())]
+    )
+
+
+@pytest.mark.parametrize(
+    ("spec", "message"),
+    [
+        (container(secrets=(SecretReference("missing"),))(WEB.spec), ""),
+        (replace(WEB.spec, labels={PROXY_LABEL: ""}), "are reserved"),
+        (replace(WEB.spec, endpoint_spec=EndpointSpec(routes=(Route("a.test", certificate="dns"),))), "DNS provider"),
+    ],
+)
+async def test_not_even_root_imitates_the_proxy_or_uses_its_dns_credentials(spec: Any, message: str) -> None:
+    snapshot = Snapshot.of(
+        WEB, Proxy(PROXY_NAME, spec=ProxySpec(dns_secret="dns")), Secret("s1", spec=SecretSpec("dns"))
+    )
+    set_caller(Caller(is_local=True))
+    with pytest.raises(PermissionDenied, match=message) if message else nullcontext():
+        authorize_caller(snapshot, [Update(replace(WEB, spec=spec))])
+
+
+def test_the_label_of_a_version_gives_a_service_no_other_name() -> None:
+    service = creating("shop_a.2", labels={VERSION_OF_LABEL: "blog_key"}).object
+    assert not any(PlanCheck(SCOPED, SNAPSHOT, ()).membership_refusals(None, service))

@@ -10,13 +10,20 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import NameOID
 from lib.pki.cluster_ca import DAY, ClusterCA
 
+from pyswarm.common.pki import trust
 from pyswarm.common.pki.csr import check_issued, is_renewal_signed, make_csr
 from pyswarm.common.pki.identity import NodeIdentity, check_time, identity_of, identity_of_subject, user_identity_of
 from pyswarm.common.pki.roles import USER_OU
-from pyswarm.common.pki.trust import check_not_older
+from pyswarm.common.pki.trust import RootRetired, check_not_older
 from pyswarm.manager.core.ca.issue import check_clock
 from pyswarm.manager.core.ca.tokens import role_of_token, rotate_join_token
-from pyswarm.proto.errors import FailedPrecondition, Internal, InvalidArgument, JoinTokenInvalid, PermissionDenied
+from pyswarm.proto.errors import (
+    FailedPrecondition,
+    Internal,
+    InvalidArgument,
+    JoinTokenInvalid,
+    PermissionDenied,
+)
 from pyswarm.proto.model.states import Role
 
 NOW = 1_700_000_000.0
@@ -143,3 +150,12 @@ def test_a_certificate_counts_only_within_its_period(ca: ClusterCA, days: int, p
     with pytest.raises(PermissionDenied, match=problem) if problem else nullcontext():
         check_time(certificate, now=NOW + days * DAY)
     check_not_older(certificate, current=certificate, bundle=ca.root.certificate_pem.encode())
+
+
+def test_a_bundle_trusts_only_the_certificates_of_its_roots(ca: ClusterCA):
+    own, other = (each.root.certificate_pem.encode() for each in (ca, ClusterCA(now=NOW)))
+    certificate = ca.sign(make_csr()[1], "n1").encode()
+    assert trust.issuer_digest(certificate, own + other) == trust.bundle_digest(own)
+    assert (trust.drops_root(own, own + other), trust.drops_root(own + other, other)) == (False, True)
+    with pytest.raises(RootRetired):
+        trust.check_trusted(certificate, other)

@@ -1,6 +1,7 @@
 """Renewal of expired certificates: only for nodes that the cluster knows, and with the certified key."""
 
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -10,11 +11,14 @@ from lib.pki.cluster_ca import DAY, ClusterCA
 from lib.specs.builders import a_cluster, a_node
 from msgspec.structs import replace
 
+from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.identity import NodeIdentity, identity_of, issued_at_of
 from pyswarm.common.rpc.expired import renew_expired
 from pyswarm.common.rpc.identity import Caller
 from pyswarm.common.rpc.tls import Certificates, read_certificates
+from pyswarm.manager.api.identity.ca import BootstrapServicer, LocalCAServicer
 from pyswarm.manager.core.ca.issue import sign_locally
 from pyswarm.manager.core.ca.profile import node_profile
 from pyswarm.manager.core.ca.renewal import certified_role, check_renewable, renewal, valid_since
@@ -22,9 +26,10 @@ from pyswarm.manager.core.ca.root import certificate_to_pem
 from pyswarm.manager.store.changes import Create, Delete, Expect, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import NotFound, PermissionDenied
+from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, Unavailable
 from pyswarm.proto.model.objects import ManagerStatus
 from pyswarm.proto.model.states import Role
+from pyswarm.proto.v1 import ca_pb2
 
 
 class Cluster:
@@ -173,3 +178,56 @@ def test_a_managers_two_certificates_are_superseded_separately():
         Caller("m2", Role.MANAGER, issued_at=30.0),
     )
     assert renewal(snapshot, caller, Role.WORKER, now=1e6).changes == (Expect("node", "m2", 1),)
+
+
+def test_a_promotion_supersedes_all_earlier_manager_certificates():
+    node = replace(a_node("m2", role=Role.MANAGER), manager_status=None)
+    snapshot = Snapshot.of(replace(a_cluster(), format=FORMAT), node)
+    (update,) = renewal(snapshot, Caller("m2", Role.WORKER), Role.MANAGER, now=1e6).changes
+    assert (update.object.manager_certificate_since, update.object.agent_certificate_since) == (1e6 - 3600, 0)
+
+
+def parts_of(cluster: Cluster) -> dict[str, object]:
+    return {
+        "store": cluster.manager.store,
+        "writer": cluster.manager.writer,
+        "clock": SYSTEM_CLOCK,
+        "entropy": SYSTEM_ENTROPY,
+    }
+
+
+def join_request(token: str, runtime: str = "") -> ca_pb2.IssueNodeCertificateRequest:
+    fields = {"csr_pem": make_csr()[1], "client_time": SYSTEM_CLOCK.now(), "description": {"runtime": runtime}}
+    return ca_pb2.IssueNodeCertificateRequest(token=token, **fields)
+
+
+@pytest.mark.parametrize(("role", "runtime"), [("manager", ""), ("manager", "docker"), ("worker", "docker")])
+async def test_a_node_on_docker_engine_joins_only_as_a_worker(cluster: Cluster, role: str, runtime: str):
+    stored = cluster.manager.store.view.cluster
+    await cluster.write(Update(replace(stored, format=FORMAT)))
+    request = join_request(getattr(stored.root_ca.join_tokens, role), runtime)
+    with (
+        pytest.raises(FailedPrecondition, match="only be a worker") if runtime and role == "manager" else nullcontext()
+    ):
+        assert (await BootstrapServicer(**parts_of(cluster)).IssueNodeCertificate(request, None)).node_id
+
+
+async def test_a_node_whose_root_is_replaced_while_it_joins_is_not_admitted(cluster: Cluster, monkeypatch):
+    servicer, certify = BootstrapServicer(**parts_of(cluster)), BootstrapServicer._certify_node
+
+    async def certify_then_rotate(*arguments: object) -> x509.Certificate:
+        certificate, stored = await certify(*arguments), cluster.manager.store.view.cluster
+        root_ca = replace(stored.root_ca, certificate_pem=ClusterCA().root.certificate_pem)
+        await cluster.write(Update(replace(stored, root_ca=root_ca)))
+        return certificate
+
+    monkeypatch.setattr(BootstrapServicer, "_certify_node", certify_then_rotate)
+    monkeypatch.setattr(servicer, "_role", lambda *_: Role.WORKER)
+    with pytest.raises(Unavailable, match="was rotated"):
+        await servicer.IssueNodeCertificate(join_request("token"), None)
+
+
+async def test_the_clusters_own_ca_certifies_a_managers_administrator(cluster: Cluster):
+    request = ca_pb2.CertifyAdministratorRequest(csr_pem=make_csr()[1])
+    response = await LocalCAServicer(node_id="m2", **parts_of(cluster)).CertifyAdministrator(request, None)
+    assert identity_of(response.certificate_pem.encode()) == NodeIdentity("m2", Role.MANAGER, "ours")

@@ -267,3 +267,4 @@ def test_a_prune_spares_the_proxys_configs() -> None:
     snapshot = Snapshot.of(*(Config(name, version=1, spec=ConfigSpec(name, labels[name])) for name in labels))
     plan, _ = prune_payloads(snapshot, "config", everything=True)
     assert (plan.changes, plan.why) == ((Delete("config", "unused", 1),), "1 config pruned")
+    assert prune_payloads(snapshot, "secret", everything=True)[0].why == ""

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from pyswarm.common.pki.invitation import make_invitation, parse_invitation
 from pyswarm.common.validation.users import key_label, validate_user_spec
 from pyswarm.manager.core.operations import users
+from pyswarm.manager.core.operations.users import redeem_invitation, revoke_keys
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
@@ -149,3 +150,12 @@ def test_a_damaged_invitation_is_refused_without_being_quoted():
             parse_invitation(damaged)
         assert token.secret[:10] not in str(refusal.value)
         assert refusal.value.remedy
+
+
+def test_the_id_of_a_key_is_no_invitation() -> None:
+    with pytest.raises(PermissionDenied, match="not valid"):
+        redeem_invitation(Snapshot.of(User("u1", keys=(UserKey("k1"),))), "k1", UserKey("k2"), now=0)
+
+
+def test_revoking_all_keys_of_a_user_without_any_changes_nothing() -> None:
+    assert revoke_keys(User("u1"), "").changes == ()

@@ -6,13 +6,14 @@ import pytest
 from lib.managers.access_api import AccessApi, in_stack
 from lib.specs.builders import a_cluster, a_revision, a_service, a_service_spec
 from lib.specs.elevated import volume
+from lib.specs.elevated import volume as with_volume
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader.offload import run_inline
 from pyswarm.manager.core.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.core.ownership import volume_owners
-from pyswarm.manager.core.ownership.volume_names import VolumeUse
-from pyswarm.manager.core.ownership.volume_owners import possible_stacks, record_owners
+from pyswarm.manager.core.ownership.volume_names import VolumeUse, volumes_used
+from pyswarm.manager.core.ownership.volume_owners import is_named_after, possible_stacks, record_owners
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
@@ -73,7 +74,9 @@ def test_what_a_name_says_anyway_is_forgotten_first(monkeypatch: pytest.MonkeyPa
     ("first", "second", "may_be_same"),
     [
         ("a", "a", True),
-        ("a", "b", False),
+        ("a", "aba", False),
+        ("ab{{.X}}z", "a", False),
+        ("a{{.X}}yz", "az", False),
         ("a{{.X}}z", "a1z", True),
         ("a{{.X}}z", "b1z", False),
         ("a{{.X}}z", "a1y", False),
@@ -92,3 +95,17 @@ def test_two_names_may_be_the_same_volume_if_their_fixed_ends_agree(first: str, 
 )
 def test_a_volume_without_an_owner_may_be_a_stacks_only_if_it_has_data(cluster, stacks: set[str]) -> None:
     assert possible_stacks(Snapshot.of(ManagedVolume("v1", name="shop_data", cluster=cluster)), "shop_data") == stacks
+
+
+def test_a_go_template_may_be_any_volume_with_its_prefix_and_covers_no_other() -> None:
+    (use,) = volumes_used(with_volume('shop_ {{- printf "data" -}} x')(a_service_spec()))
+    assert use.may_be(data := VolumeUse("shop_data", "", read_only=False))
+    assert not use.covers(data)
+
+
+def test_a_volume_is_named_after_a_stack_only_with_its_prefix() -> None:
+    assert [is_named_after(*each) for each in (("shop_a", "shop"), ("blog_a", "shop"), ("_a", ""))] == [
+        True,
+        False,
+        False,
+    ]

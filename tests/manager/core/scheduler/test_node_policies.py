@@ -145,3 +145,9 @@ def test_each_setting_needs_exactly_its_privileges(container: ContainerSpec, pri
 
 def test_another_named_resource_is_no_gpu():
     assert denial_reason(privileges_of(ONE_GPU), node("n", generic=("fpga=a",)).description) == "no GPUs"
+
+
+def test_one_granted_capability_grants_no_other_and_a_subpath_needs_a_current_agent():
+    strict = node("n", 'capabilities = ["NET_ADMIN"]')
+    assert denial_reason(privileges_of(CAPABLE), strict.description) == "capability SYS_ADMIN not allowed"
+    assert privileges_of(ContainerSpec(mounts=(Mount(subpath="a"),))) == (Privilege(),)

@@ -4,10 +4,11 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import pytest
-from lib.specs.builders import a_node, a_revision, a_service
+from lib.specs.builders import a_node, a_revision, a_service, a_task
 from lib.worlds.volume_world import mounting
 from msgspec.structs import replace
 
+from pyswarm.manager.core.volumes.data_sources import DataSource, SourceKind
 from pyswarm.manager.features.volumes import jobs, requests, transitions
 from pyswarm.manager.features.volumes.cluster import requests as cluster_requests
 from pyswarm.manager.features.volumes.cluster.arbitration import arbitrate, with_confirmation
@@ -19,7 +20,7 @@ from pyswarm.manager.store.changes import Delete, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.objects import VolumeHome
-from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.spec import Mount, VolumeSpec
 from pyswarm.proto.model.states import MountType, NodeState
 from pyswarm.proto.model.volumes import (
     BackupPolicy,
@@ -288,3 +289,65 @@ def test_a_copy_is_discarded_in_the_device_only_if_it_is_there(copy_device: str,
         jobs.CleanupJob("job", pb.VolumeJob.DISCARD, in_pool(copy, COPY, **SYNC), copy)
     ).volumes
     assert (entry.copy_id, entry.pool.device_id, entry.replaced_copy_id) == ("old", device, "")
+
+
+SLOTS = a_service(
+    "db", spec=mounting(Mount(MountType.VOLUME, "data-{{.Task.Slot}}", "/data", volume=VolumeSpec("cluster")))
+)
+STOPPING = [a_revision(DATABASE), a_task(service=DATABASE, node="n1")]
+
+
+@pytest.mark.parametrize(
+    ("name", "others", "down", "message"),
+    [
+        ("data", STOPPING, "", "in use by task t1"),
+        ("data", STOPPING, "n1", ""),
+        ("data", [MOVE], "", "is in progress"),
+        ("data-1", [SLOTS], "", "in use by service db"),
+        ("data-2", [SLOTS], "", ""),
+    ],
+)
+def test_a_cluster_volume_is_removed_only_if_nothing_can_still_use_it(
+    name: str, others, down: str, message: str
+) -> None:
+    volume = replace(in_pool(), name=name)
+    with refusal(message):
+        assert cluster_requests.remove(snapshot_of(volume, *others, down=down), volume).changes
+
+
+@pytest.mark.parametrize("kind", [SourceKind.COPY, SourceKind.BACKUP])
+def test_a_newer_copy_stops_a_failover_and_a_newer_backup_does_not(monkeypatch, kind: SourceKind) -> None:
+    sources = [
+        DataSource(kind, NOW, "use the newer data"),
+        DataSource(SourceKind.STANDBY, NOW - 100, "use the standby"),
+    ]
+    monkeypatch.setattr(cluster_requests, "data_sources", lambda *_, **__: sources)
+    with refusal("older than a retained copy" * (kind is SourceKind.COPY)) as refused:
+        cluster_requests._check_no_newer_copy(snapshot_of(in_pool(), down="n1"), in_pool(), 100, NOW)
+    assert not refused or "use the standby" not in refused.value.remedy.lower()
+
+
+@pytest.mark.parametrize(("destination", "copy_id"), [("n1", "old"), ("n2", "displaced")])
+def test_replaced_data_is_kept_under_the_id_of_its_node(destination: str, copy_id: str) -> None:
+    volume = OperationVolume(old_copy_id="old", displaced_copy_id="displaced")
+    assert jobs.replaced_copy_id(replace(MOVE, destination_node_id=destination), volume) == copy_id
+
+
+@pytest.mark.parametrize(("action", "replaced"), [(pb.VolumeJob.DISCARD, "old"), (pb.VolumeJob.RETIRE, "")])
+def test_only_a_discard_looks_for_the_retained_copy_of_an_interrupted_restore(action: Any, replaced: str) -> None:
+    copy = replace(COPY, id="new", state=CopyState.DISCARDING)
+    message = jobs._cleanup_message(
+        jobs.CleanupJob("job", action, replace(LOCAL, copies=(copy, COPY), sealed_by="op"), copy)
+    )
+    assert (message.operation_id, message.volumes[0].replaced_copy_id) == ("", replaced)
+
+
+def test_a_cluster_volume_has_snapshots_to_discard_and_no_name_on_a_node() -> None:
+    with refusal("has no snapshot or retained copy"):
+        requests.discard(snapshot_of(in_pool()), in_pool(), "other")
+    conflict = transitions.destination_conflict(snapshot_of(in_pool(), replace(LOCAL, id="v2", node_id="n2")), MOVE)
+    assert "another volume" not in str(conflict)
+
+
+def test_an_operation_counts_as_a_user_of_its_volume() -> None:
+    assert cluster_requests.users_of_cluster_volume(snapshot_of(in_pool(), MOVE), in_pool()) == [MOVE]

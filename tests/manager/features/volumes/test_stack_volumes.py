@@ -5,11 +5,13 @@ from lib.specs.builders import a_node, a_revision, a_service, a_task
 from lib.worlds.volume_world import OperationWorld, mounting
 from msgspec.structs import replace
 
+from pyswarm.common.node.required_volumes import RequiredVolume
 from pyswarm.manager.api.access.checks import authorize
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.core.ownership.volume_owners import record_owners
+from pyswarm.manager.features.volumes.api import node_storage
 from pyswarm.manager.features.volumes.stack_volumes import (
     check_removable,
     forget_volume,
@@ -25,6 +27,7 @@ from pyswarm.proto.model.spec import Mount, ServiceSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, VolumeCopy, VolumeOwner
+from pyswarm.proto.v1.node_storage_pb2 import NodeStorageReport
 
 
 def service(stack: str, *volumes: str, on: str = "", replicas: int = 1) -> ServiceSpec:
@@ -158,3 +161,32 @@ def test_a_slots_record_is_rewritten_only_if_its_other_volumes_are_on_one_node(o
     )
     changes = forget_volume(Snapshot.of(home(1, "n1", "shop_data", *others), *moved), "shop_data", "n2").changes
     assert [change.object.node_id for change in changes if isinstance(change, Update)] == nodes
+
+
+@pytest.mark.parametrize(("stack", "names"), [("shop", ["shop_data", "shop_log"]), ("bank", [])])
+def test_a_volume_is_listed_for_its_own_stacks_tasks_and_locations_and_for_its_record(stack: str, names: list[str]):
+    database = a_service("s1", spec=service(stack, "shop_data"))
+    snapshot = Snapshot.of(
+        *(a_node("n1"), database, a_revision(database), a_task(service=database, node="n1")),
+        replace(home(1, "n1", "shop_log"), id=f"{stack}_cache.1"),
+        ManagedVolume("v1", name="shop_saved", node_id="n1", relocated_at=1.0),
+        *(VolumeOwner(name, stack="shop") for name in ("shop_data", "shop_log", "shop_saved")),
+    )
+    assert [volume.name for volume in stack_volumes(snapshot, "shop")] == [*names, "shop_saved"]
+
+
+def test_a_slots_record_still_names_the_other_volumes_that_it_has_written():
+    record = replace(home(1, "n1", "shop_data", "shop_log"), written_volumes=("shop_data", "shop_log"))
+    (update,) = forget_volume(Snapshot.of(record), "shop_data", "n1").changes
+    assert update.object.written_volumes == ("shop_log",)
+
+
+def test_a_nodes_report_gains_its_lost_volumes_and_hides_nothing_else_from_a_viewer(monkeypatch):
+    required = {"present": RequiredVolume("db"), "lost": RequiredVolume("db"), "earlier": RequiredVolume("db", True)}
+    monkeypatch.setattr(node_storage, "required_volumes_on", lambda *_: required)
+    report = NodeStorageReport(
+        volumes=[{"volume": {"name": "present", "containers": ["c1"]}, "service_ids": ["removed"]}]
+    )
+    present, lost = node_storage.visible_volumes(Snapshot.of(), Rights(UserRole.VIEWER), "n1", report).volumes
+    assert (present.volume, present.is_lost) == (report.volumes[0].volume, False)
+    assert (lost.volume.name, lost.is_lost) == ("lost", True)
