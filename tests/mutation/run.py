@@ -198,7 +198,7 @@ class Run:
         candidates, tests = self.tests_for(mutant), {}
 
         def rank(test: str) -> tuple[bool, float]:
-            return test != record["caught_by"], (candidates[test] + 0.05) * 3 ** _distance(mutant.path, _file_of(test))
+            return test != record["caught_by"], (candidates[test] + 0.01) * 3 ** _distance(mutant.path, _file_of(test))
 
         for test in sorted(candidates, key=rank):
             if candidates[test] > budget_seconds:
