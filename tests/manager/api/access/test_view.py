@@ -14,6 +14,7 @@ from pyswarm.manager.api.access import rights as rights_module
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.access.view import EventFilter, view_of
+from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK
 from pyswarm.manager.hidden_names import VOLUME_ERROR
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.kinds import KIND_OF
@@ -224,3 +225,8 @@ def test_a_remedy_is_replaced_only_if_a_scoped_user_could_not_follow_it(scope: A
     with pytest.raises(NotFound) as raised, Rights(UserRole.OPERATOR, scope).masking_errors():
         raise NotFound("missing", remedy=remedy)
     assert (raised.value.remedy == remedy) == is_kept
+
+
+def test_nobody_sees_the_network_that_the_managers_add_for_routes() -> None:
+    stored = a_service(spec=template(networks=(PROXY_NETWORK,))(in_stack("shop_web")))
+    assert UNRESTRICTED.redact(stored).spec == in_stack("shop_web")

@@ -75,7 +75,7 @@ def test_what_a_name_says_anyway_is_forgotten_first(monkeypatch: pytest.MonkeyPa
     [
         ("a", "a", True),
         ("a", "aba", False),
-        ("ab{{.X}}z", "a", False),
+        ("azb{{.X}}z", "az", False),
         ("a{{.X}}yz", "az", False),
         ("a{{.X}}z", "a1z", True),
         ("a{{.X}}z", "b1z", False),

@@ -300,7 +300,7 @@ STOPPING = [a_revision(DATABASE), a_task(service=DATABASE, node="n1")]
 @pytest.mark.parametrize(
     ("name", "others", "down", "message"),
     [
-        ("data", STOPPING, "", "in use by task t1"),
+        ("data", STOPPING, "", "when the task has stopped"),
         ("data", STOPPING, "n1", ""),
         ("data", [MOVE], "", "is in progress"),
         ("data-1", [SLOTS], "", "in use by service db"),
