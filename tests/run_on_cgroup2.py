@@ -10,9 +10,9 @@ import os
 import shlex
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
+from lib.labs.lab_janitor import guarded_folder
 from lib.vm.uml_build import complete_kernel
 
 from pyswarm.agent_runtime.kernel.cgroups import layout
@@ -71,13 +71,15 @@ def main() -> int:
         os.execvp(command[0], command)
     if os.uname().machine != "x86_64":
         sys.exit("This machine has cgroup v1, and user-mode Linux needs x86-64. Boot with cgroup_no_v1=all instead.")
-    with tempfile.TemporaryDirectory(prefix="pyswarm-guest-", dir="/var/tmp") as scratch:
-        return _run_in_guest(command, Path(scratch))
+    with guarded_folder() as scratch:
+        return _run_in_guest(command, scratch)
 
 
 def _run_in_guest(command: list[str], scratch: Path) -> int:
     kernel, disk, init, status = complete_kernel(), scratch / "disk", scratch / "init", scratch / "status"
-    subprocess.run(["mkfs.ext4", "-q", "-O", "^has_journal", disk, f"{_DISK_BYTES >> 10}k"], check=True)
+    with disk.open("wb") as file:
+        file.truncate(_DISK_BYTES)
+    subprocess.run(["mkfs.ext4", "-q", "-O", "^has_journal", disk], check=True)
     environment = [f"{name}={value}" for name, value in os.environ.items()]
     folders = {"checkout": shlex.quote(os.getcwd()), "scratch": shlex.quote(str(scratch))}
     init.write_text(_INIT.format(command=shlex.join(["env", "-i", *environment, *command]), **folders))
@@ -86,7 +88,8 @@ def _run_in_guest(command: list[str], scratch: Path) -> int:
         "rootfstype=hostfs", "ro", f"init={init}", f"ubd0={disk}", f"mem={_MEMORY_BYTES}", f"uml_dir={scratch}",
         "seccomp=on", "cgroup_no_v1=all", "con=null", "con0=null,fd:1", "loglevel=2",
     ]  # fmt: skip
-    subprocess.run([kernel, *options], stdin=subprocess.DEVNULL, env={"HOME": str(scratch)}, check=False)
+    # After a crash, the folder's janitor finds the guest by this variable.
+    subprocess.run([kernel, *options], stdin=subprocess.DEVNULL, env={"HOME": f"{scratch}/"}, check=False)
     if not status.exists():
         sys.exit("The guest stopped before the command had ended. Its console is above.")
     return int(status.read_text())
