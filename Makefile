@@ -199,7 +199,7 @@ coverage: long-prerequisites  ## Report branch coverage by package; TESTS=PATH s
 test-lifecycle: test-prerequisites  ## Check a site through 1,000 random commands and faults
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/lifecycle.py $(OPTIONS)
 
-# A year of a cluster's life on five hosts, after which nothing may have grown. The short form, for CI, has one host.
+# A year of a cluster's life on five hosts, after which nothing may have grown. The short form has one host.
 .PHONY: test-soak test-soak-short
 test-soak: test-prerequisites  ## Check that nothing grows in a simulated year; takes an hour
 	@$(PY) tests/e2e/soak.py $(OPTIONS)
