@@ -20,6 +20,8 @@ from pyswarm.agent_runtime.kernel.cgroups import layout
 _MEMORY_BYTES = 3 << 30
 _DISK_BYTES = 64 << 30
 """The file is sparse."""
+_SLOW_GUEST = {"PYTEST_TIMEOUT": "480"}
+"""Four times a test's usual limit, because programs start four times more slowly."""
 
 _INIT = """#!/bin/sh
 set -e
@@ -80,7 +82,7 @@ def _run_in_guest(command: list[str], scratch: Path) -> int:
     with disk.open("wb") as file:
         file.truncate(_DISK_BYTES)
     subprocess.run(["mkfs.ext4", "-q", "-O", "^has_journal", disk], check=True)
-    environment = [f"{name}={value}" for name, value in os.environ.items()]
+    environment = [f"{name}={value}" for name, value in (_SLOW_GUEST | dict(os.environ)).items()]
     folders = {"checkout": shlex.quote(os.getcwd()), "scratch": shlex.quote(str(scratch))}
     init.write_text(_INIT.format(command=shlex.join(["env", "-i", *environment, *command]), **folders))
     init.chmod(0o700)
