@@ -81,6 +81,12 @@ def test_pytest_finds_every_test_and_its_tier():
     assert [file for file, source in sources.items() if tiers_in(source) != {"quick"}] == []
 
 
+def test_no_test_has_the_markers_of_two_tiers():
+    marker = rf"^ *@pytest\.mark\.(?:{'|'.join(TIERS)}|journey)\b.*\n"
+    stacked = re.compile(rf"{marker}(?: *@.*\n)*?{marker}", re.MULTILINE)
+    assert [file for file in files_of_tests() if stacked.search((ROOT / file).read_text())] == []
+
+
 def test_only_the_first_journey_of_the_slow_folders_is_quick():
     slow_folders = {"e2e", "vm", "cloud", "package", "platforms", "release"}
     files = [file for file in files_of_tests() if file.parts[1] in slow_folders and file.match("test_*.py")]

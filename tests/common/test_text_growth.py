@@ -13,7 +13,6 @@ def test_every_parser_is_tried() -> None:
     assert not missing, "give them an entry in PARSERS of tests/lib/complexity/parser_shapes.py"
 
 
-@pytest.mark.long
 @pytest.mark.thorough
 @pytest.mark.parametrize("parser", PARSERS)
 def test_steps_grow_with_the_text(parser: str) -> None:

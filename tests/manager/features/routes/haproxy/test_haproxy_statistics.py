@@ -69,7 +69,6 @@ def test_requests_errors_and_latency_are_counted_for_each_route(tmp_path: Path):
         assert traffic_of(proxy, SHOP).last_minute == shop
 
 
-@pytest.mark.long
 @pytest.mark.thorough
 def test_a_reload_changes_the_generation_and_never_reports_lower_counters(tmp_path: Path):
     def reports_with_the_current_files() -> bool:
