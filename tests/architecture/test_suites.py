@@ -1,4 +1,4 @@
-"""CI, the release check or the nightly suites run every test target and benchmark, and CI has each feature's journey."""
+"""CI, the release check or the nightly suites run each test target and benchmark. CI has each feature's journey."""
 
 import json
 import re

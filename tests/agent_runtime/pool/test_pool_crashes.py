@@ -35,7 +35,6 @@ from pyswarm.worker.volumes.replication.pipes import SnapshotPipes
 
 pytestmark = [
     pytest.mark.kernel,
-    pytest.mark.long,
     pytest.mark.thorough,
     pytest.mark.timeout(600),
     pytest.mark.asyncio(loop_scope="module"),

@@ -1,5 +1,7 @@
 """Start a lab for a test, and take it down afterwards.
 
+Examples:
+
     with formed_lab(managers=1, workers=2) as lab:      # a running cluster
         ...
     with new_lab(managers=1, workers=0) as lab:         # nothing runs yet, so the hosts can be configured
