@@ -81,7 +81,8 @@ def _run_in_guest(command: list[str], scratch: Path) -> int:
     kernel, disk, init, status = complete_kernel(), scratch / "disk", scratch / "init", scratch / "status"
     with disk.open("wb") as file:
         file.truncate(_DISK_BYTES)
-    subprocess.run(["mkfs.ext4", "-q", "-O", "^has_journal", disk], check=True)
+    # With a journal: without one, ext4 takes a minute to create a few thousand files after as many were deleted.
+    subprocess.run(["mkfs.ext4", "-q", disk], check=True)
     environment = [f"{name}={value}" for name, value in (_SLOW_GUEST | dict(os.environ)).items()]
     folders = {"checkout": shlex.quote(os.getcwd()), "scratch": shlex.quote(str(scratch))}
     init.write_text(_INIT.format(command=shlex.join(["env", "-i", *environment, *command]), **folders))
