@@ -20,6 +20,7 @@ _SELECTED = pytest.StashKey[frozenset[str]]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "quick: is given to each test without another tier's marker; `make test`")
     config.stash[_SELECTED] = selected_tiers(config.option.markexpr)
 
 
