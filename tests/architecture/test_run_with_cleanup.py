@@ -51,7 +51,7 @@ def test_removes_its_own_mounts_cgroups_and_loop_devices_and_no_others(tmp_path:
 def test_removes_what_a_nested_run_has_claimed_when_it_kills_that_run() -> None:
     """run_suites.py wraps a suite, which wraps its pytest."""
     nested = (
-        "import os, time; from lib import ownership; ownership.start_run(); ownership.claim_this_process();"
+        "import os, time; from lib.harness import ownership; ownership.start_run(); ownership.claim_this_process();"
         f"os.mkdir(f'{_hierarchy()}/pyswarm-cleanup-{{os.getpid()}}'); print(os.getpid(), flush=True); time.sleep(600)"
     )
     wrapper = [sys.executable, run_with_cleanup.__file__]

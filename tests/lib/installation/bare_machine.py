@@ -46,7 +46,7 @@ ip address add {address}/24 dev eth0
 for link in eth0 cable; do ip link set $link up; done
 cd root
 pivot_root . mnt
-umount --lazy mnt
+PATH=/usr/bin:/bin umount --lazy mnt  # the tests' own PATH may be on a file system that was left behind
 echo
 read -r
 """
