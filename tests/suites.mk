@@ -17,7 +17,8 @@ PREPARE_kubernetes = $(PY) tests/lib/kubernetes/manifest_tools.py
 PREPARE_migration = PYTHONPATH=tests $(PY) -c "from lib.docker_migration.migration_lab import docker_programs; docker_programs()"
 PREPARE_projects = deploy/install-prerequisites.sh --projects && PYTHONPATH=tests $(PY) -c "from peers.docker_api import clients; clients.install()" \
   && deploy/install-prerequisites.sh mmdebstrap \
-  && PYTHONPATH=tests $(PY) -c "from lib import log_collector, vault; log_collector.collector_files(); vault.install()"
+  && PYTHONPATH=tests $(PY) -c "from lib.monitoring.log_collector import collector_files; collector_files()" \
+  && PYTHONPATH=tests $(PY) -c "from lib.applications import vault; vault.install()"
 PREPARE_routes = deploy/install-prerequisites.sh libnginx-mod-stream && $(PY) tests/lib/kubernetes/manifest_tools.py
 PREPARE_unattended = deploy/install-prerequisites.sh wireguard-go
 PREPARE_volumes = $(PY) tests/lib/volumes/backup_stores.py
