@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from lib.harness.declared_programs import LINKS_VARIABLE
 from lib.vm import vm_image
 from lib.vm.guest_agent import CommandResult
 from lib.vm.machine import CommandFailed
@@ -23,11 +24,13 @@ _NAMESPACES = ("--mount", "--pid", "--uts", "--ipc")
 _ENVIRONMENT = ("env", "-i", "HOME=/root", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
 _UNPACK = "tar -xf {archive} -C root --numeric-owner --exclude='./dev/*'"
 # Overlays cannot be nested, so containers' files get a disk of their own, as on many real nodes.
-_COPY = """
+_COPY = f"""
 mkdir changes work
 mount -t overlay -o lowerdir=/,upperdir=changes,workdir=work overlay root
 for place in run var/lib/pyswarm; do mkdir -p root/$place; mount -t tmpfs -o mode=755 disk root/$place; done
 rm -rf root/etc/pyswarm root/var/log/pyswarm
+# The tests' PATH may be on a file system of its own, which the overlay lacks.
+for links in ${{{LINKS_VARIABLE}-}}; do mkdir -p root/$links; mount --bind $links root/$links; done
 """
 _BOOT = """
 mount -t tmpfs -o mode=755 machine {at}
@@ -46,7 +49,7 @@ ip address add {address}/24 dev eth0
 for link in eth0 cable; do ip link set $link up; done
 cd root
 pivot_root . mnt
-PATH=/usr/bin:/bin umount --lazy mnt  # the tests' own PATH may be on a file system that was left behind
+umount --lazy mnt
 echo
 read -r
 """
