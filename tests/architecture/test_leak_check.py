@@ -91,6 +91,7 @@ def test_a_run_in_a_container_reports_only_the_loop_devices_that_it_claimed(tmp_
         ("pyswarm-lab/c51234", False),
         ("pyswarm-test-rt-x1.daemons", True),
         ("/dev/loop0 /tmp/rt-x1/pool.img", True),
+        ("/dev/loop0 /rt-x1/pool.img", True),
         ("/dev/loop0 /tmp/rt-x12/pool.img", False),
     ],
 )

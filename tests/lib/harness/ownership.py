@@ -36,7 +36,8 @@ class Claims:
             if re.search(rf"-{pid}(?![0-9a-z_])|^pyswarm-lab/[a-z]{{1,4}}{pid:x}(n\d+)?$", name):
                 return True
         stem = name.partition(".")[0]  # without the suffix of a node's sibling cgroups
-        return any(f"{folder}/" in name or stem.endswith(f"-{folder.name}") for folder in self.folders)
+        # Not the whole path: once its mount namespace is gone, a loop device names its file from the mount point on.
+        return any(f"/{folder.name}/" in name or stem.endswith(f"-{folder.name}") for folder in self.folders)
 
 
 def run_id_of(first_pid: int) -> int:
