@@ -46,6 +46,7 @@ def test_all_problems_with_the_machines_are_reported_at_once_and_nothing_is_touc
     assert not (machines.folder / "deployments/pyswarm").exists()
 
 
+@pytest.mark.e2e
 def test_up_forms_a_cluster_and_down_restores_the_machines(machines: SshMachines, package: Path):
     before = {name: (files_of_ours(machines[name]), machines[name].check("cat", CONFIG)) for name in "ab"}
     up = ("up", "ssh", "--ssh-config", machines.config, "--package", package)
