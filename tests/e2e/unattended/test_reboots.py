@@ -15,7 +15,7 @@ import grpc
 import pytest
 from lib.applications.postgres import BIN, DATA, PORT, POSTGRES, RowWriter
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.labs.cluster import SERVICE, Cluster
+from lib.labs.cluster import Cluster, by_host
 from lib.labs.laptop import Laptop
 from lib.labs.rebooting_lab import rebooting_lab
 from lib.monitoring.notification_receivers import HttpReceiver
@@ -181,13 +181,13 @@ def test_a_worker_is_drained_rebooted_and_used_again():
     with rebooting_lab(managers=1, workers=1) as cluster:
         cluster.deploy_web(2)
         first_boot = cluster.lab.host("w1").init
+        (drained,) = (replica.id for replica in cluster.running() if replica.host == "w1")
         cluster.pyswarm(*REBOOT, "--yes", "w1", timeout_seconds=180)
 
         cluster.lab.refresh()
         assert cluster.lab.host("w1").init != first_boot
-        assert [replica.host for replica in cluster.running()] == ["m1", "m1"]
-        cluster.pyswarm("service", "scale", f"{SERVICE}=3")
-        assert "w1" in {replica.host for replica in cluster.running()}
+        cluster.until(lambda: by_host(cluster.running()) == {"m1": 1, "w1": 1}, "the tasks to be rebalanced")
+        assert drained not in {replica.id for replica in cluster.running()}
 
 
 @pytest.mark.timeout(600)
