@@ -79,11 +79,11 @@ def test_limits_priorities_and_no_new_privileges(oci: OciCommand) -> None:
 
     script = (
         "ulimit -Sn; ulimit -Hn; cat /proc/self/oom_score_adj; grep NoNewPrivs /proc/self/status;"
-        " cut -d' ' -f19 /proc/self/stat; uname -m"
+        " cut -d' ' -f19 /proc/self/stat; cat /proc/self/personality"
     )
     out = oci.output("a", script, edit).split("\n")
     assert out[:5] == ["100", "200", "123", "NoNewPrivs:\t1", "5"]
-    assert out[5] in ("i686", "armv8l")
+    assert out[5] == "00000008"  # PER_LINUX32
 
 
 def test_host_and_domain_names_and_sysctls(oci: OciCommand) -> None:
