@@ -21,7 +21,7 @@ _PASSING = [
         (r"SWMTKN-[\w-]+|SWMKEY-[\w+/-]+", "TOKEN"),
         (r"\b([0-9a-f]{64}|[0-9a-f]{12}|[0-9a-z]{25})\b", "ID"),
         (r"(?<=^\| )[0-9a-z]{12}\b|(?<=\.)[0-9a-z]{12}(?=@)", "ID"),
-        (r"(/tmp/dh-[^ :=]*/(docker|runtime|pyswarm)|/var/run/docker)/", "STATE/"),
+        (r"(/tmp/[^ :=]*/hosts/[^ :=]*/(docker|runtime|pyswarm)|/var/run/docker)/", "STATE/"),
         (r"Pid=\d+", "Pid=PID"),
         (r"\b([0-9a-f]{2}:){5}[0-9a-f]{2}\b", "MAC"),
         # Scenarios choose their own subnets in 192.168.77.0/24, and the lab's hosts are in 10.77.0.0/16.
