@@ -20,8 +20,19 @@ from pyswarm.agent_runtime.kernel.cgroups import layout
 _MEMORY_BYTES = 3 << 30
 _DISK_BYTES = 64 << 30
 """The file is sparse."""
-_SLOW_GUEST = {"PYTEST_TIMEOUT": "480"}
-"""Four times a test's usual limit, because programs start four times more slowly."""
+_IMPOSSIBLE_TESTS = (
+    # User-mode Linux runs no 32-bit programs.
+    "tests/agent_runtime/container/test_what_programs_expect.py::test_programs_of_32_bits_run",
+    # `ps -ef` fails there: "Unable to get system boot time".
+    "tests/agent_runtime/oci/test_drivers.py::test_an_engine_drives_a_container_through_its_lifecycle[docker]",
+    "tests/agent_runtime/oci/test_oci_lifecycle.py::test_limits_can_be_changed_and_usage_seen",
+    # It would start a guest in the guest.
+    "tests/agent_runtime/test_on_cgroup_v2.py",
+)
+_PYTEST_SETTINGS = {
+    "PYTEST_ADDOPTS": shlex.join(f"--deselect={test}" for test in _IMPOSSIBLE_TESTS),
+    "PYTEST_TIMEOUT": "480",  # four times the usual limit, because programs start four times more slowly
+}
 
 _INIT = """#!/bin/sh
 set -e
@@ -83,7 +94,7 @@ def _run_in_guest(command: list[str], scratch: Path) -> int:
         file.truncate(_DISK_BYTES)
     # With a journal: without one, ext4 takes a minute to create a few thousand files after as many were deleted.
     subprocess.run(["mkfs.ext4", "-q", disk], check=True)
-    environment = [f"{name}={value}" for name, value in (_SLOW_GUEST | dict(os.environ)).items()]
+    environment = [f"{name}={value}" for name, value in (_PYTEST_SETTINGS | dict(os.environ)).items()]
     folders = {"checkout": shlex.quote(os.getcwd()), "scratch": shlex.quote(str(scratch))}
     init.write_text(_INIT.format(command=shlex.join(["env", "-i", *environment, *command]), **folders))
     init.chmod(0o700)
