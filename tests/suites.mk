@@ -92,9 +92,10 @@ sim-mutations: dev
 	@$(PY) tests/sim/mutations.py $(OPTIONS)
 
 # Each condition in the code that deletes data or decides on access is changed in turn, and a test must fail.
+# Its sandbox is read-only, so pytest cannot record its progress there; the run keeps its own.
 .PHONY: mutations
 mutations: long-prerequisites
-	@$(PY) tests/run_with_cleanup.py $(PY) tests/mutation/run.py $(OPTIONS)
+	@env --unset=PYSWARM_TEST_PROGRESS $(PY) tests/mutation/run.py $(OPTIONS)
 
 # Whole clusters on a virtual clock: deaths, blips, leader changes, updates.
 .PHONY: sim-cluster
