@@ -179,7 +179,7 @@ RUN_SUITES = set -f; exec $(PY) tests/run_suites.py
 SUITE_OPTIONS = $(ONLY) $(if $(filter command line,$(origin SEED)),--seed $(SEED)) $(OPTIONS)
 .PHONY: release-check test-nightly
 release-check: long-prerequisites  ## Run what a release must pass besides CI; continues after an interruption
-	@$(RUN_SUITES) release-check $(SUITE_OPTIONS)
+	@$(RUN_SUITES) release-check --jobs $$(nproc) $(SUITE_OPTIONS)
 
 test-nightly: long-prerequisites  ## Run the long suites in full; ONLY=NAME selects some
 	@$(RUN_SUITES) nightly $(SUITE_OPTIONS)
