@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 LABS: Final = Path("/var/lib/pyswarm-lab")
 DEFAULT_LAB: Final = "lab"
 STATUS_SOCKET: Final = "uplink.sock"
-"""In a lab's folder. For each connection, the uplink brings its ports up to date and sends an `UplinkStatus`."""
+"""In a lab's folder. The uplink reads one line from each connection, and answers with an `UplinkStatus`."""
+UPDATE_PORTS: Final = b"update ports\n"
+"""After this line, the uplink first brings its ports up to date, which includes trying the busy ones again."""
 _STATUS_SECONDS: Final = 30.0
 
 
@@ -66,12 +68,13 @@ def _selected_context(settings: Settings) -> "Context | None":
         return None
 
 
-def uplink_status(lab_directory: Path) -> UplinkStatus:
+def uplink_status(lab_directory: Path, *, update_ports: bool) -> UplinkStatus:
     """Blocking. Raises Unavailable."""
     try:
         with unix_socket() as connection, connection.makefile("rb") as reply:
             connection.settimeout(_STATUS_SECONDS)
             connection.connect(str(lab_directory / STATUS_SOCKET))
+            connection.sendall(UPDATE_PORTS if update_ports else b"\n")
             return msgspec.json.decode(reply.read(), type=UplinkStatus)
     except (OSError, msgspec.DecodeError) as error:
         restart = lab_command("up", lab_directory.name, "--uplink")

@@ -131,6 +131,8 @@ def test_a_project_with_an_outside_image_a_build_and_postgresql_opens_in_chromiu
         laptop.expect_in_chromium(url, "v1 sesame")
     laptop.type(f"curl --silent --fail --request POST {SHOP}/7")
 
+    laptop.type("cd ~/shop; pyswarm up --dry-run")
+    assert "127.0.0.1:5432" not in laptop.listeners(), "a dry run has taken the port"
     assert "does not lead" not in laptop.type("cd ~/shop; pyswarm up --quiet")
     with namespaces.within(laptop.namespace, lambda: socket.create_connection(("127.0.0.1", 5432), 10)) as database:
         database.sendall(bytes.fromhex("0000000804d2162f"))  # PostgreSQL's SSLRequest
@@ -177,7 +179,7 @@ def test_ports_routes_and_the_context_survive_the_loss_of_a_host(laptop):
         until("the host to be down", lambda status=status: laptop.type(status) == "down\n")
         for url in (SHOP, "https://shop.localhost"):
             assert until(url, lambda url=url: get(laptop, f"{url}/rows")) == "7\n"
-        laptop.type(f"{LAB} {repair}")
+        assert "export PATH" not in laptop.type(f"{LAB} {repair}"), "the user's PATH has the programs already"
 
 
 def test_after_a_night_the_lab_returns_with_its_data_and_uses_the_users_proxy(laptop):

@@ -18,13 +18,14 @@ async def announce_lab(settings: Settings) -> None:
         settings.context.announce(", a lab on this machine")
         # Without the uplink no manager answers either, and that error has the remedy.
         with suppress(Unavailable):
-            if outage := (await asyncio.to_thread(uplink_status, directory)).outage:
+            if outage := (await asyncio.to_thread(uplink_status, directory, update_ports=False)).outage:
                 settings.context.notify(f"Warning: {outage}")
 
 
 async def wait_for_lab_ports(lab_directory: Path, services: Sequence[Service], routes: Sequence[RouteReport]) -> None:
     """Return once the URLs open, and warn of each that does not. Raises Unavailable."""
-    echo_warnings(url_warnings(await asyncio.to_thread(uplink_status, lab_directory), services, routes))
+    status = await asyncio.to_thread(uplink_status, lab_directory, update_ports=True)
+    echo_warnings(url_warnings(status, services, routes))
 
 
 def url_warnings(status: UplinkStatus, services: Sequence[Service], routes: Sequence[RouteReport]) -> Iterator[str]:

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.contexts.labs import STATUS_SOCKET, UplinkStatus
+from pyswarm.cli.contexts.labs import STATUS_SOCKET, UPDATE_PORTS, UplinkStatus
 from pyswarm.cli.transport.channel import accepts_connections, open_local_channel
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.offline import offline_reason
@@ -133,9 +133,10 @@ class PortForwarder:
 async def serve(lab: Lab, record: UplinkRecord, slirp: "subprocess.Popen[bytes] | None") -> None:
     """Raises SystemExit after SIGTERM, or once the lab is down."""
 
-    async def send_status(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def send_status(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer):
-            await forwarder.update_now()
+            if await reader.readline() == UPDATE_PORTS:
+                await forwarder.update_now()
             outage = offline_reason(record.environment) if slirp is None else _outage(lab, slirp)
             writer.write(msgspec.json.encode(forwarder.status(outage)))
 
