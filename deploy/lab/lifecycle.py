@@ -39,8 +39,7 @@ def bring_up(name: str, *, managers: int | None, workers: int | None, bare: bool
         control.configure(lab, callers_environment(), _warn)
     elif uplink is not None:
         control.seal(lab, _warn)
-    lab.start_network()
-    control.start(lab)
+    control.start_network(lab)
     lab.form_cluster(click.echo, address_pool=ADDRESS_POOL)
     demo.prepare_routes(lab, click.echo)
     record = lab.uplink_files.load()
@@ -90,7 +89,7 @@ def _offer_context(lab: Lab, record: UplinkRecord) -> None:
 
 
 def _report_uplink(lab: Lab, *, has_example: bool) -> None:
-    status = uplink_status(lab.directory)
+    status = uplink_status(lab.directory, update_ports=True)
     if has_example and f"{demo.PORT_WITH_UPLINK}/tcp" in status.open_ports:
         click.echo(f"\nThe example is at http://{LOOPBACK}:{demo.PORT_WITH_UPLINK}")
     elif status.open_ports:

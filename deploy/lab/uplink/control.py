@@ -70,10 +70,13 @@ def configure(lab: Lab, environment: Mapping[str, str], warn: Report) -> None:
     files.save(replace(record, environment=variables, config=config))
 
 
-def start(lab: Lab) -> None:
-    """Start the daemon of a lab that has an uplink, unless it runs. Raises RuntimeError."""
+def start_network(lab: Lab) -> None:
+    """Start what does not run of the lab's network, and of its uplink if it has one. Raises RuntimeError."""
     files = lab.uplink_files
     record = files.load()
+    if record is not None and not lab.switch.is_running:
+        _stop_daemon(record)  # it may not have noticed yet, and its link leads to the old switch
+    lab.start_network()
     if record is None or (record.daemon is not None and record.daemon.is_running):
         return
     record = replace(record, api_port=_free_api_port(record.api_port))

@@ -20,7 +20,7 @@ def calling_user(environment: Mapping[str, str]) -> Owner:
 
 
 def callers_environment() -> dict[str, str]:
-    """Return this process's variables, and those that sudo has removed, such as HTTPS_PROXY.
+    """Return this process's variables, and those that sudo has removed, such as HTTPS_PROXY, with the caller's PATH.
 
     sudo itself still has them: it is the nearest ancestor without SUDO_UID.
     """
@@ -30,4 +30,4 @@ def callers_environment() -> dict[str, str]:
             process = Path("/proc", re.findall(r"PPid:\s*(\d+)", os.fsdecode((process / "status").read_bytes()))[0])
             entries = os.fsdecode((process / "environ").read_bytes()).split("\0")
             variables = dict(entry.split("=", 1) for entry in entries if "=" in entry)
-    return variables | dict(os.environ)
+    return variables | dict(os.environ) | {"PATH": variables.get("PATH", "")}
