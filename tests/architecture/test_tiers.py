@@ -87,6 +87,11 @@ def test_no_test_has_the_markers_of_two_tiers():
     assert [file for file in files_of_tests() if stacked.search((ROOT / file).read_text())] == []
 
 
+def test_a_file_cannot_name_two_tiers():
+    with pytest.raises(pytest.UsageError, match="long and vm"):
+        tiers_in("pytestmark = [pytest.mark.vm, pytest.mark.long]")
+
+
 def test_only_the_first_journey_of_the_slow_folders_is_quick():
     slow_folders = {"e2e", "vm", "cloud", "package", "platforms", "release"}
     files = [file for file in files_of_tests() if file.parts[1] in slow_folders and file.match("test_*.py")]

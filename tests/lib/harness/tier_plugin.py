@@ -53,8 +53,11 @@ def tiers_in(source: str) -> set[str]:
 
 
 def tier_of_file(source: str) -> str:
-    marker = _TIER_MARKER.search("".join(_FILE_MARKERS.findall(source)))
-    return _TIER_BY_MARKER[marker[1]] if marker else "quick"
+    markers = "".join(_FILE_MARKERS.findall(source))
+    tiers = sorted({_TIER_BY_MARKER[name] for name in _TIER_MARKER.findall(markers)})
+    if len(tiers) > 1:
+        raise pytest.UsageError(f"a test file is in the tiers {' and '.join(tiers)}; keep one marker of: {markers}")
+    return tiers[0] if tiers else "quick"
 
 
 @pytest.hookimpl(tryfirst=True)
