@@ -1,6 +1,7 @@
-"""The reference pages match the code, and every link resolves."""
+"""The reference and design pages match the code, and every link resolves."""
 
 import re
+import symtable
 from pathlib import Path
 from runpy import run_path
 
@@ -26,3 +27,24 @@ def test_links_point_to_existing_files(page: Path) -> None:
 def test_every_stored_kind_has_a_row_in_the_table_of_what_accumulates() -> None:
     cells = re.findall(r"store: ([^|]+)\|", (ROOT / "docs/reference/growth.md").read_text())
     assert set(re.findall(r"`(\w+)`", "".join(cells))) == set(KINDS_BY_NAME), "give its bound in growth.md"
+
+
+@pytest.mark.parametrize("page", sorted((ROOT / "docs/design").glob("*.md")), ids=lambda p: p.name)
+def test_a_design_page_names_only_existing_code(page: Path) -> None:
+    """Paths start at the repository's root. A name without a path must occur in a file that the page names."""
+    spans = set(re.findall(r"`([\w./:]+)`", page.read_text()))
+    references = [span.partition("::")[::2] for span in spans if "/" in span or ".py" in span]
+    assert [(path, name) for path, name in references if not is_defined(ROOT / path, name)] == []
+    source = " ".join((ROOT / path).read_text() for path, _ in references if path.endswith(".py"))
+    names = {span.rpartition(".")[2] for span in spans if re.fullmatch(r"[\w.]*[A-Z_][\w.]*", span)}
+    assert names - set(re.findall(r"\w+", source)) == set()
+
+
+def is_defined(path: Path, name: str) -> bool:
+    """Whether the path exists and defines `name`: a function, class, constant or `Class.method`, or "" for any."""
+    if not name or not path.exists():
+        return path.exists()
+    scope = symtable.symtable(path.read_text(), str(path), "exec")
+    owner, _, member = name.rpartition(".")
+    scopes = [child for child in scope.get_children() if child.get_name() == owner] if owner else [scope]
+    return any(symbol.get_name() == member and symbol.is_assigned() for s in scopes for symbol in s.get_symbols())
