@@ -5,8 +5,8 @@ in this order: tasks whose volumes are being moved or restored, tasks that must 
 of slots, outdated tasks (updates/), and replacements that may start now. The scheduler places tasks, and reaper.py
 deletes them.
 
-A replacement is created with desired state READY, so that its image is pulled early. It may run once its delay is over
-and its predecessor in the slot has stopped. Stop-first updates and restarts work the same way here.
+A replacement that must wait is created with desired state READY, so that its image is pulled early. It may run once its
+delay is over and its predecessor in the slot has stopped. Stop-first updates and restarts work the same way here.
 """
 
 import math
@@ -58,6 +58,7 @@ from pyswarm.manager.core.orchestrator.updates.pending_revision import (
 from pyswarm.manager.core.orchestrator.updates.port_waits import PortWaits
 from pyswarm.manager.core.orchestrator.updates.retry import (
     keep_old_task_until,
+    next_attempt_at,
     restarts_beside_old_task,
     retries_failed_tasks,
 )
@@ -517,6 +518,9 @@ class _Pass:
         if is_node_fault(newest) and (retry_at := retry_after_node_fault(slot, newest, now=self.now)) > self.now:
             self.recheck_times.append(retry_at)
             return f"the last attempt failed with the node condition {newest.status.node_condition}"
+        if (retry_at := next_attempt_at(self.service, slot, now=self.now)) > self.now:
+            self.recheck_times.append(retry_at)
+            return "the last attempt has ended, and the restart delay is not over"
         if self.has_cluster_volumes and (why := why_update_awaits_move(self.snapshot, self.service, slot)):
             return why
         return self.conditions.why_update_waits(slot)

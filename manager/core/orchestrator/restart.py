@@ -56,9 +56,13 @@ def restart_after_exit(slot: Slot, dead: Task, policy: RestartPolicy, *, now: fl
     restarts = _restarts(slot, dead, policy)
     if 0 < policy.max_attempts <= restarts:
         return RestartDecision(None, f"{ended}; {restarts} restarts were tried, which is the limit")
-    delay = delay_of(policy, recent_crashes(slot, dead, policy))
+    delay = restart_delay(slot, dead, policy)
     reason = f"{ended}; in a crash loop, so it waits {delay:g} s" if delay > policy.delay_seconds else ended
     return RestartDecision(max(now, past_timestamp(dead.status.timestamp, now=now) + delay), reason)
+
+
+def restart_delay(slot: Slot, dead: Task, policy: RestartPolicy) -> float:
+    return delay_of(policy, recent_crashes(slot, dead, policy))
 
 
 def retry_after_node_fault(slot: Slot, dead: Task, *, now: float) -> float:

@@ -37,6 +37,8 @@ class UpdateProgress(Struct, frozen=True):
 
     touched: int
     taken: int
+    attempted: int
+    """The taken slots, and the broken ones that have only their old task again."""
     settled: int
     idle: int
     """Settled slots that do not run: broken, given up, or completed without a restart."""
@@ -69,8 +71,10 @@ def progress_of(
     stalled = {} if retries else _stalled_slots(service, taken, config, now)
     taken = [slot for slot in taken if slot.key not in waiting]
     broken = [task for key, task in stalled.items() if key in waiting]
-    if not retries:
-        broken += [slot.newest for slot in dirty if _has_completed_beside_old_task(service, slot)]
+    if not retries and service.update_status.started_at:
+        failures = (_ended_beside_old_task(service, slot, config, now) for slot in dirty if slot.key not in stalled)
+        broken += filter(None, failures)
+    attempted = len(taken) + len(broken)
     recheck_times: list[float] = []
     retried: list[Task] = []
     settled = proven = idle = lapsed = 0
@@ -120,8 +124,8 @@ def progress_of(
         elif failed is None and config.progress_deadline_seconds:
             recheck_times += [_due_at(service, t, config) for t in new_tasks if t.state < TaskState.RUNNING]
     later = tuple(at for at in (*recheck_times, proven_at) if at > now)
-    touched = len(taken) + len(dirty)
-    return UpdateProgress(touched, len(taken), settled, idle, lapsed, proven, tuple(broken), later, tuple(retried))
+    counts = (len(taken) + len(dirty), len(taken), attempted, settled, idle, lapsed, proven)
+    return UpdateProgress(*counts, tuple(broken), later, tuple(retried))
 
 
 def _awaits_next_task(service: Service, slot: Slot, *, retries: bool) -> bool:
@@ -142,11 +146,13 @@ def _broken_task(service: Service, slot: Slot, config: UpdateConfig, now: float)
     return None
 
 
-def _has_completed_beside_old_task(service: Service, slot: Slot) -> bool:
-    """Whether a start-first update's new task exited with 0 and never took over. Its slot would be taken endlessly."""
-    task, started_at = slot.newest, service.update_status.started_at
-    is_of_update = task.spec_version == service.spec_version and 0 < started_at <= task.created_at
-    return is_of_update and task.state is TaskState.COMPLETE and slot.is_running
+def _ended_beside_old_task(service: Service, slot: Slot, config: UpdateConfig, now: float) -> Task | None:
+    """Return a start-first update's new task that never took over, because it failed or exited with 0."""
+    task = slot.newest
+    is_of_update = task.spec_version == service.spec_version and task.created_at >= service.update_status.started_at
+    if is_of_update and task.state is TaskState.COMPLETE and slot.is_running:
+        return task
+    return _broken_task(service, slot, config, now)
 
 
 def _waits_for_node_recovery(task: Task) -> bool:

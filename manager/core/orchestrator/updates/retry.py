@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyswarm.common.rules.task_waits import current_update_config
-from pyswarm.manager.core.orchestrator.restart import restart_after_exit
+from pyswarm.manager.core.orchestrator.restart import restart_after_exit, restart_delay
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.tasks.conditions import is_node_fault
@@ -54,6 +54,14 @@ def last_failed_attempt(service: Service, slot: Slot, *, now: float) -> Task | N
 
 def last_exited_task(service: Service, slot: Slot) -> Task | None:
     return next((task for task in reversed(slot.tasks) if _has_exited(service, task)), None)
+
+
+def next_attempt_at(service: Service, slot: Slot, *, now: float) -> float:
+    """Return when an update that tolerates the exit of a slot's new task may take the slot again; 0 without an exit."""
+    if not _has_exited(service, task := slot.newest):
+        return 0.0
+    delay = restart_delay(slot, task, service.spec.task_template.restart_policy)
+    return past_timestamp(task.status.timestamp, now=now) + delay
 
 
 def keep_old_task_until(service: Service, slot: Slot, *, now: float) -> float:

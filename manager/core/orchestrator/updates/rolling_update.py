@@ -135,7 +135,7 @@ def _exceeds_failure_ratio(progress: UpdateProgress, config: UpdateConfig) -> bo
     """
     if config.failure_action is FailureAction.CONTINUE:
         return False
-    total = progress.taken if config.canary else progress.touched
+    total = progress.attempted if config.canary else progress.touched
     return len(progress.broken) / max(1, total) > config.max_failure_ratio
 
 
