@@ -1,4 +1,4 @@
-"""Orchestration that knows no feature: tasks, allocation, scheduling, reconciliation, dispatch and the CA.
+"""Orchestration: tasks, allocation, scheduling, reconciliation, dispatch and the CA.
 
-It reads and writes the store, and imports nothing from `api` or `features`.
+It reads and writes the store, and imports nothing from `api` or `features`. docs/design explains how it works.
 """

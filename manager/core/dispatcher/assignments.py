@@ -1,6 +1,6 @@
 """Compute a node's assignment set, and its difference from the set that was last sent (pure).
 
-A task is assigned from the state ASSIGNED until it is deleted from the store. Only the managers' decisions are sent: a
+A task is assigned from the state ASSIGNED until it is orphaned or deleted. Only the managers' decisions are sent: a
 change in the status that the agent itself reports is not a difference.
 """
 

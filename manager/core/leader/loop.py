@@ -1,4 +1,4 @@
-"""The leader's reconciliation loop, and the list of the loops that act on services and tasks.
+"""The leader's reconciliation loop. leadership.py lists the loops that act on services and tasks.
 
 Commits mark keys as dirty. A pass takes a snapshot, runs the pure deciders for each dirty key, and writes their plans.
 The loop is level-triggered: only the object that an event refers to matters, so missed and duplicate events are

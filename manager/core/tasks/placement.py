@@ -58,7 +58,7 @@ def is_eligible(node: Node, constraints: Sequence[str]) -> bool:
 def reason_to_leave(task: Task, node: Node | None, placement: Placement) -> str:
     """Return why a live task must not stay where it is, or "" when it may.
 
-    A paused node keeps its tasks. A node that is UNKNOWN (after a change of leader) keeps its tasks too.
+    A paused node keeps its tasks. So does one that is UNKNOWN, as after an outage of all managers.
     """
     if task.state < TaskState.ASSIGNED and not task.node_id:
         return ""

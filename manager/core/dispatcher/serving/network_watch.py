@@ -1,6 +1,6 @@
 """Follow network changes on the leader, and delay the stop of tasks until no node sends them connections.
 
-The I/O side of `network_table.py` and `release.py` in the parent package: it reads the clock and wakes sessions.
+The I/O side of `network_table.py` and `release.py` in `../networks`: it reads the clock and wakes sessions.
 """
 
 import asyncio
