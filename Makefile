@@ -170,15 +170,18 @@ test-thorough: long-prerequisites  ## Run the tests that are too slow for CI
 
 # A machine with cgroup v1 boots user-mode Linux, which it builds once.
 CGROUP2_MARKERS ?= kernel and (quick or long) and not e2e
+CGROUP2_PACKAGES = bc bison flex mmdebstrap
 test-cgroup2: long-prerequisites  ## Run the kernel tests on cgroup v2 alone
-	@deploy/install-prerequisites.sh bc bison flex mmdebstrap
+	@deploy/install-prerequisites.sh $(CGROUP2_PACKAGES)
 	@$(PY) tests/run_on_cgroup2.py $(PYTEST) -q $(TESTS) -m "$(CGROUP2_MARKERS)" $(OPTIONS)
 
-# The two tables of tests/suites.toml. OPTIONS=--help lists the options.
+# The two tables of tests/suites.toml. OPTIONS=--help lists the options. The release check installs everything first:
+# the guest of test-cgroup2 runs on this machine's files, which must not change meanwhile.
 RUN_SUITES = set -f; exec $(PY) tests/run_suites.py
 SUITE_OPTIONS = $(ONLY) $(if $(filter command line,$(origin SEED)),--seed $(SEED)) $(OPTIONS)
 .PHONY: release-check test-nightly
 release-check: long-prerequisites  ## Run what a release must pass besides CI; continues after an interruption
+	@deploy/install-prerequisites.sh $(CGROUP2_PACKAGES) $(VM_PACKAGES)
 	@$(RUN_SUITES) release-check --jobs $$(nproc) $(SUITE_OPTIONS)
 
 test-nightly: long-prerequisites  ## Run the long suites in full; ONLY=NAME selects some

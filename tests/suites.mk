@@ -33,7 +33,8 @@ prepare-%: test-prerequisites FORCE
 	@$(PREPARE_$*)
 
 # OPTIONS='--sample-minutes 20 --sample-seed 1' runs a part.
-test-exhaustive: long-prerequisites $(addprefix prepare-,kubernetes migration projects routes unattended volumes)
+test-exhaustive release-check: $(addprefix prepare-,kubernetes migration projects routes unattended volumes)
+test-exhaustive: long-prerequisites
 	@$(PYTEST) -q $(TESTS) -m exhaustive $(OPTIONS)
 
 # The migration suite with Debian 13's Docker and Compose.
