@@ -9,6 +9,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from weakref import WeakValueDictionary
 
+from msgspec.structs import replace
+
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
 from pyswarm.common.retry import retry, skip_repeats
@@ -34,6 +36,7 @@ from pyswarm.worker.agent.tasks.controller import TaskController
 from pyswarm.worker.agent.tasks.images import Images
 from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
 from pyswarm.worker.agent.tasks.network_request import accepts_connections, network_request_of, published_ports
+from pyswarm.worker.agent.tasks.record import boot_identity
 from pyswarm.worker.agent.tasks.resources import TaskResources, resource_kinds
 from pyswarm.worker.agent.tasks.steps import is_alive
 from pyswarm.worker.agent.tasks.writer_guard import WriterGuard
@@ -195,6 +198,7 @@ class Agent:
         elif self._is_shutting_down:
             log.info("not starting a new task: the machine is shutting down", task=assignment.task.id)
         else:
+            assignment = replace(assignment, boot=boot_identity())
             try:
                 self._context.journal.write(assignment)
             except OSError as error:

@@ -206,6 +206,7 @@ class TaskController:
             health=checks.health,
             is_ready=is_ready and not self._hooks.pending,
             is_open=self._are_ports_open,
+            has_rebooted=self._has_rebooted,
         )
 
     async def _step_with_companions(self, companions: Companions, checks: Checks, group: asyncio.TaskGroup) -> bool:
@@ -306,6 +307,8 @@ class TaskController:
     async def _prepare(self) -> None:
         if self._record.state < TaskState.PREPARING:
             self._record_state(TaskState.PREPARING, "preparing")
+        if self._has_rebooted:
+            await self._resources.release()  # its container refers to a namespace and to secrets that are gone
         if self._context.network.binds_ports_at_create:
             await self._choose_host_ports()
         prepared = await self._resources.prepare(self._record.accepted, self._wait.begin)
@@ -319,11 +322,9 @@ class TaskController:
         self._container.observe_response(prepared.containers[self.task_id])
         if self._companions is not None:
             self._companions.take_prepared(prepared)
-        if self._companions is not None or self._stays_down_after_success:
-            self._record.record_boot(boot_identity())
-            self._has_rebooted = False
-        if self._record.state < TaskState.READY:
-            self._record_state(TaskState.READY, "prepared")
+        self._record.set_boot(boot_identity())
+        self._has_rebooted = False
+        self._record_state(TaskState.READY, "prepared")
 
     async def _choose_host_ports(self) -> None:
         if not self.status.host_ports and any(map(is_chosen_by_node, self._record.accepted.ports)):

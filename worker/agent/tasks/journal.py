@@ -46,7 +46,7 @@ class AcceptedTask(Struct, frozen=True, omit_defaults=True):
     is_shut: bool = False
     """The task runs but failed its readiness check: it gets no connections, even after a restart of the agent."""
     boot: str = ""
-    """For a task with companions or on-failure restarts: identifies the boot in which the task was prepared."""
+    """Identifies the boot in which the task was accepted, or prepared if that was a later one."""
     merge_images_since: float = 0.0
     finished_hooks: int = 0
     """How many of its post-start hooks have succeeded."""

@@ -3,6 +3,8 @@
 Every change is journaled and reported to the managers. Both the observed and the desired state only move forward.
 """
 
+import sys
+
 from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
@@ -149,11 +151,9 @@ class TaskRecord:
                 self._persist()
                 self._report(self.task_id, self.status)
 
-    def record_boot(self, boot: str) -> None:
-        """Journal in which boot of the machine the task was prepared. Raises OSError."""
-        accepted = replace(self.accepted, boot=boot)
-        self._journal.write(accepted)
-        self.accepted = accepted
+    def set_boot(self, boot: str) -> None:
+        """Set in which boot of the machine the task was prepared. It is journaled with the next state."""
+        self.accepted = replace(self.accepted, boot=boot)
 
     def record_finished_hook(self) -> None:
         """Raises OSError."""
@@ -184,6 +184,8 @@ def _message_text(state: TaskState, message: Why) -> str:
 
 def boot_identity() -> str:
     """Return a value that changes at each boot. A node in a container may get the same pid namespace number again."""
+    if sys.platform == "win32":
+        return ""  # there is no /proc, and Docker Engine sets a container up when it starts it
     init = read_stat(1)
     return f"{machine_identity()} {init.start_ticks if init is not None else 0}"
 

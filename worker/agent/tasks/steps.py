@@ -43,12 +43,13 @@ def next_step(
     health: HealthState = HealthState.PASSING,
     is_ready: bool = True,
     is_open: bool = True,
+    has_rebooted: bool = False,
 ) -> Step:
     """Return the next step.
 
     `state` is the task's observed state, `container` its container if there is one, `must_release` whether it holds
     resources that are released when it ends, `health` and `is_ready` the probe results, and `is_open` whether its ports
-    are published.
+    are published. `has_rebooted` is whether the machine has restarted since the task was prepared.
     """
     if state.is_terminal:
         return Step.RELEASE if must_release else Step.WAIT
@@ -61,7 +62,7 @@ def next_step(
         return Step.STOP if is_running else Step.CANCEL
     if state < TaskState.ACCEPTED:
         return Step.ACCEPT
-    if state < TaskState.READY or (state is TaskState.READY and container is None):
+    if state < TaskState.READY or (state is TaskState.READY and (container is None or has_rebooted)):
         # This also applies after an agent restart during preparation, which is idempotent.
         return Step.PREPARE
     if state in (TaskState.READY, TaskState.STARTING):

@@ -1,16 +1,18 @@
-"""A server that exits with 0 on the SIGTERM of a shutdown has not completed, even if the agent was stopped first."""
+"""What the agent makes of a task that it finds after a reboot."""
 
+import sys
 from asyncio import sleep as elapse
 from pathlib import Path
 
 import pytest
-from lib.fakes.companion_node import companion_node, task_with
+from lib.fakes.companion_node import companion_node, init, task_with
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition, TaskState
 from pyswarm.worker.agent.tasks import controller
+from pyswarm.worker.agent.tasks.record import boot_identity
 
 
 @pytest.mark.parametrize(
@@ -25,6 +27,7 @@ from pyswarm.worker.agent.tasks import controller
 async def test_an_exit_that_is_first_seen_after_a_reboot_is_no_completion(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, job_iteration: int, is_rebooted: bool, state: TaskState
 ):
+    """A server may exit with 0 on the SIGTERM of a shutdown, after the agent was stopped."""
     accepted = task_with()
     spec = replace(accepted.spec, restart_policy=RestartPolicy(RestartCondition.ON_FAILURE))
     async with companion_node(tmp_path) as node:
@@ -37,3 +40,29 @@ async def test_an_exit_that_is_first_seen_after_a_reboot_is_no_completion(
         await node.start_agent()
         await elapse(1)
         assert node.status().state is state
+
+
+@pytest.mark.parametrize("companions", [(), (init("a"),)])
+@on_a_virtual_clock
+async def test_a_task_that_was_ready_is_prepared_again_after_a_reboot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, companions: tuple
+):
+    async with companion_node(tmp_path) as node:
+        node.runtime.lifetimes = {"a": (1, 0)}
+        node.agent.assign(task_with(*companions, desired=TaskState.READY))
+        await elapse(1)
+        await node.kill_agent()
+        node.network.attached.clear()
+        node.runtime.kept["t1"].config.hostname = "with the addresses of the last boot"
+        monkeypatch.setattr(controller, "boot_identity", lambda: "the next boot")
+        await node.start_agent()
+        node.agent.assign(task_with(*companions))
+        await elapse(3)
+        assert (node.status().state, set(node.network.attached)) == (TaskState.RUNNING, {"t1"})
+        assert node.runtime.starts().total() == 1 + len(companions)
+
+
+def test_windows_has_no_boot_identity(monkeypatch: pytest.MonkeyPatch):
+    assert boot_identity()
+    monkeypatch.setattr(sys, "platform", "win32")
+    assert boot_identity() == ""
