@@ -21,7 +21,7 @@ from lib.harness import (
     skip_summary_plugin,
     tier_plugin,
 )
-from lib.harness.declared_programs import declare_group
+from lib.harness.declared_programs import declare_quick_tier
 from lib.harness.leaks import census, leaks
 
 import pyswarm.proto  # noqa: F401 - settles gRPC's settings before any test imports gRPC
@@ -101,8 +101,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(skip_summary_plugin)
         settings.load_profile("quick")
         config.stash[MISSING_REQUIREMENT] = missing_requirement()
-    else:
-        declare_group("--long-tests")
+        declare_quick_tier()
     # Schedule in the order of `_priority`, not by the number of tests.
     config.option.loadscopereorder = False
     if not (tiers <= _UNRESTRICTED_TIERS or _named_tiers(config) & _UNRESTRICTED_TIERS):

@@ -138,3 +138,9 @@ def test_a_package_includes_its_alternatives_and_dependencies(package: str, prog
     link_programs([package], tmp_path)
     assert (tmp_path / program).exists()
     assert not (tmp_path / "strace").exists()
+
+
+def test_a_suite_that_runs_without_pytest_may_use_the_packages_of_the_long_tests():
+    script = "from lib.harness.declared_programs import declared_packages; print(*declared_packages())"
+    listed = subprocess.run([sys.executable, "-c", script], cwd=TESTS, capture_output=True, text=True, check=True)
+    assert "nginx" in listed.stdout.split()

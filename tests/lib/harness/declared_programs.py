@@ -26,7 +26,8 @@ _ABSOLUTE_PROGRAM = re.compile(r"(?<![\w./-])(?:/usr(?:/local)?)?/s?bin/[\w.+-]+
 _INSTALL_POLICY = "/usr/sbin/policy-rc.d"
 """A hook of dpkg that belongs to no package; the install script writes it."""
 _SPAWN_EVENTS = frozenset({"subprocess.Popen", "os.exec", "os.posix_spawn"})
-_groups = {"--node", "--lab", "--tests"}
+_groups = {"--node", "--lab", "--tests", "--long-tests"}
+"""What `make test-prerequisites` installs for each suite and benchmark."""
 
 
 class UndeclaredProgram(AssertionError):
@@ -39,6 +40,11 @@ class UndeclaredProgram(AssertionError):
 
 def declared_packages() -> list[str]:
     return _output(str(INSTALL_SCRIPT), "--list", *sorted(_groups)).split()
+
+
+def declare_quick_tier() -> None:
+    """Leave out the packages that `make test` does not install."""
+    _groups.discard("--long-tests")
 
 
 def declare_group(option: str) -> None:
