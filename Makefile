@@ -168,12 +168,14 @@ test-quick: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests that ne
 test-thorough: long-prerequisites  ## Run the tests that are too slow for CI
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m thorough
 
-# A machine with cgroup v1 boots user-mode Linux, which it builds once.
+# A machine with cgroup v1 boots user-mode Linux, which it builds once. One pytest for all files would be too large there.
 CGROUP2_MARKERS ?= kernel and (quick or long) and not e2e
 CGROUP2_PACKAGES = bc bison flex mmdebstrap
 test-cgroup2: long-prerequisites  ## Run the kernel tests on cgroup v2 alone
 	@deploy/install-prerequisites.sh $(CGROUP2_PACKAGES)
-	@$(PY) tests/run_on_cgroup2.py $(PYTEST) -q $(TESTS) -m "$(CGROUP2_MARKERS)" $(OPTIONS)
+	@$(PY) -m pytest --collect-only -qq $(TESTS) -m "$(CGROUP2_MARKERS)" > build/cgroup2-tests || { cat build/cgroup2-tests; exit 1; }
+	@sed -i -n 's/: [0-9]*$$//p' build/cgroup2-tests
+	@$(PY) tests/run_on_cgroup2.py xargs --arg-file build/cgroup2-tests --max-args 20 $(PYTEST) -q -m "$(CGROUP2_MARKERS)" $(OPTIONS)
 
 # The two tables of tests/suites.toml. OPTIONS=--help lists the options. The release check installs everything first:
 # the guest of test-cgroup2 runs on this machine's files, which must not change meanwhile.

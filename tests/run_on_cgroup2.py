@@ -4,6 +4,9 @@
 
 The guest sees this machine's files through an overlay, so that only the checkout's `build` folder keeps what it
 writes. It has no link to the outside. The exit status is the command's.
+
+Keep each process in the guest below about 250 MB. Each of its pages may need a mapping on this machine, and beyond
+vm.max_map_count it hangs or crashes.
 """
 
 import os
