@@ -10,6 +10,8 @@ import pytest
 from lib.harness.tier_plugin import TIERS, selected_tiers, tiers_in
 from lib.source_checks.source import ROOT, files_of_tests
 
+_TEST = re.compile(r"^(async )?def test_|^class Test.*\n(?:(?: .*)?\n)*?    (async )?def test_", re.MULTILINE)
+
 MIXED_FILE = """
 import pytest
 pytestmark = pytest.mark.exhaustive
@@ -25,7 +27,7 @@ def passed_tests(folder: Path, *options: str) -> list[str]:
     plugins = ["-p", "lib.harness.tier_plugin", "-p", "lib.harness.sampling_plugin"]
     command = [sys.executable, "-m", "pytest", "-rp", *plugins, *options]
     run = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
-    assert run.returncode == 0, run.stdout
+    assert run.returncode == 0, run.stdout + run.stderr
     return re.findall(r"^PASSED (\S+)", run.stdout, re.MULTILINE)
 
 
@@ -69,6 +71,9 @@ def test_an_expression_selects_every_tier_in_which_it_can_match(expression: str,
         ("pytestmark = [pytest.mark.kernel]\n@pytest.mark.long\ndef test_it(): pass", {"quick", "long"}),
         ("pytestmark = pytest.mark.exhaustive\n@pytest.mark.journey('x')\ndef test_it(): pass", {"exhaustive", "long"}),
         ("class TestIt:\n    pytestmark = pytest.mark.long", {"quick", "long"}),
+        ("pytestmark = [\n    pytest.mark.kernel,\n    # pytest.mark.long,\n]", {"quick", "long"}),
+        ("pytestmark = pytest.mark.parametrize('x', [1, pytest.param(2, marks=pytest.mark.long)])", {"quick", "long"}),
+        ("EXAMPLE = '''\npytestmark = pytest.mark.long\n'''", {"quick", "long"}),
     ],
 )
 def test_a_file_has_quick_tests_unless_all_of_it_is_marked(source: str, tiers: set[str]):
@@ -77,19 +82,29 @@ def test_a_file_has_quick_tests_unless_all_of_it_is_marked(source: str, tiers: s
 
 def test_pytest_finds_every_test_and_its_tier():
     sources = {file: (ROOT / file).read_text() for file in files_of_tests() if not file.match("test_*.py")}
-    assert [file for file, source in sources.items() if re.search(r"^(async )?def test_", source, re.MULTILINE)] == []
+    assert [file for file, source in sources.items() if _TEST.search(source)] == [], "name these files test_*.py"
     assert [file for file, source in sources.items() if tiers_in(source) != {"quick"}] == []
 
 
-def test_no_test_has_the_markers_of_two_tiers():
-    marker = rf"^ *@pytest\.mark\.(?:{'|'.join(TIERS)}|journey)\b.*\n"
-    stacked = re.compile(rf"{marker}(?: *@.*\n)*?{marker}", re.MULTILINE)
-    assert [file for file in files_of_tests() if stacked.search((ROOT / file).read_text())] == []
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("source", "error"),
+    [
+        ("import pytest\npytestmark = [pytest.mark.vm, pytest.mark.long]", "has the markers of long and vm"),
+        ("from pytest import mark\npytestmark = mark.long", "write its marker as pytest.mark.long"),
+    ],
+)
+def test_a_test_whose_tier_is_unclear_stops_the_run(source: str, error: str, tmp_path: Path):
+    (tmp_path / "test_it.py").write_text(f"{source}\ndef test_it(): pass")
+    with pytest.raises(AssertionError, match=f"test_it.py::test_it.*{error}"):
+        passed_tests(tmp_path)
 
 
-def test_a_file_cannot_name_two_tiers():
-    with pytest.raises(pytest.UsageError, match="long and vm"):
-        tiers_in("pytestmark = [pytest.mark.vm, pytest.mark.long]")
+def test_the_tiers_that_targets_select_by_folder_stay_in_those_folders():
+    folders = {"platform": {"package", "platforms", "release", "windows"}, "cloud": {"cloud"}}
+    for file in (file for file in files_of_tests() if file.name != Path(__file__).name):
+        for tier in folders.keys() & tiers_in((ROOT / file).read_text()):
+            assert file.parent.name in folders[tier], f"no target runs the {tier} tests of {file}"
 
 
 def test_only_the_first_journey_of_the_slow_folders_is_quick():

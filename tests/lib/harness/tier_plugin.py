@@ -4,6 +4,7 @@ The closest marker counts: a parameter's, then the test's, then its file's. A te
 can have no selected test is not imported, because it may need packages that only its own tier installs.
 """
 
+import ast
 import itertools
 import re
 from pathlib import Path
@@ -14,13 +15,11 @@ TIERS = ("quick", "long", "thorough", "exhaustive", "platform", "vm", "cloud")
 
 _TIER_BY_MARKER = {tier: tier for tier in TIERS} | {"journey": "long"}
 _TIER_MARKER = re.compile(rf"\bpytest\.mark\.({'|'.join(_TIER_BY_MARKER)})\b")
-_FILE_MARKERS = re.compile(r"^pytestmark = (\[[^\]]*|.*)", re.MULTILINE)
 _OPERATORS = frozenset({"and", "or", "not"})
 _SELECTED = pytest.StashKey[frozenset[str]]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "quick: is given to each test without another tier's marker; `make test`")
     config.stash[_SELECTED] = selected_tiers(config.option.markexpr)
 
 
@@ -53,23 +52,46 @@ def tiers_in(source: str) -> set[str]:
 
 
 def tier_of_file(source: str) -> str:
-    markers = "".join(_FILE_MARKERS.findall(source))
-    tiers = sorted({_TIER_BY_MARKER[name] for name in _TIER_MARKER.findall(markers)})
-    if len(tiers) > 1:
-        raise pytest.UsageError(f"a test file is in the tiers {' and '.join(tiers)}; keep one marker of: {markers}")
-    return tiers[0] if tiers else "quick"
+    """Return the tier in the file's own `pytestmark`. One in a comment, a string or a parameter does not count."""
+    has_both = "pytestmark" in source and _TIER_MARKER.search(source)  # parsing every file would take seconds
+    for statement in ast.parse(source).body if has_both else ():
+        match statement:
+            case ast.Assign(targets=[ast.Name(id="pytestmark")], value=value):
+                for marker in value.elts if isinstance(value, ast.List | ast.Tuple) else [value]:
+                    if name := _TIER_MARKER.match(ast.unparse(marker)):
+                        return _TIER_BY_MARKER[name[1]]
+    return "quick"
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Replace the markers of files and classes by one on each test, before pytest applies `-m`."""
     tiers = [tier_of(item) for item in items]
+    written = {path: tiers_in(path.read_text()) for path in {item.path for item in items}}
     for node in {node for item in items for node in item.listchain()}:
         node.own_markers[:] = [marker for marker in node.own_markers if marker.name not in TIERS]
     for item, tier in zip(items, tiers, strict=True):
+        if tier not in written[item.path]:
+            raise pytest.UsageError(f"{item.nodeid} would never run: write its marker as pytest.mark.{tier}")
         item.add_marker(tier)
 
 
 def tier_of(item: pytest.Item) -> str:
-    names = [marker.name for node in item.listchain() for marker in node.own_markers]
-    return next((_TIER_BY_MARKER[name] for name in reversed(names) if name in _TIER_BY_MARKER), "quick")
+    """Return the tier of the closest marker. pytest adds a parameter's markers to those of its test."""
+    of_parameter = item.callspec.marks if hasattr(item, "callspec") else []
+    of_nodes = ([each for each in node.own_markers if each not in of_parameter] for node in reversed(item.listchain()))
+    for markers in (of_parameter, *of_nodes):
+        tiers = sorted({_TIER_BY_MARKER[marker.name] for marker in markers if marker.name in _TIER_BY_MARKER})
+        if len(tiers) > 1:
+            raise pytest.UsageError(f"{item.nodeid} has the markers of {' and '.join(tiers)}; keep one")
+        if tiers:
+            return tiers[0]
+    return "quick"
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config) -> None:
+    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and config.option.markexpr:
+        terminalreporter.write_line(
+            f"No test there matches -m '{config.option.markexpr}'. Tests are below tests/, and `.venv/bin/pytest PATH` "
+            "runs those of all tiers: docs/testing.md#tiers."
+        )
