@@ -57,6 +57,10 @@ class Suite:
         prepared = [f"--old-file={target}" for target in PREPARED]
         return [*prepared, self.target or self.name, f"SEED={seed}", f"OPTIONS={self.options}", *self.variables]
 
+    def describe(self, seed: int) -> str:
+        """Return what narrows the suite to a sample."""
+        return " ".join([*self.variables, self.options.replace("$(SEED)", str(seed))]).strip()
+
 
 def load_tables(root: Path) -> dict[str, list[Suite]]:
     tables = tomllib.loads((root / "tests/suites.toml").read_text())
@@ -94,11 +98,11 @@ def main() -> int:
     print(f"SEED={runner.seed}", flush=True)
     if not options.report:
         runner.run(chosen, jobs=options.jobs, again=options.again)
-    print(render_report(runner.results, [suite.name for suite in chosen]))
+    print(runner.report(chosen))
     if not options.report:
         print(f"The report of all suites, and their logs: {runner.results.folder}")
     if runner.stop_signal:
-        print("Interrupted. The same command continues.")
+        print(f"Interrupted. The same command continues{', without --again' * options.again}.")
         return 128 + runner.stop_signal
     return 0 if all(runner.results.has_passed(suite.name) for suite in chosen) else 1
 
@@ -110,15 +114,22 @@ def _matches(suite: Suite, patterns: Sequence[str]) -> bool:
 def describe_checkout(root: Path) -> str:
     """Return the commit, followed by a digest of the uncommitted changes if there are any."""
 
-    def git(*arguments: str) -> bytes:
-        return subprocess.run(["git", *arguments], cwd=root, stdout=subprocess.PIPE, check=True).stdout
-
-    commit = git("rev-parse", "HEAD").decode()[:12]
-    changes = git("diff", "HEAD", "--binary")
-    for name in git("ls-files", "-z", "--others", "--exclude-standard").split(b"\0")[:-1]:
+    commit = _git(root, "rev-parse", "HEAD").decode()[:12]
+    changes = _git(root, "diff", "HEAD", "--binary")
+    for name in _git(root, "ls-files", "-z", "--others", "--exclude-standard").split(b"\0")[:-1]:
         file = root / os.fsdecode(name)
         changes += name + (file.read_bytes() if file.is_file() else b"")
     return f"{commit}-modified-{hashlib.sha256(changes).hexdigest()[:8]}" if changes else commit
+
+
+def _modification_times(root: Path) -> set[tuple[str, int]]:
+    """Return the files that git does not ignore. Their times also show an edit that was undone."""
+    names = os.fsdecode(_git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard")).split("\0")[:-1]
+    return {(name, (root / name).lstat().st_mtime_ns) for name in names if os.path.lexists(root / name)}
+
+
+def _git(root: Path, *arguments: str) -> bytes:
+    return subprocess.run(["git", *arguments], cwd=root, stdout=subprocess.PIPE, check=True).stdout
 
 
 @dataclass
@@ -133,7 +144,8 @@ class _Running:
 
 class Runner:
     def __init__(self, root: Path, table: str, suites: Sequence[Suite], *, seed: int | None) -> None:
-        self._root, self._names = root, [suite.name for suite in suites]
+        self._root, self._table, self._suites = root, table, suites
+        self._files = _modification_times(root)
         commit = describe_checkout(root)
         # Each commit gets another sample, and a run that continues gets the same one.
         self.seed = int(commit[:5], 16) if seed is None else seed
@@ -150,7 +162,8 @@ class Runner:
             signal.pthread_sigmask(signal.SIG_BLOCK, signals)
             for suite in suites if again else ():
                 shutil.rmtree(self.results.progress(suite.name), ignore_errors=True)
-            pending = [suite for suite in suites if again or not self.results.has_passed(suite.name)]
+                self.results.begin(suite.name, Attempt("to run again"))
+            pending = [suite for suite in suites if not self.results.has_passed(suite.name)]
             # A suite that fails slowly must not use up every run before the others have had their turn.
             pending.sort(key=lambda suite: self.results.has_failed(suite.name))
             running: list[_Running] = []
@@ -162,12 +175,22 @@ class Runner:
                     continue
                 if (received := signal.sigtimedwait(signals, _POLL_SECONDS)) and received.si_signo != signal.SIGCHLD:
                     self.stop_signal = received.si_signo
+                    for each in running:
+                        _interrupt(each, "interrupted")
                 running = [each for each in running if self._supervise(each)]
             self._write_report()
 
+    def report(self, suites: Sequence[Suite]) -> str:
+        commands = {suite.name: suite.describe(self.seed) for suite in suites}
+        return f"{self._table} with SEED={self.seed}: {render_report(self.results, commands)}"
+
+    def _changed_files(self) -> str:
+        """Return the first few files that have changed since this run began."""
+        return ", ".join(sorted({name for name, _ in self._files ^ _modification_times(self._root)})[:3])
+
     def _start(self, suite: Suite, lock: IO[str]) -> list[_Running]:
-        if describe_checkout(self._root) != self.results.commit:
-            self.results.begin(suite.name, Attempt("not run: the checkout has changed"))
+        if changed := self._changed_files():
+            self.results.begin(suite.name, Attempt(f"not run: {changed} changed"))
             return []
         print(f"{time.strftime('%H:%M:%S')} {suite.name}: started", flush=True)
         self.results.begin(suite.name, Attempt("unfinished"))
@@ -193,9 +216,8 @@ class Runner:
         if now - run.saved > _SAVE_EVERY_SECONDS:
             self.results.update(run.suite.name, Attempt("unfinished", now - run.started))
             run.saved = now
-        if run.stopped is None and (self.stop_signal or now - run.started > run.suite.minutes * 60):
-            run.stopped, run.stop_reason = now, "interrupted" if self.stop_signal else "timed out"
-            os.killpg(run.process.pid, signal.SIGINT)
+        if run.stopped is None and now - run.started > run.suite.minutes * 60:
+            _interrupt(run, "timed out")
         elif run.stopped is not None and now - run.stopped > _GRACE_SECONDS:
             _kill_make(run.process.pid)
         return True
@@ -203,15 +225,22 @@ class Runner:
     def _finish(self, run: _Running, seconds: float) -> None:
         name = run.suite.name
         result = run.stop_reason or ("passed" if run.process.returncode == 0 else "failed")
-        if describe_checkout(self._root) != self.results.commit:
-            result = "invalid: the checkout changed meanwhile"
+        if changed := self._changed_files():
+            result = f"invalid: {changed} changed meanwhile"
             shutil.rmtree(self.results.progress(name), ignore_errors=True)
         self.results.update(name, Attempt(result, seconds))
         self._write_report()
         print(f"{time.strftime('%H:%M:%S')} {name}: {result}", flush=True)
 
     def _write_report(self) -> None:
-        (self.results.folder / "report.md").write_text(render_report(self.results, self._names))
+        (self.results.folder / "report.md").write_text(self.report(self._suites))
+
+
+def _interrupt(run: _Running, reason: str) -> None:
+    """May be repeated: Python loses a KeyboardInterrupt that is raised in a finalizer."""
+    if run.stopped is None:
+        run.stopped, run.stop_reason = time.monotonic(), reason
+    os.killpg(run.process.pid, signal.SIGINT)
 
 
 def _next_suite(pending: Sequence[Suite], running: Sequence[Suite], jobs: int) -> Suite | None:
@@ -222,6 +251,8 @@ def _next_suite(pending: Sequence[Suite], running: Sequence[Suite], jobs: int) -
 
 def _lock_or_exit(lock: IO[str]) -> None:
     """Wait for the suites of a killed run to be cleaned up."""
+    if subprocess.run(["flock", "--nonblock", "0"], stdin=lock, check=False).returncode != 0:
+        print(f"Waiting for the run that holds {lock.name}", flush=True)
     if subprocess.run(["flock", "--wait", str(_GRACE_SECONDS), "0"], stdin=lock, check=False).returncode != 0:
         sys.exit(f"another run of suites in this checkout holds {lock.name}; wait for it, or stop it")
 

@@ -17,6 +17,7 @@ good: ; @echo good$(TESTS) >> build/ran
 bad: ; @echo bad >> build/ran; false
 seeded: ; @echo $(lastword $(OPTIONS)) >> build/ran
 edits: ; @echo >> Makefile
+undoes: ; @echo >> test_a.py; git checkout -q test_a.py
 hangs: ; @setsid sleep 600 & echo $$! > build/daemon; sleep 600
 writes: ; @echo > build/fifo
 reads: ; @cat build/fifo
@@ -33,6 +34,7 @@ reads = { minutes = 1 }
 files = { minutes = 1 }
 workers = { minutes = 1, target = "files", options = "-n 1" }
 edits = { minutes = 1 }
+undoes = { minutes = 1 }
 """
 FIRST_FILE = """
 import pytest
@@ -94,15 +96,32 @@ def test_a_suite_that_fails_or_hangs_does_not_stop_the_others_and_only_it_runs_a
 
 def test_a_result_counts_only_for_the_files_that_were_tested(root: Path) -> None:
     status, report = run(root, "good", "edits")
-    assert (status, results(report)["edits"]) == (1, "invalid: the checkout changed meanwhile")
+    assert (status, results(report)["edits"]) == (1, "invalid: Makefile changed meanwhile")
     status, report = run(root, "good")
     assert (status, ran(root), "-modified-" in report) == (0, ["good", "good"], True)
+
+
+def test_an_edit_that_was_undone_invalidates_the_suite_too(root: Path) -> None:
+    assert results(run(root, "undoes")[1]) == {"undoes": "invalid: test_a.py changed meanwhile"}
 
 
 def test_suites_get_the_seed_that_is_printed_and_run_again_only_for_another(root: Path) -> None:
     first_lines = [run(root, "seeded", *options)[1].splitlines()[0] for options in ((), (), ("--seed", "7"))]
     default, chosen = ran(root)
     assert (first_lines, chosen) == ([f"SEED={default}", f"SEED={default}", "SEED=7"], "7")
+
+
+def test_the_report_names_the_options_of_a_sample(root: Path) -> None:
+    assert "| --seed 7 |" in run(root, "seeded", "--seed", "7")[1]
+
+
+def test_an_interrupted_run_again_is_continued_and_not_reported_as_passed(root: Path) -> None:
+    assert run(root, "files", "workers")[0] == 0
+    os.mkfifo(root / "build/fifo")
+    with start(root, "--again", "files", "workers") as process:
+        (root / "build/fifo").read_text()
+        process.send_signal(signal.SIGINT)
+        assert results(process.communicate()[0]) == {"files": "interrupted", "workers": "to run again"}
 
 
 def test_suites_run_side_by_side(root: Path) -> None:

@@ -3,7 +3,7 @@
 import json
 import os
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -93,10 +93,10 @@ def latest(outcomes: Sequence[Outcome]) -> dict[str, Outcome]:
     return by_test
 
 
-def render_report(results: Results, suites: Sequence[str]) -> str:
-    """Return Markdown: a row for each suite, and then every skip and every failure, also of earlier attempts."""
+def render_report(results: Results, suites: Mapping[str, str]) -> str:
+    """Return Markdown: a row for each suite with its options, then every skip and failure, also of earlier attempts."""
     rows, notes = [], []
-    for suite in suites:
+    for suite, options in suites.items():
         attempts = results.attempts(suite)
         *earlier, last = attempts or [Attempt("not run")]
         commands = [read_outcomes(file) for file in sorted(results.progress(suite).glob("*"))]
@@ -108,7 +108,7 @@ def render_report(results: Results, suites: Sequence[str]) -> str:
         tests = ", ".join(f"{counts[result]} {result}" for result in ("passed", "failed", "skipped") if counts[result])
         duration = timedelta(seconds=round(sum(attempt.seconds for attempt in attempts)))
         history = ", ".join(attempt.result for attempt in earlier)
-        rows.append(f"| {suite} | {results.commit} | {last.result} | {duration} | {tests} | {history} |")
+        rows.append(f"| {suite} | {results.commit} | {last.result} | {duration} | {tests} | {history} | {options} |")
 
         skips = Counter(outcome.reason for outcome in current if outcome.result == "skipped")
         failures = {each.test: each for outcomes in commands for each in outcomes if each.result == "failed"}
@@ -124,7 +124,7 @@ def render_report(results: Results, suites: Sequence[str]) -> str:
         if commands and any(attempt.result in ("unfinished", "interrupted", "timed out") for attempt in earlier):
             notes.append(f"- {suite}: resumed; the leak check may not have covered the files that had passed before")
     passed = sum(map(results.has_passed, suites))
-    header = ["| suite | commit | result | duration | tests | earlier attempts |", "|---|---|---|---|---|---|"]
+    header = ["| suite | commit | result | duration | tests | earlier attempts | options |", "|---" * 7 + "|"]
     return "\n".join([f"{passed} of {len(suites)} suites have passed.", "", *header, *rows, "", *notes]).rstrip() + "\n"
 
 
