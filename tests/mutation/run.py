@@ -46,9 +46,12 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="decides the sample and the order")
     options = parser.parse_args()
     scope = read_scope()
+    for path in options.paths:
+        if not select_mutants(scope.groups, [path], sample=1, seed=0):
+            parser.error(f"{path} has no mutant: tests/mutation/scope.toml lists the modules")
     mutants = select_mutants(scope.groups, options.paths, sample=options.sample, seed=options.seed)
     if not mutants:
-        parser.error("no mutant is selected: tests/mutation/scope.toml lists the modules")
+        parser.error("--sample must be at least 1")
     if os.geteuid() != 0:
         parser.error("the sandbox for the mutants needs root")
     print(f"{len(mutants)} mutants, seed {options.seed}", flush=True)

@@ -33,8 +33,8 @@ _groups = {"--node", "--lab", "--tests", "--long-tests"}
 class UndeclaredProgram(AssertionError):
     def __init__(self, path: str) -> None:
         super().__init__(
-            f"{path} is not declared: add its package to `long_tests` in deploy/{INSTALL_SCRIPT.name} "
-            "and mark the test `long`"
+            f"{path} is not declared for this tier: mark the test `long`, and add the package to `long_tests` in "
+            f"deploy/{INSTALL_SCRIPT.name} if it is not there"
         )
 
 
@@ -92,13 +92,15 @@ def installed_with(packages: Iterable[str]) -> set[str]:
 
 def refuse_absolute_paths(links: Path) -> None:
     """Make this process raise UndeclaredProgram when it starts a command that names one by its absolute path."""
-    declared = {os.path.realpath(program) for program in (*links.iterdir(), sys.executable, _INSTALL_POLICY)}
+    declared = {os.path.realpath(program) for program in (sys.executable, _INSTALL_POLICY)}
 
     def audit(event: str, arguments: tuple[Any, ...]) -> None:
         if event in _SPAWN_EVENTS:
             for path in _ABSOLUTE_PROGRAM.findall(" ".join(map(os.fsdecode, (arguments[0], *arguments[1])))):
                 if os.path.isfile(path) and os.path.realpath(path) not in declared:
-                    declared.update(map(os.path.realpath, links.iterdir()))  # `declare_group` adds links
+                    # `declare_group` adds links. A package may have a program of one name in two folders.
+                    names = os.listdir(links)
+                    declared.update(os.path.realpath(f"{each}/{name}") for each in _SYSTEM_FOLDERS for name in names)
                     if os.path.realpath(path) not in declared:
                         raise UndeclaredProgram(path)
 

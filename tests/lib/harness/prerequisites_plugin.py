@@ -41,9 +41,8 @@ _skip_reasons: dict[BaseException, str] = {}
 
 def restrict_programs(config: pytest.Config) -> None:
     """Hide undeclared programs from this process, its children and the hosts of its labs."""
-    if ARE_PROGRAMS_OPTIONAL:
-        sys.addaudithook(_record_missing_program)
-    elif LINKS_VARIABLE not in os.environ:
+    sys.addaudithook(_record_missing_program)
+    if not ARE_PROGRAMS_OPTIONAL and LINKS_VARIABLE not in os.environ:
         links = Path(tempfile.mkdtemp(prefix=LINKS_PREFIX, dir=LINKS_PARENT))
         config.add_cleanup(lambda: shutil.rmtree(links))
         links.chmod(0o755)  # some tests run commands as an ordinary user
@@ -79,7 +78,9 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
     if report.failed and call.excinfo is not None:
-        if _missing_programs:
+        if _missing_programs and not ARE_PROGRAMS_OPTIONAL:
+            report.sections.append(("missing program", str(declared_programs.UndeclaredProgram(_missing_programs[0]))))
+        elif _missing_programs:
             _skip_reasons[call.excinfo.value] = NOT_INSTALLED + _missing_programs[0]
         if reason := _skip_reasons.get(call.excinfo.value):
             report.outcome, report.longrepr = "skipped", (str(item.path), 1, reason)

@@ -32,6 +32,7 @@ def cached(name: str, inputs: object, build: Callable[[Path], object]) -> Path:
             with tempfile.TemporaryDirectory(prefix=f".new-{entry.name}-", dir=entry.parent) as scratch:
                 (folder := Path(scratch, entry.name)).mkdir()
                 build(folder)
+                subprocess.run(["sync", "--file-system", folder], check=True)  # or a power cut leaves a damaged entry
                 folder.rename(entry)
         os.utime(entry)
     _remove_unused("*", days=KEEP_UNUSED_DAYS)
