@@ -47,7 +47,8 @@ jobs:
       # Each entry is named after its inputs, so any earlier cache is safe to start from. A new one is saved each week.
       - id: week
         run: echo "number=$(date +%G-%V)" >> "$GITHUB_OUTPUT"
-      - uses: actions/cache@v5
+      - id: cache
+        uses: actions/cache/restore@v5
         with:
           path: |
             ${{ env.PYSWARM_TEST_CACHE }}
@@ -59,6 +60,14 @@ jobs:
         run: |
           mkdir -p build
           ${{ inputs.command }} 2>&1 | tee build/job.log
+      # Also after a failure, or a job that keeps failing would build everything each time.
+      - uses: actions/cache/save@v5
+        if: always() && steps.cache.outputs.cache-hit != 'true'
+        with:
+          path: |
+            ${{ env.PYSWARM_TEST_CACHE }}
+            ${{ env.PIP_CACHE_DIR }}
+          key: ${{ inputs.name }}.${{ steps.week.outputs.number }}.${{ hashFiles('requirements.lock') }}
       - uses: actions/upload-artifact@v7
         if: always()
         with:

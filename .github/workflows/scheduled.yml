@@ -10,12 +10,13 @@ on:
 permissions:
   contents: read
 
+# The simulators run consecutive seeds, so the seeds of two nights are 10,000 apart.
 jobs:
   release-check:
     uses: ./.github/workflows/debian.yml
     with:
       name: release-check
-      command: make release-check SEED=${{ github.run_number }}
+      command: make release-check SEED=${{ github.run_number }}0000
       timeout-minutes: 300
 
   list:
@@ -39,7 +40,7 @@ jobs:
     uses: ./.github/workflows/debian.yml
     with:
       name: ${{ matrix.suite }}
-      command: make test-nightly ONLY=${{ matrix.suite }} SEED=${{ github.run_number }}
+      command: make test-nightly ONLY=${{ matrix.suite }} SEED=${{ github.run_number }}0000
       timeout-minutes: 360
 
   benchmarks:
