@@ -296,7 +296,7 @@ async def test_endless_output_fills_neither_disk_nor_memory(host: RuntimeHost) -
 
 
 async def test_in_memory_files_count_against_the_memory_limit(host: RuntimeHost) -> None:
-    script = "cd /dev/shm; i=0; while :; do mkdir $i $i/{a,b,c,d,e,f,g,h}; i=$((i+1)); done"
+    script = "cd /dev/shm; i=0; while :; do mkdir $(seq $i $((i+499))); i=$((i+500)); done"
     await host.start("inodes", "sh", "-c", script, limits=types.Resources(memory_bytes=16 * MIB))
     ended = await host.wait("inodes")
     assert (ended.exit_code, ended.oom_killed) == (137, True)
