@@ -15,7 +15,7 @@ TESTS = Path(__file__).parents[1]
 # Links and nft tables are created in a network namespace that the two runs share, and not in the machine's.
 SIDE_BY_SIDE = """
 mkfifo started leaked
-run() { "$0" "$1" "$0" -m pytest -q -p no:cacheprovider -p conftest -c /dev/null --rootdir . "$2.py" > "$2.log"; }
+run() { "$0" "$1" "$0" -m pytest -q -p no:cacheprovider -p conftest --rootdir . "$2.py" > "$2.log"; }
 run "$1" tidy & run "$1" leaky; wait
 """
 
@@ -58,6 +58,7 @@ def test_leaky():
 def test_of_two_runs_side_by_side_only_the_one_that_leaks_fails(tmp_path: Path) -> None:
     (tmp_path / "tidy.py").write_text(TIDY)
     (tmp_path / "leaky.py").write_text(LEAKY)
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = quick")
     command = ["unshare", "--net", "sh", "-c", SIDE_BY_SIDE, sys.executable, run_with_cleanup.__file__]
     subprocess.run(command, cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(TESTS)}, check=True)
     tidy, leaky = ((tmp_path / f"{name}.log").read_text() for name in ("tidy", "leaky"))
