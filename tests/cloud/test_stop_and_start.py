@@ -1,11 +1,9 @@
-"""A lab on each cloud, as the guides begin: `deploy up`, a database, a stop for the night, a start, and `down`.
-
-`up` gets --package because the simulated network has no package index to build one from, and --timeout because the
-processors are emulated.
-"""
+"""A lab on each cloud, as the guides begin: `deploy up`, a database, a stop for the night, a start, and `down`."""
 
 import os
 import re
+import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -14,25 +12,38 @@ from lib.cloud.azure_machines import azure_with_machines
 from lib.cloud.ec2_machines import aws_with_machines, list_resources
 from lib.cloud.fleet import Fleet, report_progress, until
 from lib.cloud.laptop import IMAGE_ARCHIVE, Laptop, sql
-from lib.installation.packages import BuiltPackages
+
+from pyswarm.deploy.package.bundle.downloads import build_python
+from pyswarm.deploy.package.bundle.targets import PYTHON_VERSION
+from pyswarm.deploy.package.programs import SOURCES, run
 
 pytestmark = [pytest.mark.cloud, pytest.mark.e2e, pytest.mark.timeout(5400)]
 
 MACHINES = int(os.environ.get("CLOUD_MACHINES", "1"))
 """How many machines the account's quota allows, up to 3."""
 _VCPU_QUOTA = "L-1216C47A"
-_TIMEOUT = ("--timeout", "30m")
 _TIMER = "pyswarm-stop.timer"
 
 
+@pytest.fixture(scope="module")
+def offline_build(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    """Fill the build's caches, and return the environment in which `up` can build in the simulated network."""
+    run(sys.executable, "-m", "pyswarm.deploy.package", "--arch", "amd64", "--out", tmp_path_factory.mktemp("built"))
+    wheels = tmp_path_factory.mktemp("wheels")
+    requirements = tomllib.loads((SOURCES / "pyproject.toml").read_text())["build-system"]["requires"]
+    run(build_python(PYTHON_VERSION), "-I", "-m", "pip", "download", "--dest", wheels, *requirements)
+    cache = os.environ.get("PYSWARM_PACKAGE_CACHE", "")
+    return {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(wheels), "PYSWARM_PACKAGE_CACHE": cache}
+
+
 def test_aws_keeps_a_database_over_a_stop_and_is_deleted_from_another_laptop(
-    packages: BuiltPackages, cloud_disk: Path, tmp_path: Path
+    offline_build: dict[str, str], cloud_disk: Path, tmp_path: Path
 ) -> None:
     with aws_with_machines(cloud_disk, tmp_path) as (aws, fleet):
         aws.plan, aws.quotas[_VCPU_QUOTA] = "FREE", 2 * MACHINES
         environment = aws.environment | fleet.environment | {"AWS_DEFAULT_REGION": REGION}
-        laptop = Laptop(tmp_path / "laptop", environment)
-        create_cluster(laptop, fleet, "aws", packages.deb)
+        laptop = Laptop(tmp_path / "laptop", environment | offline_build)
+        create_cluster(laptop, fleet, "aws")
         assert all(list_resources(aws).values())
         deploy_database(laptop, fleet)
 
@@ -47,13 +58,13 @@ def test_aws_keeps_a_database_over_a_stop_and_is_deleted_from_another_laptop(
         assert not any(list_resources(aws).values()), list_resources(aws)
 
 
-def test_azure_keeps_a_database_over_a_stop(packages: BuiltPackages, cloud_disk: Path, tmp_path: Path) -> None:
+def test_azure_keeps_a_database_over_a_stop(offline_build: dict[str, str], cloud_disk: Path, tmp_path: Path) -> None:
     with azure_with_machines(cloud_disk, tmp_path) as (azure, fleet):
         world = azure.world
         azure.tenant.make_student()
         world.quota["cores"] = 2 * MACHINES
-        laptop = Laptop(tmp_path / "laptop", azure.environment(tmp_path / "bin") | fleet.environment)
-        create_cluster(laptop, fleet, "azure", packages.deb)
+        laptop = Laptop(tmp_path / "laptop", azure.environment(tmp_path / "bin") | fleet.environment | offline_build)
+        create_cluster(laptop, fleet, "azure")
         deploy_database(laptop, fleet)
 
         old_addresses = stop(laptop, fleet, "azure")
@@ -70,8 +81,9 @@ def test_azure_keeps_a_database_over_a_stop(packages: BuiltPackages, cloud_disk:
         assert "pyswarm" not in [row["Name"] for row in laptop.rows("context", "ls")]
 
 
-def create_cluster(laptop: Laptop, fleet: Fleet, provider: str, package: Path) -> None:
-    output = laptop.pyswarm("deploy", "up", provider, "--package", package, *_TIMEOUT, typed="y\n")
+def create_cluster(laptop: Laptop, fleet: Fleet, provider: str) -> None:
+    output = laptop.pyswarm("deploy", "up", provider, typed="y\n")
+    assert "building the package" in output
     assert "A MONTH" in output
     assert "\n  pyswarm up\n" in output
     assert len(fleet.machines) == MACHINES
@@ -102,7 +114,7 @@ def stop(laptop: Laptop, fleet: Fleet, provider: str) -> set[str]:
 def start_from_another_network(laptop: Laptop, fleet: Fleet, old_addresses: set[str]) -> None:
     old_caller, fleet.caller = fleet.caller, "203.0.113.99"
     assert fleet.open_ports() == []
-    laptop.pyswarm("deploy", "start", *_TIMEOUT)
+    laptop.pyswarm("deploy", "start")
     assert public_addresses(fleet).isdisjoint(old_addresses)
     assert fleet.open_ports(old_caller) == []
 
