@@ -35,7 +35,7 @@ def ensure_context(deployment: Deployment, cluster_state: ClusterState, *, may_s
         _link(deployment, cluster_state, shell),
         via=f"ssh://{shell.destination}",
         managers=[manager.address for manager in managers],
-        enroll=lambda: _new_credentials(shell),
+        enroll=lambda: _new_credentials(deployment, shell),
         may_select=may_select,
     )
     run(deployments.check_connection(name))
@@ -76,14 +76,21 @@ def _link(deployment: Deployment, cluster_state: ClusterState, shell: SshShell) 
         directory=str(deployment.directory),
         cluster_id=deployment.record.cluster_id,
         ssh_flags=shell.flags,
-        open_ports=tuple((ports.first, ports.last, ports.protocol) for ports in access.published),
+        open_ports=access.published,
         open_to=access.publish_from,
         public_addresses={machine.address: machine.public_address for machine in machines if machine.public_address},
     )
 
 
-def _new_credentials(shell: Shell) -> str:
+def _new_credentials(deployment: Deployment, shell: Shell) -> str:
+    """Register a key. Earlier ones are never revoked here: another machine or an exported context may use them."""
     exists = shell.run("pyswarm", "user", "inspect", _USER).status == 0
+    if exists:
+        user = f"pyswarm deploy exec --name {deployment.name} pyswarm user"
+        deployment.report(
+            f"Adding a key to the user {_USER}; any earlier keys stay valid.\n"
+            f"`{user} inspect --pretty {_USER}` lists them, and `{user} revoke {_USER} KEY` revokes one."
+        )
     command = ("invite",) if exists else ("create", "--role", "admin", "--expires", "never")
     result = shell.run("pyswarm", "user", *command, "--credentials", _USER)
     # Login scripts may print other text first.

@@ -248,6 +248,12 @@ def test_an_explicit_command_line_neither_selects_nor_needs_the_context(cloud: C
     assert (len(cloud.nodes), current_context()) == (5, "")
 
 
+def test_a_second_context_says_how_to_revoke_the_first_ones_key(cloud: Cloud):
+    assert "revoke" not in up() + up()
+    store.remove_context("pyswarm")
+    assert "`pyswarm deploy exec --name pyswarm pyswarm user revoke deploy-admin KEY`" in up()
+
+
 def test_a_context_that_does_not_connect_fails_the_command(cloud: Cloud):
     cloud.failing = "connect"
     assert "no working context: forwarding is off" in up(status=1)
