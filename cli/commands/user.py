@@ -26,7 +26,8 @@ from pyswarm.cli.commands.shared import (
     quiet_option,
     run_for_each,
 )
-from pyswarm.cli.contexts.labs import lab_addresses, selected_context
+from pyswarm.cli.contexts.labs import lab_addresses
+from pyswarm.cli.contexts.selection import selected_context
 from pyswarm.cli.flags.types import BYTES, COUNT, CPUS
 from pyswarm.cli.flags.users import USER_ROLE, parse_domains, parse_expiry, parse_list, parse_port_ranges, parse_stacks
 from pyswarm.cli.settings import Settings, pass_settings

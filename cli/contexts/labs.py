@@ -4,18 +4,16 @@ import glob
 import os
 from collections.abc import Collection, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
+from pyswarm.cli.contexts.selection import selected_context
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import unix_socket
 from pyswarm.common.sudo import sudo_command
-from pyswarm.proto.errors import SwarmError, Unavailable
+from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.paths import NodePaths
-
-if TYPE_CHECKING:
-    from pyswarm.cli.contexts.store import Context
 
 LABS: Final = Path("/var/lib/pyswarm-lab")
 DEFAULT_LAB: Final = "lab"
@@ -54,18 +52,6 @@ def lab_addresses(settings: Settings) -> tuple[str, ...]:
     """Return where this machine reaches the selected lab's managers; nothing for any other cluster."""
     context = selected_context(settings)
     return context.config.credentials.addresses if context and context.lab_directory else ()
-
-
-def selected_context(settings: Settings) -> "Context | None":
-    """Return None for a context that cannot be read, too: connecting through it reports why."""
-    if settings.context is None:
-        return None
-    from pyswarm.cli.contexts.store import load_context
-
-    try:
-        return load_context(settings.context)
-    except (SwarmError, OSError):
-        return None
 
 
 def uplink_status(lab_directory: Path, *, update_ports: bool) -> UplinkStatus:

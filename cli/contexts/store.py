@@ -31,6 +31,7 @@ from pyswarm.cli.settings import (
     current_context_file,
 )
 from pyswarm.common.atomic_file import Sync, open_atomic
+from pyswarm.common.values.firewall_ports import FirewallPorts
 from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.paths import NodePaths
@@ -42,7 +43,7 @@ _CONFIG_FILE: Final = "context.json"
 class DeploymentLink(msgspec.Struct, frozen=True, kw_only=True):
     """The cloud deployment that a context leads to. `pyswarm deploy` updates and removes such a context.
 
-    `open_ports` are the (first, last, protocol) ranges that the firewall admits from the networks in `open_to`.
+    `open_ports` are the ranges that the firewall admits from the networks in `open_to`.
     `public_addresses` is keyed by the machines' private addresses.
     """
 
@@ -51,7 +52,7 @@ class DeploymentLink(msgspec.Struct, frozen=True, kw_only=True):
     directory: str
     cluster_id: str
     ssh_flags: tuple[str, ...] = ()
-    open_ports: tuple[tuple[int, int, str], ...] = ()
+    open_ports: tuple[FirewallPorts, ...] = ()
     open_to: tuple[str, ...] = ()
     public_addresses: dict[str, str] = {}
 

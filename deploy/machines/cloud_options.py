@@ -6,6 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyswarm.common.values.firewall_ports import FirewallPorts
 from pyswarm.common.values.units import parse_long_duration
 from pyswarm.deploy.machines.caller import DETECTED
 from pyswarm.deploy.machines.interface import Artefact, DeployError, Option, Options, ProviderContext
@@ -54,19 +55,9 @@ _PUBLIC_KEY = re.compile(r"(?:ssh|ecdsa|sk)-[a-z0-9@.-]{1,60} [A-Za-z0-9+/]{40,4
 
 
 @dataclass(frozen=True)
-class Ports:
-    first: int
-    last: int
-    protocol: str
-
-    def __str__(self) -> str:
-        return f"{self.first}{f'-{self.last}' if self.last != self.first else ''}/{self.protocol}"
-
-
-@dataclass(frozen=True)
 class Access:
     admin_from: tuple[str, ...]
-    published: tuple[Ports, ...]
+    published: tuple[FirewallPorts, ...]
     publish_from: tuple[str, ...]
     has_load_balancer: bool = False
 
@@ -146,9 +137,9 @@ def _network(text: str, option: str) -> str:
         ) from error
 
 
-def _ports(text: str) -> Ports:
+def _ports(text: str) -> FirewallPorts:
     if (match := _PORTS.fullmatch(text)) and 1 <= int(match[1]) <= int(match[2] or match[1]) <= 65535:
-        return Ports(int(match[1]), int(match[2] or match[1]), match[3] or "tcp")
+        return FirewallPorts(int(match[1]), int(match[2] or match[1]), match[3] or "tcp")
     raise DeployError(f"invalid --publish {text!r}", remedy="Use ports up to 65535, such as 443, 8000-8100 or 53/udp.")
 
 

@@ -3,8 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from pyswarm.cli.contexts.labs import selected_context
-from pyswarm.cli.settings import Settings
+from pyswarm.common.values.firewall_ports import FirewallPorts
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.routes import CertificateStatus
 
@@ -12,21 +11,17 @@ if TYPE_CHECKING:
     from pyswarm.cli.contexts.store import DeploymentLink
 
 
-def deployment_of(settings: Settings) -> "DeploymentLink | None":
-    return context.deployment if (context := selected_context(settings)) else None
-
-
 def firewall_warnings(link: "DeploymentLink", services: Sequence[Service], route_ports: Sequence[int]) -> Iterator[str]:
     used = {(p.published_port, str(p.protocol)) for service in services for p in service.ports if not p.host_ip}
     closed = [
-        _ports_text(number, number, protocol)
+        _short_text(FirewallPorts(number, number, protocol))
         for number, protocol in sorted(used | {(number, "tcp") for number in route_ports})
         if number and protocol in ("tcp", "udp") and not _is_open(link, number, protocol)
     ]
     if not closed:
         return
     # --publish replaces the whole list, so the command repeats the open ports.
-    flags = " ".join(f"--publish {text}" for text in (*(_ports_text(*ports) for ports in link.open_ports), *closed))
+    flags = " ".join(f"--publish {text}" for text in (*map(_short_text, link.open_ports), *closed))
     sources = "everyone" if "0.0.0.0/0" in link.open_to else ", ".join(link.open_to) or "your address"
     ports, them = ("port", "it") if len(closed) == 1 else ("ports", "them")
     yield (
@@ -50,5 +45,5 @@ def _is_open(link: "DeploymentLink", number: int, protocol: str) -> bool:
     return any(first <= number <= last and kind == protocol for first, last, kind in link.open_ports)
 
 
-def _ports_text(first: int, last: int, protocol: str) -> str:
-    return f"{first}{f'-{last}' if last != first else ''}/{protocol}".removesuffix("/tcp")
+def _short_text(ports: FirewallPorts) -> str:
+    return str(ports).removesuffix("/tcp")

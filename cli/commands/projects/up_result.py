@@ -1,19 +1,19 @@
 """The result of `pyswarm up`: wait for the routes, print the URLs, and describe it as JSON."""
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 from msgspec import Struct
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
-from pyswarm.cli.commands.projects.cloud_target import acme_warnings, deployment_of, firewall_warnings
+from pyswarm.cli.commands.projects.cloud_target import acme_warnings, firewall_warnings
 from pyswarm.cli.commands.projects.lab_target import wait_for_lab_ports
 from pyswarm.cli.commands.projects.planning import DeployedStack, ProjectPlan, UpOptions
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.contexts.addresses import parse_address
-from pyswarm.cli.contexts.labs import lab_of
+from pyswarm.cli.contexts.selection import selected_context
 from pyswarm.cli.progress.convergence import FAILING_STATES, failing_warning
 from pyswarm.cli.projects.summary import Summary
 from pyswarm.cli.projects.summary_output import summary_json
@@ -22,6 +22,9 @@ from pyswarm.cli.view.services.ports import route_url
 from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
 from pyswarm.common.printable import escape_line
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
+
+if TYPE_CHECKING:
+    from pyswarm.cli.contexts.store import Context
 
 _ROUTE_WAIT_SECONDS: Final = 60.0
 """The first route of a cluster also waits for the pull of the proxy's image."""
@@ -51,8 +54,9 @@ async def finish(
     names = plan.selected
     services = [row.service for row in deployed.rows if row.spec.name in names]
     has_ports = any(service.ports for service in services)
-    host, lab = await _cluster_host(settings, client) if has_ports else "", lab_of(settings)
-    cloud = deployment_of(settings)
+    context = selected_context(settings)
+    lab, cloud = (context.lab_directory, context.deployment) if context else (None, None)
+    host = await _cluster_host(settings, context, client) if has_ports or cloud else ""
     public = cloud.public_addresses if cloud else None
     endpoints = list(endpoints_of(services, deployed.tasks, host, is_lab=lab is not None, public_addresses=public))
     routes = [
@@ -82,21 +86,18 @@ async def finish(
         await wait_for_lab_ports(lab, services, overview.routes if overview else ())
     if cloud is not None:
         if routes:
-            click.echo(f"The cluster's public address is {await _cluster_host(settings, client)}.")
+            click.echo(f"The cluster's public address is {host}.")
         reports = overview.routes if overview else ()
         echo_warnings(firewall_warnings(cloud, services, [report.published_port for report in reports]))
         echo_warnings(acme_warnings(cloud, [report.certificate for report in reports if report.certificate]))
     return UpResult(plan.summary, status, [*endpoints, *routes])
 
 
-async def _cluster_host(settings: Settings, client: ControlClient) -> str:
+async def _cluster_host(settings: Settings, context: "Context | None", client: ControlClient) -> str:
     """Return the host through which the user reaches the cluster. Nodes may advertise only private addresses."""
     if settings.host:
         return parse_address(settings.host).host
-    if settings.context is not None:
-        from pyswarm.cli.contexts.store import load_context
-
-        context = load_context(settings.context)
+    if context is not None:
         return context.via.host if context.via is not None else context.addresses[0].host
     return (await client.node("self")).status.addr
 

@@ -8,10 +8,10 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from pyswarm.common.values.cloud_registries import parse_cloud_registry
+from pyswarm.common.values.firewall_ports import FirewallPorts
 from pyswarm.deploy.azure.images import DEFAULT_SYSTEM, IMAGES, image_of, system_of
 from pyswarm.deploy.machines.cloud_options import (
     Access,
-    Ports,
     access_of,
     auto_replaces,
     check_key_type,
@@ -177,7 +177,7 @@ def merge_networks(networks: Iterable[str]) -> list[str]:
     return [str(network) for network in ipaddress.collapse_addresses(map(ipaddress.IPv4Network, networks))]
 
 
-def _merge_ports(ports: Iterable[Ports]) -> list[str]:
+def _merge_ports(ports: Iterable[FirewallPorts]) -> list[str]:
     merged: list[tuple[int, int]] = []
     for first, last in sorted((p.first, p.last) for p in ports):
         if merged and first <= merged[-1][1]:

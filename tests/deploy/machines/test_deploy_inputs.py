@@ -19,8 +19,9 @@ from lib.fakes.deployment import a_package
 from lib.harness.examples import examples
 from lib.source_checks.source import ROOT
 
+from pyswarm.common.values.firewall_ports import FirewallPorts
 from pyswarm.deploy.machines import artefacts, providers
-from pyswarm.deploy.machines.cloud_options import Ports, access_of, public_key_of
+from pyswarm.deploy.machines.cloud_options import access_of, public_key_of
 from pyswarm.deploy.machines.commands.deploy import deploy
 from pyswarm.deploy.machines.interface import (
     Artefact,
@@ -176,7 +177,7 @@ def test_arguments_are_passed_unchanged():
 
 def test_no_cloud_port_is_opened_without_an_allowed_source(tmp_path: Path):
     given = {"admin-from": ("203.0.113.7",), "publish": ("53/udp", "80-90"), "publish-from": ("0.0.0.0/0",)}
-    assert access_of(Options(given)).published == (Ports(53, 53, "udp"), Ports(80, 90, "tcp"))
+    assert access_of(Options(given)).published == (FirewallPorts(53, 53, "udp"), FirewallPorts(80, 90, "tcp"))
     for wrong in ({"publish-from": ()}, {"publish": ("90-80",)}, {"publish": ("0",)}, {"admin-from": ("10.0.0.1/8",)}):
         with pytest.raises(DeployError):
             access_of(Options(given | wrong))
