@@ -52,10 +52,10 @@ Parameters:
   WorkerSize2: {Type: String, Default: ""}
   WorkerSize3: {Type: String, Default: ""}
   WorkerSize4: {Type: String, Default: ""}
-  Spot: {Type: String, Default: "false", AllowedValues: ["false", "true"], Description: Whether workers are spot machines}
+  Spot: {Type: String, Default: "false", AllowedValues: ["false", "true"], Description: Whether workers are spot machines. A later change may replace the workers and delete their volumes}
   DiskGiB: {Type: Number, Default: 30, MinValue: 10, MaxValue: 16384, Description: Size of a worker's disk and a manager's data volume}
   AutoReplace:
-    Description: Whether AWS replaces a stopped or failed machine, and deletes its disks. Choose false to keep volumes. After a change to true, resume the groups' suspended processes
+    Description: Choose false for a new cluster. With true, STOPPING A MACHINE DELETES IT AND ITS VOLUMES, because AWS replaces stopped and failed machines. After a change to true, resume the groups' suspended processes
     Type: String
     # A stack that predates this parameter gets the default with its next update, and must keep its behaviour.
     Default: "true"
