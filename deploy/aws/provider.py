@@ -11,7 +11,7 @@ from pathlib import Path
 
 from pyswarm.deploy.aws import checks, config, preflight
 from pyswarm.deploy.aws.account import role_of
-from pyswarm.deploy.aws.api import RETRY_REMEDY, AwsApi
+from pyswarm.deploy.aws.api import RETRY_REMEDY, AwsApi, AwsError
 from pyswarm.deploy.aws.bucket import Bucket
 from pyswarm.deploy.aws.config import AwsConfig, artefact_of
 from pyswarm.deploy.aws.groups import NOT_TERMINATED, AutoScalingGroups, instances
@@ -92,14 +92,18 @@ class AwsProvider:
         warnings += config.replacement_warnings(options, desired)
         if desired.managers > 1 and len(zones) < 3:
             warnings.append(f"only {' and '.join(zones)} can be used, so the loss of a zone can stop the managers.")
-        return [*warnings, *(self._data_loss_warnings(state) if state else ())]
+        return [*warnings, *(self._data_loss_warnings(state, options) if state else ())]
 
-    def _data_loss_warnings(self, state: StackState) -> list[DataLossWarning]:
+    def _data_loss_warnings(self, state: StackState, options: AwsConfig) -> list[DataLossWarning]:
         if self._is_unrecoverable(state):
             return [DataLossWarning(f"{self._name} ({state.status}) is deleted with all its machines, and recreated.")]
         machines = self.machines() if self._recreates_workers(state) else ()
         if ids := ", ".join(machine.id for machine in machines if machine.role is Role.WORKER):
             return [DataLossWarning(f"the workers' group failed, so AWS replaces {ids} and deletes their disks.")]
+        # A group gradually replaces its instances to match a new share of spot instances.
+        machines = self.machines() if options.is_spot != (state.parameters["Spot"] == "true") else ()
+        if ids := ", ".join(vm.id for vm in machines if vm.role is Role.WORKER and vm.is_spot != options.is_spot):
+            return [DataLossWarning(f"after a change of --spot, AWS may replace {ids} and delete their disks.")]
         return []
 
     def price(self, desired: DesiredCluster) -> Price:
@@ -133,7 +137,7 @@ class AwsProvider:
         if state is not None and self._is_unrecoverable(state):
             self._stack.delete(state, on_poll=self._groups.allow_deletion)
             state = None
-        self._groups.terminate(self._groups.terminated_members(), down_to=desired.counts)
+        self._remove_terminated_members(desired)
         self._deploy(desired, state)
 
     def machines(self) -> Sequence[Machine]:
@@ -178,6 +182,11 @@ class AwsProvider:
         grown = {key: str(count) for key, count in counts.items() if count > int(state.parameters[key])}
         if self._stack.update(state, "", {**state.parameters, **grown, **sources}):
             self._wait_for_success(state.id)
+            self._retain_machines()
+
+    def has_join_state(self) -> bool:
+        state = self._state()
+        return state is not None and not self._is_unrecoverable(state)
 
     def shell(self, machine: Machine) -> Shell:
         address = machine.public_address or machine.address
@@ -212,6 +221,21 @@ class AwsProvider:
             *(_load_balancers(self._api, self._name) if has_load_balancer else []),
             *([f"the bucket {self._bucket.name}"] if self._bucket.exists() else []),
         ]
+
+    def _remove_terminated_members(self, desired: DesiredCluster) -> None:
+        ids = self._groups.terminated_members()
+        try:
+            self._groups.terminate(ids, down_to=desired.counts)
+        except AwsError as error:
+            if error.kind != "ValidationError":
+                raise
+            # Health checks remove such instances too, but they also delete stopped ones.
+            raise DeployError(
+                f"failed to remove the terminated {', '.join(sorted(ids))} from Auto Scaling: {error.text}",
+                remedy="In the console, check that the group's other instances are running and healthy, and are not "
+                "about to stop: AWS would delete them. Then resume HealthCheck and ReplaceUnhealthy, and run the same "
+                "command again as soon as the terminated instances have left the group.",
+            ) from error
 
     def _deploy(self, desired: DesiredCluster, state: StackState | None) -> None:
         # If its capacity is lowered, a group chooses by itself which instances to terminate.

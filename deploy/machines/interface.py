@@ -197,6 +197,14 @@ class StoppableProvider(Protocol):
 
 
 @runtime_checkable
+class JoinStateProvider(Protocol):
+    """A cloud in which the machines record that their cluster is founded, and how to join it."""
+
+    def has_join_state(self) -> bool:
+        """Return whether that store exists and `apply` keeps it, so that new managers found no second cluster."""
+
+
+@runtime_checkable
 class FirewallProvider(Protocol):
     """A provider that can change who may log in without a full `apply`."""
 

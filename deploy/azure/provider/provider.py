@@ -147,6 +147,9 @@ class AzureProvider:
     def admit(self) -> None:
         firewall.admit(self._group, parse_config(self._context.options).access)
 
+    def has_join_state(self) -> bool:
+        return bool(self._group.region())
+
     def load_balancer_address(self) -> str:
         return load_balancer.address(self._group)
 

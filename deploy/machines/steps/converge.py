@@ -11,8 +11,10 @@ from pyswarm.deploy.machines import artefacts, records
 from pyswarm.deploy.machines.cloud_options import AUTO_REPLACE_OPTION, auto_replaces, registries_of
 from pyswarm.deploy.machines.interface import (
     DataLossWarning,
+    DeployError,
     DesiredCluster,
     FirewallProvider,
+    JoinStateProvider,
     Machine,
     MachineState,
     Role,
@@ -24,11 +26,12 @@ from pyswarm.deploy.machines.steps.bootstrap import form_cluster
 from pyswarm.deploy.machines.steps.cluster import Cluster
 from pyswarm.deploy.machines.steps.cluster_state import ClusterState, cluster_state_of
 from pyswarm.deploy.machines.steps.decommission import decommission, demote_deleted_managers, wait_for_manager
-from pyswarm.deploy.machines.steps.deployment import Deployment
+from pyswarm.deploy.machines.steps.deployment import Deployment, run_parallel
 from pyswarm.deploy.machines.steps.policy import active_members, validate_counts
 from pyswarm.deploy.machines.steps.polling import wait_until_ready
 from pyswarm.deploy.machines.steps.prices import price_text
 from pyswarm.deploy.machines.steps.removal import plan_removal, plan_replacement
+from pyswarm.proto.errors import Unreachable
 
 
 def converge(
@@ -52,6 +55,7 @@ def converge(
         report(f"Warning: {warning}")
     cluster = Cluster(deployment)
     current = cluster_state_of(provider.machines() if before else (), [])
+    _require_manager_to_join(deployment, current)
     replacement = plan_replacement(deployment, cluster, current, to_replace)
     removal = plan_removal(deployment, cluster, current, remove)
     to_remove = removal.machines
@@ -95,6 +99,31 @@ def converge(
         if registries_of(deployment.record.options) or (before and registries_of(before.options)):
             boot_options.set_registries(deployment, cluster_state)
         return cluster_state
+
+
+def _require_manager_to_join(deployment: Deployment, current: ClusterState) -> None:
+    """Raise if a new manager would wait forever for a cluster that has lost all its managers."""
+    provider = deployment.provider
+    if not deployment.record.cluster_id or active_members(current.members, Role.MANAGER):
+        return
+    if not isinstance(provider, JoinStateProvider) or not provider.has_join_state():
+        return
+    running = [member.machine for member in current.members if member.machine.state is MachineState.RUNNING]
+    if not any(run_parallel(running, lambda machine: _is_promoted(deployment, machine))):
+        raise DeployError(
+            f"{deployment.name} has no manager machine left, and a new one would have no cluster to join",
+            remedy="Save the workers' volumes first; start stopped workers in the cloud's console. Then "
+            f"`pyswarm deploy down --name {deployment.name}` deletes everything, and `up` creates a new cluster. "
+            "docs/guides/operating-managers.md explains how to restore a backup.",
+        )
+
+
+def _is_promoted(deployment: Deployment, worker: Machine) -> bool:
+    try:
+        return deployment.machine_info(worker).is_manager
+    except (DeployError, Unreachable) as error:
+        deployment.report(f"Warning: cannot tell whether {worker.id} was promoted to a manager: {error.message}")
+        return False
 
 
 def _machines_to_start(deployment: Deployment, current: ClusterState, *, excluding: Sequence[Machine]) -> list[Machine]:

@@ -11,7 +11,7 @@ from lib.aws.template import ACCOUNT
 
 from pyswarm.deploy.aws import power
 from pyswarm.deploy.aws.provider import AwsProvider
-from pyswarm.deploy.machines.interface import DeployError
+from pyswarm.deploy.machines.interface import DataLossWarning, DeployError
 
 RELEASED: list[str] = []
 """The value of `auto-replace` in a record that predates the option."""
@@ -184,6 +184,39 @@ def test_admit_changes_only_the_sources(aws: AwsMock, deployment: Deployment) ->
     before, moved = aws.stacks.all[-1].filling.parameters, "198.51.100.9/32"
     deployment.provider(publish="80", admin_from=moved, publish_from=moved, disk_size="50").admit()
     assert aws.stacks.all[-1].filling.parameters == before | {"AdminFrom1": moved, "PublishFrom1": moved}
+
+
+@pytest.mark.thorough
+def test_admit_suspends_processes_that_were_resumed(aws: AwsMock, deployment: Deployment) -> None:
+    deployment.provider().apply(deployment.desired_state(1, 0))
+    aws.client("autoscaling").resume_processes(AutoScalingGroupName=f"{deployment.stack}-managers")
+    provider = deployment.provider(admin_from="198.51.100.9/32")
+    provider.admit()
+    assert stop_in_console(aws, provider) == states(provider)
+
+
+@pytest.mark.thorough
+def test_a_switch_to_spot_names_the_workers_at_risk(deployment: Deployment) -> None:
+    provider, desired = deployment.provider(), deployment.desired_state(1, 1)
+    provider.apply(desired)
+    _, worker = states(provider)
+    for spot, expected in (("false", []), ("true", [True])):
+        warnings = deployment.provider(spot=spot).check(desired)
+        assert [worker in warning for warning in warnings if isinstance(warning, DataLossWarning)] == expected
+
+
+@pytest.mark.thorough
+def test_a_terminated_instance_that_stays_in_its_group_has_a_remedy(aws: AwsMock, deployment: Deployment) -> None:
+    provider, desired = deployment.provider(), deployment.desired_state(1, 1)
+    assert not provider.has_join_state()
+    provider.apply(desired)
+    assert provider.has_join_state()
+    _, worker = states(provider)
+    aws.lose(worker)
+    action = "TerminateInstanceInAutoScalingGroup"
+    aws.intercept = lambda call: call.error("ValidationError", "not found") if call.action == action else None
+    with pytest.raises(DeployError, match=f"(?s){worker}.*resume HealthCheck"):
+        provider.apply(desired)
 
 
 @pytest.mark.thorough

@@ -168,3 +168,12 @@ def test_three_burstable_machines_without_zones_fit_three_addresses(azure: FakeA
     assert billed(azure) == ALL
     with pytest.raises(DeployError, match="PublicIPCountLimitReached"):
         provider.apply(replace(SMALL, workers=3))
+
+
+def test_the_join_state_lasts_as_long_as_the_resource_group(admin: Administrator) -> None:
+    provider = admin.provider()
+    provider.apply(SMALL)
+    provider.remove(provider.machines(), SMALL)
+    assert provider.has_join_state()
+    provider.destroy()
+    assert not provider.has_join_state()

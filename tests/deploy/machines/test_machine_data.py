@@ -31,6 +31,10 @@ from pyswarm.deploy.machines.steps.policy import MachineVolumes, deleted_manager
 
 class Cloud(FakeDeployment):
     deleted: Sequence[str] = ()
+    is_stack_deleted = False
+
+    def has_join_state(self) -> bool:
+        return not self.is_stack_deleted
 
     def stop(self, *names: str) -> None:
         for machine in (self.there[name] for name in names or self.there):
@@ -160,6 +164,33 @@ def test_a_manager_whose_machine_was_deleted_is_demoted_before_a_new_one_joins(u
     user.cloud.there["m2"].is_dead, user.cloud.deleted = True, ["m2"]
     user.up()
     assert user.cloud.done == ["demote m2", "join m4", "make m4"]
+
+
+@pytest.mark.parametrize("workers", ["running", "unreachable", "stopped", "deleted"])
+def test_no_manager_is_created_after_the_last_one_was_deleted(user: User, workers: str) -> None:
+    user.cloud.deleted = list(user.cloud.there) if workers == "deleted" else user.cloud.managers
+    user.cloud.there["w1"].is_dead = workers == "unreachable"
+    if workers == "stopped":
+        user.cloud.stop()
+    with pytest.raises(DeployError, match=r"(?s)no manager machine left.*deploy down --name lab"):
+        user.up()
+    assert user.cloud.done == []
+
+
+def test_new_managers_join_a_promoted_worker(user: User) -> None:
+    user.cloud.nodes["w1"].is_manager = True
+    for name in ("m1", "m2", "m3"):
+        del user.cloud.there[name], user.cloud.nodes[name]
+    user.up()
+    assert "join m1" in user.cloud.done
+
+
+def test_a_cluster_whose_stack_was_deleted_is_created_again(user: User) -> None:
+    user.cloud.there.clear()
+    user.cloud.nodes.clear()
+    user.cloud.is_stack_deleted = True
+    user.up()
+    assert len(user.cloud.managers) == 3
 
 
 def test_managers_from_elsewhere_are_not_taken_for_deleted_ones() -> None:
