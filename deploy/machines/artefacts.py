@@ -91,7 +91,7 @@ def stored_copy(artefact: Artefact, directory: Path, *, downloads_locally: bool)
     """
     if artefact.url and not downloads_locally:
         return artefact
-    copy = directory / "packages" / artefact.sha256 / artefact.name
+    copy = stored_path(artefact, directory)
     if not copy.exists():
         if not artefact.url and not Path(artefact.path).is_file():
             raise DeployError(f"{artefact.path} no longer exists", remedy="Pass --package again.")
@@ -113,6 +113,10 @@ def stored_copy(artefact: Artefact, directory: Path, *, downloads_locally: bool)
         finally:
             temporary.unlink(missing_ok=True)
     return replace(artefact, path=str(copy), url="")
+
+
+def stored_path(artefact: Artefact, directory: Path) -> Path:
+    return directory / "packages" / artefact.sha256 / artefact.name
 
 
 def prune_packages(artefact: Artefact, directory: Path) -> None:

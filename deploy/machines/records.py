@@ -16,6 +16,7 @@ from typing import TypeVar
 import msgspec
 
 from pyswarm.common.atomic_file import Sync, atomic_write
+from pyswarm.deploy.machines.artefacts import stored_path
 from pyswarm.deploy.machines.interface import DeployError, DesiredCluster, Options
 
 T = TypeVar("T")
@@ -69,6 +70,19 @@ def read(directory: Path) -> DeploymentRecord | None:
     record = read_file(directory / _FILE, DeploymentRecord)
     if record is not None and record.format != _FORMAT:
         raise DeployError(f"{directory} was written by a later version", remedy="Use that version of pyswarm.")
+    return _relocated(record, directory) if record else None
+
+
+def _relocated(record: DeploymentRecord, directory: Path) -> DeploymentRecord:
+    """Find the key and the package of a directory that was copied from another machine: their paths are absolute."""
+    key = Path(record.options.text("ssh-key"))
+    if not os.path.exists(key) and (directory / key.name).is_file():
+        record = replace(record, options=Options({**record.options.values, "ssh-key": (str(directory / key.name),)}))
+    artefact = record.desired.artefact
+    if artefact and artefact.file and not os.path.exists(artefact.file):
+        copy = stored_path(artefact, directory)
+        if copy.is_file():
+            record = record.with_desired(replace(record.desired, artefact=replace(artefact, path=str(copy))))
     return record
 
 

@@ -254,6 +254,15 @@ def test_a_second_context_says_how_to_revoke_the_first_ones_key(cloud: Cloud):
     assert "`pyswarm deploy exec --name pyswarm pyswarm user revoke deploy-admin KEY`" in up()
 
 
+def test_a_copy_of_the_record_works_below_another_home_directory(cloud: Cloud, monkeypatch: pytest.MonkeyPatch):
+    up()
+    home = Path("home").rename("new-home").absolute()
+    monkeypatch.setenv("PYSWARM_DEPLOYMENTS", str(home / "deployments"))
+    assert records.existing(None).desired.artefact.file.exists()
+    up()
+    assert str(home / "deployments/pyswarm/id_ed25519") in context().deployment.ssh_flags
+
+
 def test_a_context_that_does_not_connect_fails_the_command(cloud: Cloud):
     cloud.failing = "connect"
     assert "no working context: forwarding is off" in up(status=1)
