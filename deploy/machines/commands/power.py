@@ -1,6 +1,5 @@
 """`pyswarm deploy stop|start`."""
 
-import sys
 from dataclasses import replace
 
 import click
@@ -62,14 +61,16 @@ def start(name: str | None, timeout: float) -> None:
         _require_manager(deployment)
         cloud.start()
         deployment = admit_caller(deployment)
-        power.wait_for_daemons(deployment, _read_unlock_key)
+        power.wait_for_daemons(deployment, lambda machine: machine.role is Role.MANAGER)
         # A machine that was deleted meanwhile may never be replaced, so do not wait for it.
         desired = deployment.record.desired
         roles = [machine.role for machine in power.expected_machines(deployment)]
         managers, workers = (min(roles.count(role), desired.counts[role]) for role in Role)
         present, cluster = replace(desired, managers=managers, workers=workers), Cluster(deployment)
+        # The context comes first: if a worker stays dead, the user needs it to fail that worker's volumes over.
+        context = update_context(deployment, power.wait_for_managers(deployment, cluster))
+        power.wait_for_daemons(deployment, lambda machine: machine.role is Role.WORKER)
         cluster_state = wait_until_ready(deployment, cluster, present)
-        context = update_context(deployment, cluster_state)
         shared.echo_cluster_state(cluster_state, load_balancer=deployment.load_balancer_address())
         if present != desired:
             raise DeployError(
@@ -98,14 +99,3 @@ def _require_manager(deployment: Deployment) -> None:
 
 def _up_remedy(deployment: Deployment) -> str:
     return f"`pyswarm deploy up {deployment.record.provider} --name {deployment.name}` creates what is missing."
-
-
-def _read_unlock_key() -> str:
-    if sys.stdin.isatty():
-        return str(click.prompt("The managers are locked. Enter the unlock key", hide_input=True, err=True))
-    if key := sys.stdin.readline().strip():
-        return key
-    raise DeployError(
-        "the machines run, but the managers are locked",
-        remedy="Run the same command again on a terminal, or with the unlock key on standard input.",
-    )

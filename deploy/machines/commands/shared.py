@@ -3,6 +3,7 @@
 import re
 import sys
 from collections.abc import Callable
+from functools import cache
 from typing import Any
 
 import click
@@ -83,7 +84,18 @@ def interaction_of(*, yes: bool = False, timeout: float = Interaction.timeout_se
         if not yes and prompt(f"{question} [y/N]").lower() not in ("y", "yes"):
             raise DeployError("nothing was changed", remedy="")
 
-    return Interaction(echo_progress, confirm, timeout)
+    return Interaction(echo_progress, confirm, timeout, read_unlock_key=cache(_read_unlock_key))
+
+
+def _read_unlock_key() -> str:
+    if sys.stdin.isatty():
+        return str(click.prompt("The managers are locked. Enter the unlock key", hide_input=True, err=True))
+    if key := sys.stdin.readline().strip():
+        return key
+    raise DeployError(
+        "the machines run, but the managers are locked",
+        remedy="Run `pyswarm deploy start` on a terminal, or with the unlock key on standard input.",
+    )
 
 
 def open_deployment(name: str | None) -> Deployment:

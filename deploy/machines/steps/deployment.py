@@ -43,6 +43,8 @@ class Interaction:
     """How long the command waits without progress before it gives up."""
     now: Callable[[], float] = time.monotonic
     pause: Callable[[float], None] = time.sleep
+    read_unlock_key: Callable[[], str] = str
+    """Asks for an autolocked cluster's key, only once."""
 
 
 class Deployment:

@@ -31,5 +31,13 @@ def admit_caller(deployment: Deployment) -> Deployment:
     return moved
 
 
+def admit_if_moved(deployment: Deployment, before: DeploymentRecord) -> None:
+    """Apply a changed --admin-from early, for a step of `up` that needs ssh before `apply`."""
+    provider = deployment.provider
+    has_moved = deployment.record.options.texts("admin-from") != before.options.texts("admin-from")
+    if has_moved and isinstance(provider, FirewallProvider) and provider.machines():
+        provider.admit()
+
+
 def _follows_caller(record: DeploymentRecord) -> bool:
     return bool(record.cluster_id and record.options.texts(DETECTED))

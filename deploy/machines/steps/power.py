@@ -5,20 +5,20 @@ would move their tasks and promote their volumes' standbys.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import cache
 from typing import Any
 
 from pyswarm.deploy.machines import records
-from pyswarm.deploy.machines.interface import DeployError, Machine, MachineState, StoppableProvider
+from pyswarm.deploy.machines.interface import DeployError, Machine, MachineState, Role, StoppableProvider
 from pyswarm.deploy.machines.shells import run_script
 from pyswarm.deploy.machines.steps.bootstrap import JOIN_SECONDS
 from pyswarm.deploy.machines.steps.cluster import Cluster
-from pyswarm.deploy.machines.steps.cluster_state import parse_json_lines
-from pyswarm.deploy.machines.steps.deployment import RETRY_REMEDY, Deployment, checked_output, run_parallel
-from pyswarm.deploy.machines.steps.policy import is_manager
+from pyswarm.deploy.machines.steps.cluster_state import ClusterState, parse_json_lines
+from pyswarm.deploy.machines.steps.deployment import Deployment, checked_output, run_parallel
+from pyswarm.deploy.machines.steps.firewall import admit_if_moved
+from pyswarm.deploy.machines.steps.policy import active_members, is_manager
 from pyswarm.deploy.machines.steps.polling import Pending, wait_until
 from pyswarm.proto.errors import SwarmError, Unreachable
-from pyswarm.proto.model.health import HealthState
+from pyswarm.proto.model.health import HealthReason, HealthState
 
 _FAILING_FILE = "failing-services.json"
 """The services that did not serve at `stop`. `start` does not wait for them."""
@@ -78,7 +78,8 @@ def _prepare_stop(deployment: Deployment) -> list[Machine]:
                     "the cluster is autolocked, and cannot start again without its unlock key. Save it first: "
                     f"`pyswarm deploy exec --name {deployment.name} pyswarm unlock-key`"
                 )
-            failing = pending_services(_services(cluster))
+            # A rolling update has not failed, although one of its replicas is usually starting.
+            failing = pending_services([s for s in _services(cluster) if s.get("Reason") != HealthReason.UPDATING])
         except (DeployError, Unreachable) as error:
             deployment.report(f"Warning: {error.message}")
     for risk in risks:
@@ -110,17 +111,23 @@ def expected_machines(deployment: Deployment) -> list[Machine]:
     return [machine for machine in machines if not (machine.is_spot and machine.state is MachineState.STOPPED)]
 
 
-def wait_for_daemons(deployment: Deployment, read_unlock_key: Callable[[], str]) -> None:
-    """Return once each machine's daemons run and are unlocked. The managers' view may date from before the stop."""
-    unlock_key = cache(read_unlock_key)
+def unlock_managers(deployment: Deployment, started: Sequence[Machine], before: records.DeploymentRecord) -> None:
+    """For `up`, before `apply`: new machines cannot join locked managers."""
+    if ids := {machine.id for machine in started if machine.role is Role.MANAGER}:
+        admit_if_moved(deployment, before)
+        wait_for_daemons(deployment, lambda machine: machine.id in ids)
+
+
+def wait_for_daemons(deployment: Deployment, is_awaited: Callable[[Machine], bool]) -> None:
+    """Return once these machines' daemons run and are unlocked. The managers' view may date from before the stop."""
     states: dict[str, str] = {}
 
     def get_pending() -> Pending:
-        machines = expected_machines(deployment)
+        machines = filter(is_awaited, expected_machines(deployment))
         to_ask = [machine for machine in machines if states.get(machine.id) != "active"]
         states.update(run_parallel(to_ask, lambda machine: (machine.id, _resume_daemons(deployment, machine))))
         if locked := [machine for machine in to_ask if states[machine.id] == "locked"]:
-            key = unlock_key()
+            key = deployment.interaction.read_unlock_key()
             run_parallel(locked, lambda machine: _unlock(deployment, machine, key))
         return {machine.id: states[machine.id] for machine in to_ask if states[machine.id] != "active"}
 
@@ -146,7 +153,24 @@ def _unlock(deployment: Deployment, machine: Machine, key: str) -> None:
     )
     # The command may also fail after it has unlocked, while the other managers are still booting.
     if result.status and _resume_daemons(deployment, machine) == "locked":
-        checked_output(result, f"failed to unlock {machine.id}", remedy=f"The machines are running. {RETRY_REMEDY}")
+        remedy = f"The machines are running. `pyswarm deploy start --name {deployment.name}` asks for the key again."
+        checked_output(result, f"failed to unlock {machine.id}", remedy=remedy)
+
+
+def wait_for_managers(deployment: Deployment, cluster: Cluster) -> ClusterState:
+    """Return once the nodes of all manager machines are ready."""
+    cluster_state = ClusterState(())
+
+    def get_pending() -> Pending:
+        nonlocal cluster_state
+        cluster_state = cluster.state()
+        if cluster_state.query_error:
+            return {"a manager": cluster_state.query_error}
+        managers = active_members(cluster_state.members, Role.MANAGER)
+        return {member.machine.id: member.not_ready_reason for member in managers if not member.is_ready}
+
+    wait_until(deployment, get_pending)
+    return cluster_state
 
 
 def wait_for_services(deployment: Deployment, cluster: Cluster) -> None:

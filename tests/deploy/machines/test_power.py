@@ -53,6 +53,7 @@ class Region(FakeDeployment):
     key: str = ""
     failure: BaseException | None = None
     serves_at: float = 0.0
+    reason: str = ""
     leader_saw_the_stop: bool = False
 
     def set(self, name: str, **fields: object) -> None:
@@ -111,7 +112,8 @@ class Region(FakeDeployment):
                 return replace(OK, output=self.key)
             case ("service", "ls", *_):
                 replicas = f"{int(self.now >= self.serves_at)}/1"
-                return replace(OK, output=json.dumps({"Name": "db", "Mode": "replicated", "Replicas": replicas}))
+                row = {"Name": "db", "Mode": "replicated", "Replicas": replicas, "Reason": self.reason}
+                return replace(OK, output=json.dumps(row))
             case _:
                 return self.there[name].run(*words, input=input)
         return OK
@@ -324,6 +326,22 @@ def test_an_autolocked_cluster_asks_before_the_stop_and_for_its_key_at_the_start
     assert "invalid key" in run("start", input="wrong\n", status=1)
     run("start", input=cloud.north.key)
     assert not cloud.north.locked
+
+
+def test_start_repairs_the_context_although_a_worker_is_dead(cloud: Cloud, monkeypatch: pytest.MonkeyPatch):
+    repaired = []
+    monkeypatch.setattr(power, "update_context", lambda deployment, _: repaired.append(deployment.name))
+    run("stop")
+    cloud.north.there["w1"].is_dead = True
+    assert "--replace MACHINE" in run("start --timeout 1m", status=1)
+    assert repaired == ["shop"]
+
+
+def test_start_waits_for_a_service_that_was_being_updated(cloud: Cloud):
+    cloud.north.serves_at, cloud.north.reason = 300, "updating"
+    run("stop")
+    assert "failed before" not in run("start")
+    assert cloud.north.now >= 300
 
 
 def test_stop_fails_while_a_spot_machine_is_billed(cloud: Cloud):
