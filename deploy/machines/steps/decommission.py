@@ -41,16 +41,19 @@ def decommission(deployment: Deployment, cluster: Cluster, machines: Sequence[Ma
         drain = ("node", "update", "--availability", "drain", "--wait", node.id)
         result = cluster.attempt(*drain, timeout_seconds=_DRAIN_SECONDS)
         checked_output(result, f"{member.machine.id} was not drained, so no machine was removed", remedy=_DRAIN_REMEDY)
+    # The wait for a drain also ends when the node is lost, which the managers may have noticed only meanwhile.
+    after_drain = wait_for_manager(deployment, cluster, excluding=ids).members
+    lost = {m.node.id for m in (*members, *after_drain) if m.node and m.node.state in ("down", "disconnected")}
     for member, node in nodes:
         if node.is_manager or node.reachability:
             _demote(deployment, cluster, member.machine, node)
-        if member.is_ready:
-            _leave(deployment, member.machine)
-        if node.state == "down":
+        if node.id in lost:
             # The node was not drained, so it may still hold cluster volumes. Without --force, the managers check that.
             result = cluster.attempt("node", "rm", node.id)
             checked_output(result, f"{member.machine.id} was not removed", remedy=_DOWN_REMEDY.format(node.id))
         else:
+            if member.is_ready:
+                _leave(deployment, member.machine)
             cluster.run("node", "rm", "--force", node.id)
         deployment.report(f"{member.machine.id}: has left the cluster")
 

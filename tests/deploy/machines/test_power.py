@@ -432,3 +432,24 @@ def test_start_bills_no_worker_of_a_cluster_whose_managers_were_deleted(cloud: C
         del cloud.north.there[name]
     assert "no manager machine left" in run("start --timeout 1m", status=1)
     assert not cloud.north.running
+
+
+@pytest.mark.parametrize(
+    ("before_drain", "after_drain"),
+    [("disconnected", "disconnected"), ("unknown", "down"), ("ready", "down"), ("down", "ready")],
+)
+def test_a_node_that_could_not_be_drained_keeps_its_cluster_volumes(
+    cloud: Cloud, monkeypatch: pytest.MonkeyPatch, before_drain: str, after_drain: str
+):
+    inspect = cloud.north._node
+
+    def with_state(name: str) -> dict:
+        node = inspect(name)
+        if name == "w1":
+            node["Status"]["State"] = after_drain if "wait w1" in cloud.north.done else before_drain
+        return node
+
+    monkeypatch.setattr(cloud.north, "_node", with_state)
+    cloud.north.with_cluster_volumes = ["w1"]
+    assert "volume failover" in run("scale --remove w1 --yes", status=1)
+    assert cloud.north.there["w1"].has_joined
