@@ -91,6 +91,8 @@ def draft_of(
     draft = Draft(record.with_desired(desired), package, private_key)
     for line in (*_summary(draft, proposal.options), *proposal.notes):
         report(line)
+    if not is_explicit and (others := records.names()):
+        report(f"This is an additional cluster. To change {' or '.join(others)} instead, pass its --name.")
     return draft
 
 

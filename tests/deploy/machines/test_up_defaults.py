@@ -263,6 +263,12 @@ def test_a_copy_of_the_record_works_below_another_home_directory(cloud: Cloud, m
     assert str(home / "deployments/pyswarm/id_ed25519") in context().deployment.ssh_flags
 
 
+def test_a_forgotten_name_is_pointed_out_before_a_second_cluster_is_billed(cloud: Cloud):
+    assert "additional" not in up("--name shop --yes")
+    cloud.destroy()  # the fake has one set of machines for all names
+    assert "This is an additional cluster. To change shop instead" in up("--stop-after 4h", status=1)
+
+
 def test_a_context_that_does_not_connect_fails_the_command(cloud: Cloud):
     cloud.failing = "connect"
     assert "no working context: forwarding is off" in up(status=1)
