@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from pyswarm.common.rpc.server import AddServicer
 from pyswarm.manager.api.explain.explanation import Explanation
+from pyswarm.manager.api.explain.loss_scenario import ExplainLoss
 from pyswarm.manager.api.explain.preview import SimulateStep
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.hooks import Hooks
@@ -56,3 +57,5 @@ class Feature(Hooks):
     """Adds facts and remedies to `pyswarm why`, given the time. Runs in a thread."""
     simulate: SimulateStep | None = None
     """Stands in for the leader's loops in a dry run."""
+    explain_loss: ExplainLoss | None = None
+    """Adds to `pyswarm why --without`. Runs in a thread."""
