@@ -13,7 +13,6 @@ from pyswarm.deploy.machines.interface import (
     DataLossWarning,
     DeployError,
     DesiredCluster,
-    FirewallProvider,
     JoinStateProvider,
     Machine,
     MachineState,
@@ -27,8 +26,10 @@ from pyswarm.deploy.machines.steps.cluster import Cluster
 from pyswarm.deploy.machines.steps.cluster_state import ClusterState, cluster_state_of
 from pyswarm.deploy.machines.steps.decommission import decommission, demote_deleted_managers, wait_for_manager
 from pyswarm.deploy.machines.steps.deployment import Deployment, run_parallel
+from pyswarm.deploy.machines.steps.firewall import admit_if_moved
 from pyswarm.deploy.machines.steps.policy import active_members, validate_counts
 from pyswarm.deploy.machines.steps.polling import wait_until_ready
+from pyswarm.deploy.machines.steps.power import unlock_managers
 from pyswarm.deploy.machines.steps.prices import price_text
 from pyswarm.deploy.machines.steps.removal import plan_removal, plan_replacement
 from pyswarm.proto.errors import Unreachable
@@ -92,6 +93,7 @@ def converge(
         if to_start and isinstance(provider, StoppableProvider):
             provider.start()
         if before and before.cluster_id:
+            unlock_managers(deployment, to_start, before)
             _make_room_for_managers(deployment, cluster, before)
         cluster_state = _apply(deployment, cluster, interim, to_remove)
         if AUTO_REPLACE_OPTION.name in {option.name for option in deployment.spec.options}:
@@ -146,10 +148,7 @@ def _make_room_for_managers(deployment: Deployment, cluster: Cluster, before: De
     """Without automatic replacement the machines never give a manager up, as they cannot tell deleted from stopped."""
     if before.desired.managers == 1 or auto_replaces(deployment.record.options):
         return
-    provider = deployment.provider
-    has_moved = deployment.record.options.texts("admin-from") != before.options.texts("admin-from")
-    if has_moved and isinstance(provider, FirewallProvider) and provider.machines():
-        provider.admit()
+    admit_if_moved(deployment, before)
     cluster_state = cluster.state()
     remaining = len(active_members(cluster_state.members, Role.MANAGER))
     if remaining < before.desired.managers and is_majority(remaining, of=before.desired.managers):
