@@ -144,7 +144,15 @@ def _resume_daemons(deployment: Deployment, machine: Machine) -> str:
         output = checked_output(shell.run("pyswarm", "info", "--format", "json"), "pyswarm info failed")
     except (DeployError, Unreachable) as error:
         return error.message
-    return next((str(info["LocalNodeState"]) for info in parse_json_lines(output)), "pyswarm info printed nothing")
+    return next(map(_node_state, parse_json_lines(output)), "pyswarm info printed nothing")
+
+
+def _node_state(info: Mapping[str, Any]) -> str:
+    state = str(info["LocalNodeState"])
+    # A manager that is starting counts as active until it finds its state locked.
+    if state == "active" and info.get("ControlAvailable") and "Nodes" not in info:
+        return str(info.get("Error") or "its manager does not answer")
+    return state
 
 
 def _unlock(deployment: Deployment, machine: Machine, key: str) -> None:

@@ -106,6 +106,9 @@ class Region(FakeDeployment):
                 if input.decode() != self.key:
                     return CommandResult(1, "", "invalid key")
                 self.locked.discard(name)
+            case ("info", *_) if name in self.locked and self.now < self.there[name].back_at:
+                # The manager has not yet tried to open its state.
+                return replace(OK, output='{"LocalNodeState": "active", "ControlAvailable": true}')
             case ("info", *_) if name in self.locked:
                 return replace(OK, output='{"LocalNodeState": "locked"}')
             case ("unlock-key", _) if self.key:
@@ -325,6 +328,13 @@ def test_an_autolocked_cluster_asks_before_the_stop_and_for_its_key_at_the_start
     assert "managers are locked" in run("start", status=1)
     assert "invalid key" in run("start", input="wrong\n", status=1)
     run("start", input=cloud.north.key)
+    assert not cloud.north.locked
+
+
+def test_up_unlocks_the_managers_that_it_starts(cloud: Cloud):
+    cloud.north.key = "SWMKEY-made-up"
+    run("stop --yes")
+    run("up fake --name shop", input=cloud.north.key)
     assert not cloud.north.locked
 
 
