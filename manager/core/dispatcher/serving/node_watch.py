@@ -19,11 +19,12 @@ from pyswarm.common.rules.silent_nodes import is_silent
 from pyswarm.manager.core.dispatcher.conditions import Conditions
 from pyswarm.manager.core.dispatcher.eviction import EvictionQueue, Hold, hold_for
 from pyswarm.manager.core.dispatcher.liveness import Liveness
+from pyswarm.manager.core.dispatcher.node_states import in_state
 from pyswarm.manager.core.dispatcher.serving.clock_watch import ClockWatch
 from pyswarm.manager.core.dispatcher.serving.identity_guard import IdentityGuard
 from pyswarm.manager.core.dispatcher.serving.node_writer import NodeWriter
 from pyswarm.manager.core.dispatcher.serving.outage import mark_unknown, probe_until_connected
-from pyswarm.manager.core.dispatcher.serving.state_writer import StateWriter, in_state
+from pyswarm.manager.core.dispatcher.serving.state_writer import StateWriter
 from pyswarm.manager.core.orchestrator.reinstatement import reinstate_tasks
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
