@@ -34,6 +34,7 @@ class ServiceImpact(Struct, frozen=True):
     remedies: tuple[str, ...] = ()
     wants_redundancy: bool = False
     """Whether the service has several replicas or a volume with a standby."""
+    stack: str = ""
 
 
 class DataImpact(Struct, frozen=True):

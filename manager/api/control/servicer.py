@@ -23,6 +23,7 @@ from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible
 from pyswarm.manager.api.control.cluster import ClusterMethods, require_cluster
 from pyswarm.manager.api.control.events import stream_events
 from pyswarm.manager.api.control.explain import explain, explanation_message
+from pyswarm.manager.api.control.node_loss import node_loss_report
 from pyswarm.manager.api.control.registry_logins import RegistryLoginMethods
 from pyswarm.manager.api.control.secrets_and_configs import PayloadMethods
 from pyswarm.manager.api.control.stacks import StackMethods
@@ -41,7 +42,7 @@ from pyswarm.manager.core.orchestrator.moves.rebalance import PlannedMove, check
 from pyswarm.manager.core.tasks.names import name_of_node, task_name
 from pyswarm.manager.store.changes import Change, Expect, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.codec.messages import from_message, to_message
+from pyswarm.proto.codec.messages import check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import NodeSpec
@@ -188,6 +189,14 @@ class ControlServicer(
             explain, snapshot, request.name, commits, caller_rights(), self._features, self._clock.now()
         )
         return explanation_message(explanation, snapshot.version)
+
+    async def ExplainNodeLoss(self, request: pb.ExplainNodeLossRequest, context: Any) -> pb.NodeLossReport:
+        check_understood(request)
+        snapshot, reachable = await self._read(), self._consensus.reachable()
+        voters = {member.node_id: member.raft_id in reachable for member in self._consensus.members()}
+        return await in_callers_thread(
+            node_loss_report, snapshot, request, voters, self._clock, caller_rights(), self._features
+        )
 
     async def Backup(self, request: pb.BackupRequest, context: Any) -> AsyncIterator[pb.BackupMessage]:
         await self._consensus.read_barrier()

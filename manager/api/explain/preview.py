@@ -14,10 +14,12 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.core.dispatcher.prefetch import pull_id, with_pull_status
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
+from pyswarm.manager.core.orchestrator.steady_state import is_steady
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
-from pyswarm.manager.store.changes import Change, Create, NewId, Update
+from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, TaskStatus
 from pyswarm.proto.model.spec import ReplicatedMode, ServiceMode, ServiceSpec
@@ -30,6 +32,8 @@ JOB_BATCHES_MAX = 150
 """Each batch of a job takes rounds of its own, which go through all its slots."""
 UPDATE_STEPS = 12
 """A large update is simulated in about this many batches, whatever its real parallelism."""
+FEATURE_DELAYS_SECONDS = (10, 60, 600, 3600)
+"""Features report no timers, so a recovery advances the clock by each of these, and asks them again."""
 
 SimulateStep = Callable[[Snapshot, Sequence[Service], float, NewId], Sequence[Change]]
 """Returns what a feature's loop would write next for these services at this time, if all of its work succeeded."""
@@ -64,9 +68,23 @@ def forecast(
 ) -> list[ServicePreview]:
     """Predict what happens to the services if `changes` are written now. `check` is called often, and may raise."""
     simulation = _Simulation(snapshot, changes, frozenset(service_ids), now, check)
+    simulation.simplify_specs()
     omitted = simulation.limit_replicas()
     end = simulation.settled(steps)
     return [replace(_compare(snapshot, end, id), omitted=omitted.get(id, 0)) for id in sorted(service_ids)]
+
+
+def recovery(
+    snapshot: Snapshot,
+    service_ids: Collection[str],
+    *,
+    now: float,
+    steps: Sequence[SimulateStep],
+    check: Callable[[], None],
+) -> tuple[Snapshot, NodeTable]:
+    """Return the state in which the services settle, for a snapshot in which nodes have just changed or gone down."""
+    simulation = _Recovery(snapshot, (), frozenset(service_ids), now, check)
+    return simulation.settled(steps), simulation.table
 
 
 class _Simulation:
@@ -80,12 +98,14 @@ class _Simulation:
     ) -> None:
         self._check = check
         self.snapshot = snapshot
-        self.now = now
+        self.now = self._started_at = now
         self.table = NodeTable(snapshot)
         self._service_ids = service_ids
         self._ids = (f"planned-{number}" for number in range(10**9))
         self._apply(changes)
-        for id in service_ids:
+
+    def simplify_specs(self) -> None:
+        for id in self._service_ids:
             self._drop_dependencies(id)
             self._drop_slot_order(id)
             self._raise_parallelism(id)
@@ -130,11 +150,21 @@ class _Simulation:
             plan = reap(self.snapshot, service_id, now=self.now)
             self._apply(plan.changes)
             return self.now + 0.01 if plan.changes else None
-        plan = reconcile(self.snapshot, service, now=self.now, new_id=lambda: next(self._ids))
+        plan = self._reconcile(service)
         self._apply(plan.changes)
         if service.spec.schedule is not None and not plan.changes:
             return None  # future scheduled runs are not predicted
         return self.now + 0.01 if plan.changes else plan.recheck_at
+
+    def _reconcile(self, service: Service) -> Plan:
+        return reconcile(self.snapshot, service, now=self.now, new_id=lambda: next(self._ids))
+
+    def _reached_state(self, task: Task) -> TaskState:
+        if task.desired_state > TaskState.COMPLETE:
+            return TaskState.SHUTDOWN
+        if task.desired_state is TaskState.COMPLETE:
+            return TaskState.COMPLETE
+        return TaskState.READY if task.desired_state is TaskState.READY else TaskState.RUNNING
 
     def _simulate_features(self, steps: Sequence[SimulateStep]) -> None:
         services = list(filter(None, map(self.snapshot.service, self._service_ids)))
@@ -153,7 +183,9 @@ class _Simulation:
             for task in self.snapshot.tasks_of_service(id):
                 if pull_id(task):
                     yield Update(with_pull_status(self.snapshot, task, TaskStatus(TaskState.COMPLETE), now=self.now))
-                state = _reached_state(task)
+                if task.state is task.desired_state:
+                    continue
+                state = self._reached_state(task)
                 if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING and state is not task.state:
                     yield Update(replace(task, status=TaskStatus(state=state, timestamp=self.now)))
 
@@ -193,6 +225,31 @@ class _Simulation:
             self._apply([Update(replace(service, spec=replace(service.spec, update_config=config)))])
 
 
+class _Recovery(_Simulation):
+    """Lost nodes report nothing. Time stands still for jobs, because nothing says when they would make room."""
+
+    def settled(self, steps: Sequence[SimulateStep]) -> Snapshot:
+        for id in self._service_ids:
+            self._raise_parallelism(id)
+        snapshot = super().settled(steps)
+        for seconds in FEATURE_DELAYS_SECONDS:
+            self.now += seconds
+            self._simulate_features(steps)
+            if self.snapshot is not snapshot:
+                snapshot = super().settled(steps)
+        return snapshot
+
+    def _reconcile(self, service: Service) -> Plan:
+        if service.spec.mode.is_job:
+            return Plan(reconcile(self.snapshot, service, now=self._started_at, new_id=lambda: next(self._ids)).changes)
+        return Plan() if is_steady(self.snapshot, service) else super()._reconcile(service)
+
+    def _reached_state(self, task: Task) -> TaskState:
+        if is_lost(self.snapshot.node(task.node_id)):
+            return task.state
+        return TaskState.RUNNING if task.desired_state is TaskState.COMPLETE else super()._reached_state(task)
+
+
 def _replicas(snapshot: Snapshot, service: Service) -> int:
     job = service.spec.mode.replicated_job
     return desired_replicas(snapshot, service) if job is None else job.total_completions
@@ -203,14 +260,6 @@ def _with_replicas(service: Service, count: int) -> Service:
     if (job := service.spec.mode.replicated_job) is not None:
         mode = ServiceMode(replicated_job=replace(job, total_completions=count))
     return replace(service, spec=replace(service.spec, mode=mode, autoscale=None))
-
-
-def _reached_state(task: Task) -> TaskState:
-    if task.desired_state > TaskState.COMPLETE:
-        return TaskState.SHUTDOWN
-    if task.desired_state is TaskState.COMPLETE:
-        return TaskState.COMPLETE
-    return TaskState.READY if task.desired_state is TaskState.READY else TaskState.RUNNING
 
 
 def _compare(before: Snapshot, after: Snapshot, service_id: str) -> ServicePreview:

@@ -1,0 +1,236 @@
+"""Predict what the loss of nodes, or a change to their specs, does to the quorum and the services (pure).
+
+preview.py runs the real deciders on a snapshot in which the nodes are down, and this module reads the result.
+contention.py finds the results that depend on the order of scheduling. Features add data and routes (loss_scenario.py).
+"""
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from types import MappingProxyType
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.floating_address import floating_reports
+from pyswarm.common.rules.host_data import host_data_paths
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.quorum import is_majority
+from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.manager.api.explain.contention import Contention
+from pyswarm.manager.api.explain.loss_scenario import ExplainLoss, LossScenario
+from pyswarm.manager.api.explain.preview import SimulateStep, recovery
+from pyswarm.manager.api.explain.verdicts import NodeGroup, remedies, verdicts_on
+from pyswarm.manager.core.dispatcher.node_states import updated_node
+from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
+from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.tasks.names import name_of_node, node_reference
+from pyswarm.manager.core.tasks.placement import is_lost, reason_to_leave
+from pyswarm.manager.core.tasks.replica_count import desired_replicas
+from pyswarm.manager.hidden_names import mask_names
+from pyswarm.manager.store.changes import Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.node_loss import NodeLoss, Outcome, QuorumImpact, ServiceImpact
+from pyswarm.proto.model.objects import Node, Service, Task
+from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.spec import NodeSpec
+from pyswarm.proto.model.states import NodeState, RestartCondition, Role, TaskState
+
+REMEDIES_MAX: Final = 3
+VERDICTS_MAX: Final = 3_000
+"""A specific remedy needs a verdict on every node. After this many verdicts, services get the general remedy."""
+
+_ADD_NODE: Final = "Add a node that can run it."
+_CONTENTION: Final = "it competes with other services for the remaining nodes, and their order is not determined"
+_SEVERITY: Final[Mapping[str, int]] = {outcome: position for position, outcome in enumerate(Outcome)}
+
+
+def predict_loss(
+    snapshot: Snapshot,
+    node_ids: Collection[str],
+    *,
+    now: float,
+    voters: Mapping[str, bool] = MappingProxyType({}),
+    specs: Mapping[str, NodeSpec] = MappingProxyType({}),
+    steps: Sequence[SimulateStep] = (),
+    explainers: Sequence[ExplainLoss] = (),
+    view: Snapshot | None = None,
+    only_harm: bool = False,
+    check: Callable[[], None] = lambda: None,
+) -> NodeLoss:
+    """Predict the effect of losing `node_ids` now, while the nodes in `specs` stay up and get those specs.
+
+    `voters` says by node id whether each voter is reachable; without any, the quorum holds. Only the services in `view`
+    are reported. With `only_harm`, a harmless loss may list no services. `check` is called often, and may raise.
+    """
+    lost_ids = frozenset(node_ids)
+    nodes = sorted(filter(None, map(snapshot.node, lost_ids | specs.keys())), key=lambda n: (node_name(n), n.id))
+    changes = [Update(_changed(snapshot, n, None if n.id in lost_ids else specs[n.id], now)) for n in nodes]
+    start = snapshot.with_changes(changes, version=snapshot.version + 1)
+    scenario = LossScenario(
+        node_ids=lost_ids, before=snapshot, after=start, view=view or snapshot, now=now, check=check
+    )
+    loss = NodeLoss(tuple(n.id for n in nodes), tuple(map(node_name, nodes)), _quorum(voters, lost_ids, specs))
+    evicted = (task for node in nodes for task in start.tasks_of_node(node.id) if task.is_live and _leaves(start, task))
+    services = list(filter(None, map(start.service, sorted({task.service_id for task in evicted}))))
+    if only_harm and all(_has_ready_survivor(start, service) for service in services):
+        summary = _explained(scenario, loss, explainers)
+        if not summary.is_harmful:
+            return summary
+    table, service_ids = None, {service.id for service in services}
+    if loss.quorum.holds and services:
+        # Tasks that are already pending compete with the replacements.
+        service_ids.update(task.service_id for task in start.tasks_unordered() if _is_waiting(task))
+        end, table = recovery(start, service_ids, now=now, steps=steps, check=check)
+        scenario = replace(scenario, after=end)
+    assessor, impacts = _ImpactAssessor(scenario, start, service_ids, table), []
+    for service in services:
+        check()
+        impacts.append(assessor.impact(service))
+    return _explained(scenario, replace(loss, services=tuple(impacts)), explainers)
+
+
+def _changed(snapshot: Snapshot, node: Node, spec: NodeSpec | None, now: float) -> Node:
+    if spec is None:
+        return updated_node(snapshot, node, NodeState.DOWN, now=now) or node
+    since = node.availability_since if spec.availability is node.spec.availability else now
+    return replace(node, spec=spec, role=spec.role or node.role, availability_since=since)
+
+
+def _quorum(voters: Mapping[str, bool], lost_ids: Collection[str], specs: Mapping[str, NodeSpec]) -> QuorumImpact:
+    members = [id for id in voters if id not in specs or specs[id].role is not Role.WORKER]
+    remaining = sum(voters[id] and id not in lost_ids for id in members)
+    if not voters or is_majority(remaining, of=len(members)):
+        return QuorumImpact(len(members), remaining)
+    if all(voters.values()):
+        needed = 2 * (len(members) - remaining) + 1
+        remedy = f"The quorum survives this with {needed} managers or more: `pyswarm node promote NODE` adds one."
+    else:
+        remedy = "Bring back the managers that are unreachable now: `pyswarm node ls` shows them."
+    return QuorumImpact(len(members), remaining, holds=False, remedies=(remedy,))
+
+
+def _explained(scenario: LossScenario, loss: NodeLoss, explainers: Sequence[ExplainLoss]) -> NodeLoss:
+    for explain in explainers:
+        loss = explain(scenario, loss)
+    visible = [impact for impact in loss.services if scenario.view.service(impact.service_id) is not None]
+    return replace(
+        loss,
+        services=tuple(sorted(visible, key=lambda impact: (-_SEVERITY[impact.outcome], impact.name))),
+        unaffected_services=scenario.view.count("service") - len(visible),
+        warnings=(*loss.warnings, *_warnings(scenario, loss)),
+    )
+
+
+def _warnings(scenario: LossScenario, loss: NodeLoss) -> Iterator[str]:
+    down = {impact.name for impact in loss.services if impact.outcome == Outcome.STAYS_DOWN}
+    for service in scenario.view.services() if down else ():
+        needed = [dependency.service for dependency in service.spec.depends_on if dependency.service in down]
+        if needed and service.spec.name not in down and not service.is_stopped:
+            yield f"service {service.spec.name} depends on {mask_names(*needed)}, which would stay down"
+    cluster = scenario.before.cluster
+    if cluster is not None and (address := cluster.floating_address):
+        before, after = (
+            any(status.lan_address and not status.problem for _, status in floating_reports(address, nodes))
+            for nodes in (scenario.before.nodes(), scenario.after.nodes())
+        )
+        if before and not after:
+            yield f"the floating address {address} would be down, because no other node can hold it"
+
+
+class _ImpactAssessor:
+    def __init__(self, scenario: LossScenario, start: Snapshot, service_ids: set[str], table: NodeTable | None) -> None:
+        """`table` is the scheduler's after the simulation, or None if there is no quorum to run one."""
+        self._before, self._start, self._end, self._now = scenario.before, start, scenario.after, scenario.now
+        self._table = table
+        self._verdicts = 0
+        tasks = (task for id in sorted(service_ids) for task in self._end.tasks_of_service(id) if task.is_live)
+        waiting = [task for task in tasks if (old := start.task(task.id)) is None or _is_waiting(old)]
+        self._contention = Contention(start=start, end=self._end, tasks=waiting)
+
+    def impact(self, service: Service) -> ServiceImpact:
+        running = {task.id: task for task in _running(self._before, service)}
+        at_end = list(_running(self._end, service))
+        started = [task for task in at_end if task.id not in running]
+        # An update in progress may also replace the tasks on other nodes.
+        surviving = min(len(at_end), sum(not _leaves(self._start, task) for task in running.values()))
+        is_replicated = service.spec.mode.replicated is not None
+        impact = ServiceImpact(
+            service.id,
+            service.spec.name,
+            Outcome.KEEPS_SERVING if surviving else Outcome.RESTARTS if at_end else Outcome.STAYS_DOWN,
+            running=len(running),
+            surviving=surviving,
+            restarted=len(at_end) - surviving,
+            destinations=tuple(sorted({name_of_node(self._end, task.node_id) for task in started})),
+            wants_redundancy=is_replicated and desired_replicas(self._before, service) > 1,
+            stack=service.stack,
+        )
+        pending = next(filter(_is_waiting, self._end.tasks_of_service(service.id)), None)
+        if surviving and not _has_ready_survivor(self._start, service):
+            return _uncertain(impact, "its other tasks are on nodes that do not answer", "See `pyswarm node ls`.")
+        if started and not surviving:
+            if {task.spec_version for task in started}.isdisjoint(task.spec_version for task in running.values()):
+                cause = "no task of the version that would start is running now"
+                return _uncertain(impact, cause, f"See `pyswarm why {service.spec.name}`.")
+            if self._contention.may_lose(started[0]):
+                return _uncertain(impact, _CONTENTION, _ADD_NODE)
+        if not at_end and pending and self._table and self._contention.may_win(pending, now=self._now):
+            return _uncertain(impact, _CONTENTION, _ADD_NODE)
+        if at_end and (len(at_end) >= len(running) or service.spec.mode.is_per_node):
+            return impact
+        cause, advice = self._shortfall(service, pending)
+        return replace(impact, cause=cause, remedies=advice)
+
+    def _shortfall(self, service: Service, pending: Task | None) -> tuple[str, tuple[str, ...]]:
+        """Return why a service ends with fewer tasks, and the remedies."""
+        name = service.spec.name
+        if self._table is None:
+            return "without a quorum, no task is replaced", ()
+        if service.spec.mode.is_per_node:
+            return "it runs on no other node", (_ADD_NODE,)
+        if pending is not None:
+            return pending.status.err or "it waits for another task", self._remedies(pending, self._table)
+        if service.spec.task_template.restart_policy.condition is RestartCondition.NONE:
+            remedy = f"Let it restart: `pyswarm service update --restart-condition on-failure {name}`."
+            return "its restart condition is none", () if service.spec.mode.is_job else (remedy,)
+        return "its tasks are not replaced", (f"See `pyswarm why {name}`.",)
+
+    def _remedies(self, task: Task, table: NodeTable) -> tuple[str, ...]:
+        revision = self._end.revision_of(task)
+        if revision is None or task_reason(task.status).code != ReasonCode.NO_SUITABLE_NODE:
+            return ()  # the feature that holds the task back knows the remedy
+        if host_data_paths(revision.task_template):
+            # Dropping a constraint could start it without its data.
+            return ("Add a node that can run it, and that has the data of its host paths.",)
+        if self._verdicts > VERDICTS_MAX:
+            return (_ADD_NODE,)
+        self._verdicts += len(table.infos)
+        rules = affinity_filter_for(self._end, revision, table)
+        remaining = (info for id, info in table.infos.items() if info.node == self._before.node(id))
+        examples = {verdicts_on(info, revision, rules): node_reference(self._end, info.node.id) for info in remaining}
+        groups = (NodeGroup((name,), verdicts) for verdicts, name in examples.items())
+        return remedies(self._end, revision, sorted(groups, key=lambda group: group.refusals))[:REMEDIES_MAX]
+
+
+def _uncertain(impact: ServiceImpact, cause: str, remedy: str) -> ServiceImpact:
+    return replace(impact, outcome=Outcome.UNCERTAIN, cause=cause, remedies=(remedy,))
+
+
+def _has_ready_survivor(snapshot: Snapshot, service: Service) -> bool:
+    nodes = (snapshot.node(task.node_id) for task in _running(snapshot, service) if not _leaves(snapshot, task))
+    return any(node is not None and node.status.state is NodeState.READY for node in nodes)
+
+
+def _running(snapshot: Snapshot, service: Service) -> Iterator[Task]:
+    tasks = snapshot.tasks_of_service(service.id)
+    return (t for t in tasks if t.state is TaskState.RUNNING and t.is_wanted and not is_lost(snapshot.node(t.node_id)))
+
+
+def _leaves(snapshot: Snapshot, task: Task) -> bool:
+    revision = snapshot.revision_of(task)
+    return revision is None or bool(
+        reason_to_leave(task, snapshot.node(task.node_id), revision.task_template.placement)
+    )
+
+
+def _is_waiting(task: Task) -> bool:
+    return task.state < TaskState.ASSIGNED and task.is_wanted
