@@ -5,6 +5,7 @@ filters (filters.py), so an explanation cannot differ from the real decision.
 """
 
 from collections.abc import Mapping, Sequence
+from shlex import quote
 
 from msgspec import Struct
 
@@ -70,6 +71,9 @@ SINGLE_NODE = "single-node volume"
 FEATURES = "features"
 """The display name of the agent version filter when upgrading the node would not help."""
 
+_TOO_LITTLE = "too little "
+_RESERVE_NOTHING = {"CPUs": "--reserve-cpu 0", "memory": "--reserve-memory 0", "processes": "--reserve-pids 0"}
+
 
 class Verdict(Struct, frozen=True):
     """One filter's verdict. `refusal` is the reason for rejecting the node, or "" if the filter accepts it."""
@@ -108,7 +112,9 @@ def remedies(snapshot: Snapshot, revision: Revision, groups: Sequence[NodeGroup]
     if not groups[0].refusals:
         return ()
     by_name = {node_reference(snapshot, node.id): node for node in snapshot.nodes()}
-    nearest = [group for group in groups if group.refusals == groups[0].refusals]
+    # Lost nodes may never return, as after a restore, so the best of the others get their remedies too.
+    up = [group for group in groups if not is_lost(by_name[group.nodes[0]])]
+    nearest = [group for ranked in (groups, up) for group in ranked if group.refusals == ranked[0].refusals]
     advice = [
         _remedy(verdict, revision, by_name[group.nodes[0]], group.nodes[0])
         for group in nearest
@@ -151,7 +157,7 @@ def _refusal_text(reason: str, info: NodeInfo, revision: Revision) -> str:
     if reason == READY[0]:
         return node.status.state.name.lower() if is_lost(node) else _availability(node)
     if reason == RESOURCES[0]:
-        return f"too little {', '.join(missing_resources(info, reservations_of(template)))}"
+        return _TOO_LITTLE + ", ".join(missing_resources(info, reservations_of(template)))
     if reason == CONSTRAINTS[0]:
         return ", ".join(_unmet_constraints(node, revision))
     if reason == PLATFORM[0]:
@@ -190,12 +196,14 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node, name: str) -> str:
             return SILENT_REMEDY
         return f"Let node {name} take tasks: `pyswarm node update --availability active {name}`."
     if verdict.filter == NAMES[RESOURCES[0]]:
+        kinds = verdict.refusal.removeprefix(_TOO_LITTLE).split(", ")
+        flags = " ".join(_RESERVE_NOTHING.get(kind, f"--generic-resource-rm {quote(kind)}") for kind in kinds)
         return (
             f"Free up resources on {name} ({verdict.refusal}), add a node, or reserve less: "
-            f"`pyswarm service update {service}`."
+            f"`pyswarm service update {flags} {service}`."
         )
     if verdict.filter == NAMES[CONSTRAINTS[0]]:
-        return _constraint_remedy(verdict.refusal.split(", ")[0], name, service)
+        return " ".join(_constraint_remedy(text, name, service) for text in _unmet_constraints(node, revision))
     if verdict.filter == NAMES[PLATFORM[0]]:
         return _platform_remedy(revision, node)
     if verdict.filter == FEATURES and CLUSTER_VOLUMES in verdict.refusal:
@@ -219,8 +227,10 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node, name: str) -> str:
     if verdict.filter == NAMES[HOST_PORT[0]]:
         return f"Publish another port, or free it on {name}: {verdict.refusal}."
     if verdict.filter == NAMES[MAX_REPLICAS[0]]:
-        return f"Add a node, or allow more: `pyswarm service update --replicas-max-per-node N {service}`."
-    return f"Change its affinity rules: `pyswarm service update --affinity-rm … {service}`."
+        return f"Add a node, or lift the limit: `pyswarm service update --replicas-max-per-node 0 {service}`."
+    if flags := " ".join(f"--affinity-rm {quote(rule)}" for rule in revision.task_template.placement.affinities):
+        return f"Add a node, or drop its affinity rules: `pyswarm service update {flags} {service}`."
+    return "Add a node, or drop the other service's anti-affinity: `pyswarm service update --affinity-rm RULE SERVICE`."
 
 
 def condition_remedy(node: Node, condition: NodeCondition) -> str:
