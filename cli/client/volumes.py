@@ -68,7 +68,7 @@ class VolumesClient:
             holders = [item for item in reports if any(copy.id == part.backup_id for copy in item.volume.copies)]
             report = next(iter(holders or [item for item in reports if item.volume.id == part.volume_id]), unrecorded)
             sources.append((report, part.backup_id))
-        return RestorePlan(tuple(sources), tuple(plan.unchanged))
+        return RestorePlan(tuple(sources), tuple(plan.unchanged), tuple(plan.warnings))
 
     async def restore(
         self, name: str, *, node: str, id: str, new_name: str, to_node: str, only: bool

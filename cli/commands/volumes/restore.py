@@ -6,6 +6,7 @@ from typing import Final
 
 import click
 
+from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.command_classes import Command
@@ -25,19 +26,23 @@ from pyswarm.cli.commands.volumes.operations import (
 )
 from pyswarm.cli.failure import error_text
 from pyswarm.cli.progress.volume_operation import OperationFollower
-from pyswarm.cli.progress.waiting import RemainingWork, wait_until
+from pyswarm.cli.progress.waiting import POLL_SECONDS, RemainingWork, wait_until
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.table import natural_key
 from pyswarm.cli.view.volumes.managed_volumes import RestorePlan
 from pyswarm.cli.view.volumes.operations import lost_volumes_notice, not_restored_warning, restore_notice
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
+from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import ManagedVolume, VolumeOperation
 
 UNKNOWN_NODE_SECONDS_MAX: Final = 120.0
 PARALLEL_RESTORES: Final = 4
+START_SECONDS: Final = 10.0
+EXPLAINED_SERVICES_MAX: Final = 20
 
 
 @click.command(
@@ -56,7 +61,11 @@ PARALLEL_RESTORES: Final = 4
     metavar="NODE",
     help="Node to restore on (default: the volume's, or another if that is down or removed)",
 )
-@click.option("--all-lost", is_flag=True, help="Restore every volume whose node is down or removed, or has lost it")
+@click.option(
+    "--all-lost",
+    is_flag=True,
+    help="Restore every volume whose node is down or removed, or has lost it, and list the services that do not start",
+)
 @click.option("--only", is_flag=True, help="Restore a volume alone, even if tasks mount it together with others")
 @node_option
 @yes_option
@@ -101,10 +110,13 @@ def restore(
 
 
 def _plan(settings: Settings, volume: ManagedVolume, *, id: str = "", to_node: str, only: bool) -> RestorePlan:
-    return call(
+    """Plan the restore of a set, and print the managers' warnings."""
+    plan = call(
         settings,
         lambda client: client.plan_restore(volume.name, node=volume.node_id, id=id, to_node=to_node, only=only),
     )
+    echo_warnings(plan.warnings)
+    return plan
 
 
 def _restore_all_lost(settings: Settings, *, to_node: str, only: bool, yes: bool, detach: bool) -> None:
@@ -119,13 +131,17 @@ def _restore_all_lost(settings: Settings, *, to_node: str, only: bool, yes: bool
             echo_warnings([not_restored_warning(report)])
     if not restorable:
         echo_stderr("Nothing to restore: no volume with a backup target is lost, or on a node that is down or removed.")
-        return
     plans, failed = _plan_sets(settings, restorable, to_node=to_node, only=only)
     count = len(failed) + sum(len(plan.volumes) for plan in plans)
     if plans:
         lines = lost_volumes_notice(plans, to_node=to_node, now=SYSTEM_CLOCK.now())
         confirm("\n".join(map(escape_line, lines)), yes=yes)
         failed += _restore_sets(settings, plans, to_node=to_node, only=only, detach=detach)
+    if not detach:
+        try:
+            call(settings, lambda client: _report_services(client.control, START_SECONDS if count > len(failed) else 0))
+        except SwarmError as error:
+            echo_warnings([f"failed to check the services: {error.message}. `pyswarm service ls` shows their state."])
     if failed:
         raise FailedPrecondition(
             f"failed to restore {len(failed)} of {count} volumes: {', '.join(failed)}",
@@ -190,6 +206,28 @@ def _restore_sets(settings: Settings, plans: list[RestorePlan], *, to_node: str,
         raise
     echo_retained_copies(settings, succeeded)
     return failed
+
+
+async def _report_services(client: ControlClient, wait_seconds: float) -> None:
+    """Give the services time to start, and print the cause and the remedies of `why` for each that has not."""
+    now = asyncio.get_running_loop().time
+    deadline = now() + wait_seconds
+    while True:
+        healths = {row.service.spec.name: row.health for row in await client.services() if row.health}
+        names = [name for name, health in healths.items() if health.is_problem or health.state == HealthState.STARTING]
+        if not names or now() >= deadline:
+            break
+        await asyncio.sleep(POLL_SECONDS)
+    for index, name in enumerate(sorted(names, key=natural_key)):
+        remedies = (await client.explain(name)).remedies if index < EXPLAINED_SERVICES_MAX else ()
+        echo_warnings([f"service {name}: {healths[name].text}"])
+        for remedy in remedies or [f"Follow it with `pyswarm why {name}`."]:
+            echo_stderr(f"  - {escape_line(remedy)}")
+    if unknown := sorted(node_name(node) for node in await client.nodes() if node.status.state is NodeState.UNKNOWN):
+        remedy = "If they are gone for good, run `pyswarm node rm --force NODE`, and this command again."
+        echo_warnings(
+            [f"tasks still count as running on nodes that have not reconnected: {', '.join(unknown)}. {remedy}"]
+        )
 
 
 async def _wait_for_unknown_nodes(client: VolumesClient) -> None:

@@ -49,15 +49,19 @@ def no_backup_warnings(services: Iterable[Service], volumes: Sequence[ManagedVol
 
 
 def steps_after_restore(targets: Sequence[str], volumes: Sequence[str]) -> str:
-    """Return the steps that bring back the volumes and the backups; "" for a cluster without targets."""
+    """Return the steps that bring back the volumes, the services and the backups."""
+    check = "`pyswarm volume restore --all-lost` lists the services that cannot start, and how to fix each."
     if not targets:
-        return ""
-    steps = ["Join the other nodes: `pyswarm join-token worker`."]
+        return f"\n\n{check}"
+    steps = ["Join the other nodes, if there are any: `pyswarm join-token worker`."]
     if volumes:
         steps.append(
-            f"Restore the volumes whose nodes are lost: `pyswarm volume restore --all-lost`. Their services wait until "
-            f"then.\n   Volumes with backups: {', '.join(volumes)}."
+            "Restore the volumes whose nodes are lost: `pyswarm volume restore --all-lost`. Their services wait until "
+            "then.\n   It also lists the services that cannot start, and how to fix each."
+            f"\n   Volumes with backups: {', '.join(volumes)}."
         )
+    else:
+        steps.append(check)
     commands = ", ".join(f"`pyswarm volume target resume {name}`" for name in targets)
     steps.append(f"Unless the original cluster still runs, resume backups: {commands}.")
     numbered = "\n".join(f"{number}. {step}" for number, step in enumerate(steps, 1))

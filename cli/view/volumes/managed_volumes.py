@@ -88,6 +88,7 @@ class RestorePlan(Struct, frozen=True):
 
     sources: tuple[tuple[VolumeReport, str], ...]
     unchanged: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
 
     @property
     def volumes(self) -> list[ManagedVolume]:

@@ -1,4 +1,7 @@
-"""Plan a request to restore a volume or its set, and choose the node (pure). restore_origins.py finds the data."""
+"""Plan a request to restore a volume or its set (pure).
+
+restore_origins.py finds the data, and restore_destination.py the node.
+"""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -25,13 +28,13 @@ from pyswarm.manager.core.volumes.data_sources import (
 )
 from pyswarm.manager.features.volumes import lookup
 from pyswarm.manager.features.volumes.cluster.builders import new_cluster_volume, replacing_operation
+from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.sync_nodes import sync_refusal
 from pyswarm.manager.features.volumes.folder_copies import find_folder_copy, successor_of
 from pyswarm.manager.features.volumes.operations import new_operation, operation_volume, start_changes
+from pyswarm.manager.features.volumes.restore_destination import default_node, fits_in_place, without_devices
 from pyswarm.manager.features.volumes.restore_origins import Origin, find_origin, matching_ids, volumes_to_restore
 from pyswarm.manager.features.volumes.sets import (
-    choose_destination,
-    mounted_with,
     nodes_with_volume,
     refusal_of_destination,
     tasks_using,
@@ -42,7 +45,6 @@ from pyswarm.manager.store.changes import Change, Plan
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
-from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationVolume, VolumeOperation
 
 
@@ -55,6 +57,7 @@ def restore(
     to_node: str = "",
     only: bool = False,
     origin: Origin | None = None,
+    pools: PoolReports | None = None,
     now: float,
     new_id: Callable[[], str],
 ) -> Plan:
@@ -66,7 +69,16 @@ def restore(
         is_sent = volume.node_id != copy.node_id and not to_node and not is_lost(snapshot.node(volume.node_id))
         origin = Origin(copy.id, sender_id=copy.node_id) if is_sent else Origin(copy.id, node_id=copy.node_id)
     decide = partial(
-        _restore, volume, id=id, new_name=new_name, to_node=to_node, only=only, origin=origin, now=now, new_id=new_id
+        _restore,
+        volume,
+        id=id,
+        new_name=new_name,
+        to_node=to_node,
+        only=only,
+        origin=origin,
+        pools=pools,
+        now=now,
+        new_id=new_id,
     )
     return plan_takeover(snapshot, volume.node_id, decide, now=now)
 
@@ -80,6 +92,7 @@ def _restore(
     to_node: str,
     only: bool,
     origin: Origin | None,
+    pools: PoolReports | None,
     now: float,
     new_id: Callable[[], str],
 ) -> Plan:
@@ -105,15 +118,15 @@ def _restore(
     if origin.repository:
         parts[0] = replace(parts[0], repository=origin.repository)
     if volume.cluster is not None:
-        return Plan(_restore_in_pool(snapshot, volumes, parts, origin, node_id, new_name, now, new_id), why=why)
+        return Plan(_restore_in_pool(snapshot, volumes, parts, origin, node_id, new_name, pools, now, new_id), why=why)
     if new_name:
         _check_unused(snapshot, new_name)
-        node_id = node_id or _default_node(snapshot, volume, [new_name])
+        node_id = node_id or default_node(snapshot, volume, [new_name])
         _check_node(snapshot, volume, node_id)
         parts = [replace(parts[0], name=new_name, new_copy_id=new_id())]
     else:
-        node_id = node_id or _default_node(snapshot, volume, [volume.name])
-        _check_replacement(snapshot, volumes, origin, node_id)
+        node_id = node_id or default_node(snapshot, volume, [volume.name])
+        _check_replacement(snapshot, volumes, node_id)
         parts = [
             replace(part, new_copy_id=new_id(), old_copy_id=new_id(), displaced_copy_id=new_id()) for part in parts
         ]
@@ -144,6 +157,7 @@ def _restore_in_pool(
     origin: Origin,
     node_id: str,
     new_name: str,
+    pools: PoolReports | None,
     now: float,
     new_id: Callable[[], str],
 ) -> tuple[Change, ...]:
@@ -153,7 +167,7 @@ def _restore_in_pool(
         _check_unused(snapshot, new_name)
         options = {"limit-bytes": cluster.options.get("limit-bytes", "")}
         restored = [new_cluster_volume(new_name, options, {}, now, new_id)]
-    node_id = node_id or _default_node(snapshot, volume, [volume.name])
+    node_id = node_id or default_node(snapshot, volume, [volume.name])
     _check_node(snapshot, volume, node_id)
     if CLUSTER_VOLUMES not in (node := one_node(snapshot, node_id)).description.features:
         raise FailedPrecondition(
@@ -162,11 +176,12 @@ def _restore_in_pool(
         )
     if not new_name and node_id != volume.node_id:
         if all(is_healthy(snapshot, vol) for vol in volumes):
-            _check_replacement(snapshot, volumes, origin, node_id)
+            _check_replacement(snapshot, volumes, node_id)
         else:
-            _check_destination(snapshot, volumes, origin, node_id)
+            _check_destination(snapshot, volumes, node_id)
     operation = replacing_operation(OperationKind.RESTORE, restored, node_id, now, new_id)
-    if node_id == volume.node_id and all(is_healthy(snapshot, vol) for vol in restored):
+    fits = all(fits_in_place(vol, source.backup_id, pools) for vol, source in zip(restored, sources, strict=True))
+    if fits and node_id == volume.node_id and all(is_healthy(snapshot, vol) for vol in restored):
         operation = replace(operation, volumes=tuple(replace(p, new_device=p.old_device) for p in operation.volumes))
     elif sync_refusal(snapshot, node):  # the data matters more than the option, which is applied when that is possible
         operation = replace(operation, volumes=tuple(replace(p, new_device=None) for p in operation.volumes))
@@ -178,33 +193,7 @@ def _restore_in_pool(
     return start_changes(snapshot, replace(operation, volumes=parts, target=origin.target), restored)
 
 
-def _is_ready(snapshot: Snapshot, node_id: str) -> bool:
-    node = snapshot.node(node_id)
-    return node is not None and node.status.state is NodeState.READY
-
-
-def _default_node(snapshot: Snapshot, volume: ManagedVolume, names: list[str]) -> str:
-    """Return the volume's node or, if that is lost, one for its whole set."""
-    if not is_lost(snapshot.node(volume.node_id)):
-        return volume.node_id
-    if volume.name in names:
-        names = list(volume_set(snapshot, volume.name, volume.node_id))
-    related = mounted_with(snapshot, names, volume.node_id)
-    for operation in snapshot.found_by(VolumeOperation, "node", volume.node_id):
-        if operation.kind is OperationKind.RESTORE and any(part.name in related for part in operation.volumes):
-            return operation.destination_node_id
-    for name in sorted(related) if volume.cluster is None else ():
-        if (restored := find_cluster_volume(snapshot, name)) and _is_ready(snapshot, restored.node_id):
-            return restored.node_id
-    if node_id := choose_destination(snapshot, names, volume.node_id):
-        return node_id
-    raise FailedPrecondition(
-        f"node {volume.node_name} is lost, and no other node can take volume {volume.name} and run its services",
-        remedy="Join a node, or specify one with --to to see why that node cannot take it.",
-    )
-
-
-def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
+def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], node_id: str) -> None:
     volume, names = volumes[0], {vol.name for vol in volumes}
     if node_id == volume.node_id:
         lookup.check_available(snapshot, volumes)
@@ -216,12 +205,14 @@ def _check_replacement(snapshot: Snapshot, volumes: Sequence[ManagedVolume], ori
                 f"volume {volume.name} must stay on one node with {', '.join(others)}, which the same tasks mount",
                 remedy=f"Move them all with `pyswarm volume move {volume.name}` first, or restore with --as NEW.",
             )
-    _check_destination(snapshot, volumes, origin, node_id)
+    _check_destination(snapshot, volumes, node_id)
 
 
-def _check_destination(snapshot: Snapshot, volumes: Sequence[ManagedVolume], origin: Origin, node_id: str) -> None:
-    """When recovering from a copy, the node need not accept tasks: it is the only choice, and often drained."""
-    is_recovery = bool(origin.node_id) and any(is_unusable(snapshot, vol) for vol in volumes)
+def _check_destination(snapshot: Snapshot, volumes: Sequence[ManagedVolume], node_id: str) -> None:
+    """To recover an unusable volume, the node only has to store it. `restore_warnings` names what else it lacks."""
+    is_recovery = any(is_unusable(snapshot, vol) for vol in volumes)
+    if is_recovery:
+        snapshot = without_devices(snapshot, [vol.name for vol in volumes])
     lookup.check_destination(snapshot, volumes, node_id, with_tasks=not is_recovery)
 
 

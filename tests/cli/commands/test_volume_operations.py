@@ -5,14 +5,16 @@ import os
 import signal
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from lib.fakes.control import FakeControl, serving
 from lib.managers.user_cluster import user_cluster
-from lib.specs.builders import a_node
+from lib.specs.builders import a_node, a_service
 from lib.volumes.backup_samples import SHOP_DATA
 from msgspec.structs import replace
 
+from pyswarm.cli.client.control import ControlClient, ServiceRow
 from pyswarm.cli.commands.volumes import operations, restore
 from pyswarm.cli.progress import volume_operation
 from pyswarm.cli.view.volumes.managed_volumes import RestorePlan, VolumeReport
@@ -20,6 +22,7 @@ from pyswarm.cli.view.volumes.operations import restore_notice, retained_copy_li
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, SwarmError
+from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import (
     Backup,
@@ -35,6 +38,7 @@ from pyswarm.proto.model.volumes import (
 from pyswarm.proto.model.volumes import OperationPhase as Phase
 from pyswarm.proto.v1 import control_pb2_grpc, volumes_pb2_grpc
 from pyswarm.proto.v1 import volumes_pb2 as pb
+from pyswarm.proto.v1.control_pb2 import Explanation
 
 OPERATION = VolumeOperation(
     "op1",
@@ -89,7 +93,7 @@ class ScriptedVolumes(volumes_pb2_grpc.VolumesServicer):
         if name == "mismatched":
             raise FailedPrecondition("the backups were not made together")
         others = [each for each in self.set if each != name and name in self.set]
-        plan = pb.VolumeRestorePlan(unchanged=others if request.only else [])
+        plan = pb.VolumeRestorePlan(unchanged=others if request.only else [], warnings=[f"{name} has one copy"])
         ids = {volume.name: volume.id for volume in self.volumes}
         for each in [name] if request.only else [name, *others]:
             plan.volumes.add(volume_id=ids[each], name=each, backup_id=request.id)
@@ -218,6 +222,7 @@ def test_all_lost_continues_past_a_failure_and_names_volumes_without_a_target(py
     error = pyswarm.fails("volume", "restore", "--all-lost", "--yes")
     assert "volume scratch of w1 has no backup target" in error
     assert "the repository is damaged" in error
+    assert "Warning: wiki has one copy" in error
     assert "failed to restore 2 of 4 volumes: mismatched, damaged" in error
     assert "together with wiki_log of w1, from its latest backup" in error
     assert [each.volume.name for each in volumes.requests] == ["wiki"]
@@ -232,6 +237,17 @@ def test_all_lost_runs_several_restores_and_names_the_rest_when_interrupted(
     volumes.script = [*[Phase.FETCHING] * 50, signal.SIGINT, *[Phase.FETCHING] * 1000]
     assert "Not started: c." in pyswarm.run("volume", "restore", "--all-lost", "--yes").err
     assert {each.volume.name for each in volumes.requests} == {"a", "b"}
+
+
+def test_all_lost_names_what_keeps_services_from_starting(pyswarm: Any, monkeypatch: pytest.MonkeyPatch, volumes: Any):
+    healths = {"db": ServiceHealth("down", message="no node", cause="no label"), "web": ServiceHealth("serving")}
+    rows = [ServiceRow(a_service(name), 0, 1, health=health) for name, health in healths.items()]
+    monkeypatch.setattr(ControlClient, "services", AsyncMock(return_value=rows))
+    answers = [Explanation(remedies=["Label a node."]), NoLeader("no leader")]
+    monkeypatch.setattr(ControlClient, "explain", AsyncMock(side_effect=answers))
+    first, second = (pyswarm.run("volume", "restore", "--all-lost") for _ in answers)
+    assert "service db: no node: no label\n  - Label a node.\nWarning: tasks still count as running" in first.err
+    assert (second.status, "failed to check the services: no leader" in second.err) == (0, True)
 
 
 def test_all_lost_does_not_skip_a_node_that_may_still_reconnect(

@@ -27,6 +27,7 @@ from pyswarm.manager.features.volumes.cluster.status import cluster_status
 from pyswarm.manager.features.volumes.health import backup_health
 from pyswarm.manager.features.volumes.lookup import one_volume
 from pyswarm.manager.features.volumes.requests import back_up, discard, forget, move, one_operation, set_policy, verify
+from pyswarm.manager.features.volumes.restore_destination import restore_warnings
 from pyswarm.manager.features.volumes.restore_request import restore, unchanged_volumes
 from pyswarm.manager.features.volumes.transitions import cancel
 from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
@@ -106,19 +107,22 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
     async def PlanVolumeRestore(self, request: pb.RestoreVolumeRequest, context: Any) -> pb.VolumeRestorePlan:
         snapshot, now = await self._read(), self._clock.now()
         rights = caller_rights()
-        volume, plan = plan_restore(snapshot, rights, request, now=now, new_id=self._entropy.new_id)
+        volume, plan = plan_restore(snapshot, rights, request, pools=self._pools, now=now, new_id=self._entropy.new_id)
         operation = plan.written(VolumeOperation, snapshot.version)
         assert operation is not None
         parts = to_message(operation, pb.VolumeOperation).volumes
         unchanged = unchanged_volumes(snapshot, volume, operation)
         visible = [name for name in unchanged if rights.scope is None or rights.scope.has_name(name)]
-        return pb.VolumeRestorePlan(volumes=parts, unchanged=visible)
+        # They may name any stack's services, and their remedies are an admin's.
+        warnings = restore_warnings(snapshot, operation) if rights.is_admin else ()
+        return pb.VolumeRestorePlan(volumes=parts, unchanged=visible, warnings=warnings)
 
     async def RestoreVolume(self, request: pb.RestoreVolumeRequest, context: Any) -> pb.VolumeOperation:
         rights = caller_rights()
 
         def decide(snapshot: Snapshot) -> Plan:
-            return plan_restore(snapshot, rights, request, now=self._clock.now(), new_id=self._entropy.new_id)[1]
+            now, new_id = self._clock.now(), self._entropy.new_id
+            return plan_restore(snapshot, rights, request, pools=self._pools, now=now, new_id=new_id)[1]
 
         return _written_operation(*await self._write(decide))
 
@@ -167,7 +171,13 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
 
 
 def plan_restore(
-    snapshot: Snapshot, rights: Rights, request: pb.RestoreVolumeRequest, *, now: float, new_id: NewId
+    snapshot: Snapshot,
+    rights: Rights,
+    request: pb.RestoreVolumeRequest,
+    *,
+    pools: PoolReports | None = None,
+    now: float,
+    new_id: NewId,
 ) -> tuple[ManagedVolume, Plan]:
     """Return the named volume and the plan that restores it (pure). Raises PermissionDenied, and like `restore`."""
     check_may_manage_copies(rights, snapshot, request.volume.name)
@@ -186,6 +196,7 @@ def plan_restore(
         new_name=request.new_name,
         to_node=request.to_node,
         only=only,
+        pools=pools,
         now=now,
         new_id=new_id,
     )

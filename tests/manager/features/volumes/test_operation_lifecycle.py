@@ -293,8 +293,7 @@ def test_the_second_volume_is_not_restored_apart_from_the_first():
     cluster.report("n3", VolumeJob.FETCH, backups=("b1",))
     cluster.report("n3", VolumeJob.ACTIVATE)
     cluster.drain("n3")
-    with pytest.raises(FailedPrecondition, match="no other node can take volume wal"):
-        cluster.request(restore, "wal")
+    assert cluster.operation(cluster.request(restore, "wal")).destination_node_id == "n3"
 
 
 @pytest.mark.parametrize("has_replaced", [False, True])
