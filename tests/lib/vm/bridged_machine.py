@@ -6,6 +6,7 @@ onto it, because 9p costs milliseconds for each file. systemd starts little else
 
 import compileall
 import lzma
+import shutil
 import signal
 import subprocess
 import sys
@@ -92,6 +93,8 @@ class BridgedMachine(VolatileMachine):
             bridge, card_unit = instance.link, _NETWORK_UNIT.format(address=f"{self.address}/24", route=route)
         self._shared = folder / "shared"
         self._shared.mkdir()
+        self.backup_directory: Path | None = None
+        """A directory of this machine that the guest can mount and write to, from its next boot on."""
         switch.ip("tuntap", "add", self._port, "mode", "tap")
         switch.ip("link", "set", self._port, "master", bridge, "up")
         packed = vm_image.boot_files(image)[0].read_bytes()
@@ -118,6 +121,14 @@ class BridgedMachine(VolatileMachine):
         self._on_disk(f"""
             mkdir -p var/lib/pyswarm/runtime
             cp -a {runtime_directory}/{{content,layers,recipes,images.json,origins.json}} var/lib/pyswarm/runtime""")
+
+    def enable_backups(self) -> None:
+        """Install this machine's restic, and mount `backup_directory` at the same path until the next boot."""
+        shutil.copy("/usr/bin/restic", self._shared)
+        self.shell(f"""
+            modprobe 9pnet_virtio; mount -t 9p -o {SHARE_OPTIONS} shown0 /mnt; cp /mnt/restic /usr/bin; umount /mnt
+            mkdir -p {self.backup_directory}
+            mount -t 9p -o trans=virtio,version=9p2000.L,msize=512000 backups {self.backup_directory}""")
 
     @contextmanager
     def suspended(self) -> Iterator[None]:
@@ -179,6 +190,8 @@ class BridgedMachine(VolatileMachine):
                 "-netdev", f"tap,id=lan,ifname={self._port},script=no,downscript=no",
                 "-device", f"virtio-net-pci,netdev=lan,mac=52:54:00:77:03:{self._number:02x},romfile=",
             ]  # fmt: skip
+            if self.backup_directory is not None:
+                devices += ["-virtfs", f"local,path={self.backup_directory},mount_tag=backups,security_model=none"]
             return start_qemu(
                 self._disk, devices, shown=[self._shared], console=console, agent_fd=line, device_fd=fd,
                 memory=_MEMORY, launcher=self._switch.command(),

@@ -39,8 +39,10 @@ class VmCluster(Cluster):
         super().__init__(lab)
         self.guests = guests
         self.manager = lab.host("m1")
+        self.backup_directory = lab.directory / "backups"
 
     def form(self) -> None:
+        self.backup_directory.mkdir()
         push_to_lab(self.lab, _initialized_postgres(self.lab.directory), "postgres:1")
         self.pyswarm("image", "pull", POSTGRES_IMAGE)
         self.pyswarm("update", "--dispatcher-heartbeat", HEARTBEAT)
@@ -50,6 +52,7 @@ class VmCluster(Cluster):
 
     def _join(self, guest: BridgedMachine, *, token: str) -> None:
         guest.copy_images(self.manager.state / "var/lib/pyswarm/runtime")
+        guest.backup_directory = self.backup_directory
         guest.switch_on()
         guest.shell(f"""
             pyswarm join --token {token} --advertise-addr {guest.address} {self.manager.address}:{API_PORT}

@@ -28,6 +28,8 @@ class VolatileDisk:
         self._flushed_content: dict[int, bytes] = {}
         """By offset, for each block that was written since the last flush."""
         self._flush_stalled: threading.Event | None = None
+        self.hang = threading.Lock()
+        """While a test holds it, the disk completes no request."""
         self.writes = 0
         self.written_bytes = 0
         self.flushes = 0
@@ -72,7 +74,8 @@ class VolatileDisk:
                 else:
                     assert command == _CMD_DISC, f"NBD command {command} was not offered"
                     return
-                connection.sendall(reply)
+                with self.hang:
+                    connection.sendall(reply)
 
     def _write(self, fd: int, data: bytes, offset: int) -> None:
         for block in range(offset - offset % _BLOCK_BYTES, offset + len(data), _BLOCK_BYTES):
