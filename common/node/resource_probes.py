@@ -3,13 +3,14 @@
 import errno
 import os
 from collections.abc import Iterator, Sequence
+from glob import glob
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.common.node.resource_pressure import DISK_BYTES_MIN, RUN_BYTES_MIN, DiskSample, LimitSample, Usage
-from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.paths import DEVICES_DIRECTORY, NodePaths
 
 PROC: Final = Path("/proc")
 CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
@@ -27,6 +28,8 @@ def sample_disks(paths: NodePaths, *, try_writing: bool) -> list[DiskSample]:
     """
     data_root = paths.data_root
     data = (data_root / name for name in ("content", "layers", paths.containers.name, paths.volumes.name))
+    # The page cache hides a hung disk. That is worth a flush only where a synchronous standby can take over.
+    with_sync = try_writing and bool(glob("*", root_dir=data_root / DEVICES_DIRECTORY))
     samples: dict[object, DiskSample] = {}
     for directory in (paths.state, data_root, *data, paths.worker, paths.run):
         try:
@@ -50,15 +53,19 @@ def sample_disks(paths: NodePaths, *, try_writing: bool) -> list[DiskSample]:
             bytes_min=RUN_BYTES_MIN if directory == paths.run else DISK_BYTES_MIN,
             write_error=_describe(errno.EROFS) if is_read_only else "",
         )
-        samples[device, is_read_only] = _with_write_test(sample) if try_writing and not is_read_only else sample
+        if try_writing and not is_read_only:
+            sample = _with_write_test(sample, with_sync=with_sync)
+        samples[device, is_read_only] = sample
     return list(samples.values())
 
 
-def _with_write_test(sample: DiskSample) -> DiskSample:
+def _with_write_test(sample: DiskSample, *, with_sync: bool) -> DiskSample:
     try:
         descriptor = os.open(sample.path, os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o600)
         try:
             os.write(descriptor, b"\0")
+            if with_sync:
+                os.fdatasync(descriptor)
         finally:
             os.close(descriptor)
     except OSError as error:

@@ -1,6 +1,6 @@
 """Operations on a volume with `standby: sync` on real DRBD, and faults in the middle of its recoveries.
 
-The tests share one cluster. Each begins and ends in sync, and a client inserts rows on both nodes throughout.
+The tests share one cluster. Each begins in sync, while a client inserts rows on both nodes. The last one powers off.
 """
 
 from collections.abc import Iterator
@@ -129,6 +129,35 @@ def test_a_promotion_survives_a_power_cut_while_the_old_primary_returns(cluster:
     scene.standby.switch_on()
 
     check_both_copies(scene)
+
+
+def test_the_primary_continues_alone_if_the_standbys_disk_hangs(cluster: VmCluster, scene: Scene) -> None:
+    with scene.standby.disk.hang:
+        scene.check_service_on(scene.primary)
+        until("the standby is out of sync", lambda: cluster.sync_state(VOLUME) != "in sync")
+    assert "Remote failed to finish a request" in scene.primary.check("dmesg")
+
+    assert settle(cluster, scene.client).primary is scene.primary
+
+
+def test_the_standby_takes_over_if_the_primarys_disk_hangs(cluster: VmCluster, scene: Scene) -> None:
+    with scene.primary.disk.hang:
+        print(scene.wait_for_takeover())
+
+    assert check_both_copies(scene) is scene.primary
+
+
+def test_a_shutdown_stops_the_volume_before_drbd_utils_would(cluster: VmCluster, scene: Scene) -> None:
+    # Debian 12 lacks the unit, so a stand-in records what it would find.
+    scene.primary.check(
+        "systemd-run", "--unit=drbd-graceful-shutdown", "--remain-after-exit",
+        "--property=ExecStop=/bin/sh -c 'echo mounted devices: $(grep -c ^/dev/drbd /proc/mounts) > /dev/console'",
+        "true",
+    )  # fmt: skip
+    scene.primary.check("systemctl", "poweroff", "--no-block")
+    until("the machine is off", lambda: "reboot: Power down" in scene.primary.console)
+    assert "mounted devices: 0" in scene.primary.console
+    scene.wait_for_takeover()
 
 
 def check_both_copies(scene: Scene) -> BridgedMachine:

@@ -31,6 +31,7 @@ rm {directory}/"$2.alone" 2>/dev/null && exit 4
 exit 1
 """
 _DISK_OPTIONS = (
+    # No --disk-timeout: a read that completes after it corrupts memory. The managers fail over from a hung disk.
     *("--fencing=resource-and-stonith", "--on-io-error=detach", "--disk-flushes=yes", "--md-flushes=yes"),
     # Resynchronize at up to 500 MB/s, and at 20 MB/s while the application uses the disk.
     *("--resync-rate=100M", "--c-plan-ahead=10", "--c-fill-target=4M", "--c-max-rate=500M", "--c-min-rate=20M"),
@@ -39,8 +40,8 @@ _NET_OPTIONS = (
     *("--protocol=C", "--csums-alg=sha256", "--max-buffers=8000"),
     # A peer is lost after 1 s of silence and 2 s without an answer to a ping, which does not wait for its disk.
     *("--ping-int=1", "--ping-timeout=20", "--connect-int=1", "--socket-check-timeout=2"),
-    # A peer that answers pings has 10 times 6 s for a write.
-    *("--timeout=60", "--ko-count=10"),
+    # A peer that answers pings has 3 times 6 s for a write.
+    *("--timeout=60", "--ko-count=3"),
 )
 _TIMEOUT_SECONDS = 60
 _MIB = 1 << 20

@@ -89,6 +89,7 @@ from pyswarm.manager.core.tasks.placement import (
 from pyswarm.manager.core.tasks.prefetch import with_prefetch
 from pyswarm.manager.core.tasks.replica_count import change_text, desired_replicas
 from pyswarm.manager.core.tasks.transitions import with_desired_state
+from pyswarm.manager.core.volumes.cluster_users import is_fenced
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data
 from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
 from pyswarm.manager.store.reasons import storable
@@ -587,7 +588,7 @@ class _Pass:
 
     def _predecessors_stopped(self, slot: Slot, task: Task) -> bool:
         stopping = [t for t in slot.tasks if t.id != task.id and blocks_replacement(self.snapshot, t)]
-        if not stopping:
+        if all(is_fenced(self.snapshot, t) for t in stopping):
             return True
         if self.service.spec.stable_slots or has_writable_mount(self.service.spec.task_template):
             # Never overlap two writers, or two members with the same identity, however long the first takes to stop.

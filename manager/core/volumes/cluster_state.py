@@ -9,6 +9,7 @@ from pyswarm.common.specs.cluster_volumes import SNAPSHOT_OPTIONS
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.conditions import DISK_UNRESPONSIVE
 from pyswarm.proto.model.volumes import (
     ClusterVolume,
     ManagedVolume,
@@ -66,7 +67,16 @@ def is_usable(volume: ManagedVolume) -> bool:
 def has_failed_primary(snapshot: Snapshot, volume: ManagedVolume) -> bool:
     cluster = cluster_of(volume)
     has_fault = bool(cluster.is_missing or cluster.pool_error or volume.unseal_retry.error)
+    if cluster.device is not None and cluster.device.is_in_sync and has_hung_disk(snapshot, volume.node_id):
+        # The disk may only be slow, so it counts as failed only if a failover loses nothing and helps.
+        has_fault = has_fault or not has_hung_disk(snapshot, cluster.standby_node_id)
     return cluster.epoch > 0 and (has_fault or is_lost(snapshot.node(volume.node_id)))
+
+
+def has_hung_disk(snapshot: Snapshot, node_id: str) -> bool:
+    """Only the node's condition shows this: its pool reports wait for the disk too."""
+    node = snapshot.node(node_id)
+    return node is not None and any(condition.type == DISK_UNRESPONSIVE for condition in node.status.conditions)
 
 
 def may_fail_over(snapshot: Snapshot, volume: ManagedVolume) -> bool:

@@ -5,15 +5,16 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import NamedTuple
 
-from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.rules.mount_claims import slot_values, writes_data
 from pyswarm.common.specs.cluster_volumes import (
     SLOTS_MAX,
     cluster_mounts,
     has_cluster_mount,
     slot_count,
 )
-from pyswarm.common.specs.volume_options import is_named_volume
+from pyswarm.common.specs.volume_options import is_cluster_mount, is_named_volume
 from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume, has_hung_disk
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import Mount, mounts_of
@@ -43,6 +44,16 @@ def cluster_volumes_on(snapshot: Snapshot, node_id: str) -> list[str]:
 def cluster_volumes_of(snapshot: Snapshot, task: Task) -> list[str]:
     revision = snapshot.revision_of(task)
     return [] if revision is None else list(cluster_mounts(revision.task_template, revision.service_name, task.slot))
+
+
+def is_fenced(snapshot: Snapshot, task: Task) -> bool:
+    """Whether a hung disk may keep the task from ever exiting, and synchronous standbys have all that it writes to."""
+    if not has_hung_disk(snapshot, task.node_id) or (revision := snapshot.revision_of(task)) is None:
+        return False
+    if any(writes_data(mount) and not is_cluster_mount(mount) for mount in mounts_of(revision.task_template)):
+        return False
+    volumes = [find_cluster_volume(snapshot, name) for name in cluster_volumes_of(snapshot, task)]
+    return bool(volumes) and all(vol and cluster_of(vol).device and vol.node_id != task.node_id for vol in volumes)
 
 
 def slot_numbers(snapshot: Snapshot, service: Service) -> list[int]:

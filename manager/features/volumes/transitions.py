@@ -14,6 +14,7 @@ from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
     has_failed_primary,
+    has_hung_disk,
     is_cluster_operation,
     may_fail_over,
 )
@@ -111,11 +112,12 @@ def cancel(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Pla
 def plan_takeover(snapshot: Snapshot, node_id: str, decide: Callable[[Snapshot], Plan], *, now: float) -> Plan:
     """Plan a restore or a failover of a node's volumes.
 
-    If the node is lost, its backups, verifications and snapshots in progress are failed in the same plan. `decide` must
-    return only the changes of `records.start_changes`: a new operation and its unchanged volume records.
+    If the node is lost or its disk hangs, its backups, verifications and snapshots are failed in the same plan.
+    `decide` must return only the changes of `records.start_changes`: a new operation and its unchanged volume records.
     """
     failures = Plan()
-    for operation in snapshot.found_by(VolumeOperation, "node", node_id) if is_lost(snapshot.node(node_id)) else ():
+    is_stuck = is_lost(snapshot.node(node_id)) or has_hung_disk(snapshot, node_id)
+    for operation in snapshot.found_by(VolumeOperation, "node", node_id) if is_stuck else ():
         if operation.kind in _READ_ONLY_KINDS and operation.source_node_id == node_id:
             failures += fail(snapshot, operation, *_node_problem(snapshot, node_id), now=now)
     if not failures.changes:
@@ -230,6 +232,8 @@ def _node_problem(snapshot: Snapshot, node_id: str) -> tuple[str, str]:
         return f"{subject} was removed", "See where the volume is with `pyswarm volume ls --nodes`."
     if is_lost(node):
         return f"{subject} is down", "Try again when `pyswarm node ls` shows it as ready."
+    if has_hung_disk(snapshot, node_id):
+        return f"the disk of {subject} does not respond", "Check `dmesg` on that node, then try again."
     return f"{subject} cannot run volume jobs", "Upgrade pyswarm on that node."
 
 

@@ -17,7 +17,7 @@ from pyswarm.common.node.resource_pressure import (
     memory_conditions,
     pid_conditions,
 )
-from pyswarm.common.node.resource_probes import container_cgroups, sample_memory, sample_pids
+from pyswarm.common.node.resource_probes import container_cgroups, sample_disks, sample_memory, sample_pids
 from pyswarm.common.rules.node_faults import node_condition_of
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.conditions import DISK_FULL, DISK_READ_ONLY, INODES_EXHAUSTED, MEMORY_PRESSURE, PID_PRESSURE
@@ -157,3 +157,15 @@ def test_a_failed_pull_is_classified_although_its_cause_is_the_group_that_holds_
     error = disk_error(OSError(code, ""), "a layer")
     error.__cause__ = ExceptionGroup("layers", [error])
     assert node_condition_of(error) == expected
+
+
+def test_only_a_node_with_synchronous_volumes_waits_for_its_test_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    paths, synced = NodePaths(tmp_path), []
+    monkeypatch.setattr("os.fdatasync", synced.append)
+    (paths.runtime / "devices").mkdir(parents=True)
+    sample_disks(paths, try_writing=True)
+    assert not synced
+
+    (paths.runtime / "devices/d1").mkdir()
+    sample_disks(paths, try_writing=True)
+    assert synced

@@ -24,6 +24,7 @@ from pyswarm.manager.core.scheduler.mounts.node_claims import depends_on_hostnam
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.conditions import cannot_have_started
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.volumes.cluster_users import is_fenced
 from pyswarm.manager.core.volumes.locations import VolumeLocations, local_volumes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -349,9 +350,9 @@ def _changes_group(event: Event) -> bool:
 
 
 def _cannot_report(snapshot: Snapshot, holder: Writer) -> bool:
-    """Whether the holder may never be reported as stopped: its node is lost, or too broken to have started it."""
+    """Whether the holder may never be reported as stopped: its node is lost, or too broken to start or stop it."""
     node, task = snapshot.node(holder.node_id), snapshot.task(holder.id)
-    return is_lost(node) or (task is not None and cannot_have_started(task, node))
+    return is_lost(node) or (task is not None and (cannot_have_started(task, node) or is_fenced(snapshot, task)))
 
 
 def _may_share(claim: Claim, waiter: Writer, holder: Writer, is_node_lost: bool) -> bool:

@@ -11,6 +11,7 @@ from pyswarm.manager.core.volumes.cluster_state import (
     cluster_of,
     current_operation,
     has_failed_primary,
+    has_hung_disk,
     is_healthy,
     may_fail_over,
 )
@@ -179,6 +180,8 @@ def primary_problem(snapshot: Snapshot, volume: ManagedVolume) -> VolumeProblem 
         return VolumeProblem("lost", f"its data is missing from the pool of node {volume.node_name}", recovery)
     if is_lost(node):
         return VolumeProblem("unavailable", f"{subject} is down", recovery)
+    if has_hung_disk(snapshot, node.id):
+        return VolumeProblem("unavailable", f"the disk of {subject} does not respond", recovery)
     return VolumeProblem("pool", f"{subject} cannot open it", recovery, cluster.pool_error or volume.unseal_retry.error)
 
 
