@@ -13,11 +13,12 @@ from lib.sync_sim import leader
 from lib.sync_sim.cluster import Stuck, SyncSimulation, simulate
 from lib.sync_sim.machine import VOLUME_ID, LostWrite, Machine, TwoWriters
 from lib.sync_sim.walk import walk
+from msgspec.structs import replace
 
 from pyswarm.agent_runtime.pool.devices import reconciler, steps
 from pyswarm.agent_runtime.pool.devices.drbd_state import Disk
 from pyswarm.manager.features.volumes import transitions
-from pyswarm.manager.features.volumes.cluster import takeovers
+from pyswarm.manager.features.volumes.cluster import arbitration, takeovers
 from pyswarm.manager.features.volumes.cluster.arbitration import arbitrate
 from pyswarm.manager.features.volumes.cluster.standbys import REPLACE_AFTER_SECONDS
 from pyswarm.proto.model.states import Availability
@@ -77,6 +78,22 @@ async def stale_primary_restarts_with_an_old_order(cluster: SyncSimulation) -> N
     await cluster.run_for(4)
 
 
+async def stale_primary_restarts_before_it_reports_being_in_sync(cluster: SyncSimulation) -> None:
+    await _resynchronize_unreported(cluster)
+    await _stop_both_with_a_stale_primary(cluster)
+    cluster.start_daemons("n1")
+    await cluster.run_for(8)
+
+
+async def primary_restarts_after_its_standby_died(cluster: SyncSimulation) -> None:
+    cluster.lose_power("n2")
+    await cluster.run_for(6)
+    for _ in range(2):
+        cluster.lose_power("n1")
+        cluster.start_daemons("n1")
+        await cluster.await_writes("n1")
+
+
 async def standby_returns_with_a_stale_disk(cluster: SyncSimulation) -> None:
     for node_id in ("n1", "n2"):
         cluster.set_hung(node_id, True)
@@ -112,7 +129,21 @@ async def primary_loses_its_disk_before_it_reports_being_in_sync(cluster: SyncSi
     cluster.model.heal("n1", "n2")
     await cluster.until(lambda: cluster.machines["n1"].state.is_in_sync)
     cluster.model.fail_disk("n1")
+    await cluster.run_for(20)
+    cluster.leader.fail_over()
     await cluster.await_writes("n2")
+
+
+async def primary_loses_its_disk_as_a_resynchronization_begins(cluster: SyncSimulation) -> None:
+    await _continue_alone(cluster)
+    cluster.held_kernel_steps = {"resynchronize"}
+    cluster.model.heal("n1", "n2")
+    await cluster.until(lambda: cluster.machines["n2"].state.disk is Disk.OUTDATED)
+    cluster.model.fail_disk("n1")
+    cluster.lose_power("n2")
+    cluster.start_daemons("n2")
+    await cluster.run_for(20)
+    cluster.lose_power("n1")
 
 
 async def stale_primary_restarts_long_after_its_standby_died(cluster: SyncSimulation) -> None:
@@ -177,6 +208,7 @@ async def _resynchronize_unreported(cluster: SyncSimulation) -> None:
 
 
 async def _stop_both_with_a_stale_primary(cluster: SyncSimulation) -> None:
+    cluster.set_hung("n1", True)
     cluster.model.fail_disk("n1")
     await cluster.await_writes("n1")
     for node_id in ("n1", "n2"):
@@ -210,7 +242,21 @@ def without_the_check_of_node_and_epoch(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(leader, "arbitrate", mutated)
 
 
+def without_may_be_behind(patch: pytest.MonkeyPatch) -> None:
+    """As on a node of an earlier version."""
+    recorded = steps.recorded
+    for module in (steps, reconciler):
+        patch.setattr(module, "recorded", lambda *given: replace(recorded(*given), may_be_behind=False))
+
+
+def with_connections_to_a_lost_standby(patch: pytest.MonkeyPatch) -> None:
+    """As with managers of an earlier version."""
+    patch.setattr(arbitration, "is_lost", lambda _node: False)
+
+
 def without_refusing_a_restart_in_sync(patch: pytest.MonkeyPatch) -> None:
+    without_may_be_behind(patch)
+
     def mutated(snapshot: Any, node_id: str, request: ArbitrationRequest, *, now: float) -> object:
         if request.kind == ArbitrationRequest.RESTART_ALONE:
             request.kind = ArbitrationRequest.CONTINUE_ALONE
@@ -273,6 +319,8 @@ MUTATIONS: tuple[tuple[Mutation, Script, type[AssertionError]], ...] = (
     (with_failovers_out_of_sync, primary_dies_alone, LostWrite),
     (without_the_check_of_being_up_to_date, standby_returns_with_a_stale_disk, LostWrite),
     (without_is_verified, restarted_standby_thaws_the_primary, LostWrite),
+    (without_may_be_behind, stale_primary_restarts_before_it_reports_being_in_sync, LostWrite),
+    (with_connections_to_a_lost_standby, primary_restarts_after_its_standby_died, Stuck),
     # No write is lost: DRBD marks the standby as outdated, so that it can never take over from a hung primary.
     (without_forcing_the_disconnect, hung_primary, Stuck),
 )
@@ -280,6 +328,7 @@ SCRIPTS: tuple[Script, ...] = (
     *dict.fromkeys(script for _, script, _ in MUTATIONS),
     standby_restarts_after_the_primary_lost_its_disk,
     primary_loses_its_disk_before_it_reports_being_in_sync,
+    primary_loses_its_disk_as_a_resynchronization_begins,
     stale_primary_restarts_long_after_its_standby_died,
     standby_is_drained_after_the_primary_lost_its_disk,
     failover_returns_to_a_stale_disk,
@@ -303,15 +352,9 @@ def test_each_rule_is_needed(
         simulate(partial(_with_recovery, script))
 
 
-def test_the_known_limit_is_a_failed_disk_that_works_again_while_the_pair_is_not_recorded_as_in_sync() -> None:
-    async def script(cluster: SyncSimulation) -> None:
-        await _resynchronize_unreported(cluster)
-        await _stop_both_with_a_stale_primary(cluster)
-        cluster.start_daemons("n1")
-        await cluster.await_writes("n1")
-
-    with pytest.raises(LostWrite):
-        simulate(script)
+def test_the_managers_still_protect_a_node_of_an_earlier_version(monkeypatch: pytest.MonkeyPatch) -> None:
+    without_may_be_behind(monkeypatch)
+    simulate(partial(_with_recovery, stale_primary_restarts_with_an_old_order))
 
 
 def test_two_primaries_try_to_connect_less_and_less_often() -> None:
@@ -319,7 +362,9 @@ def test_two_primaries_try_to_connect_less_and_less_often() -> None:
         cluster.network.isolated.add("n1")
         await cluster.await_writes("n2")
         cluster.transcript.clear()
-        await cluster.run_for(30)
+        for _ in range(30):
+            cluster.leader.heartbeat("n1")  # the node is up, but gets no new order
+            await cluster.run_for(1)
 
     assert 2 <= sum("n2 did CONNECT" in line for line in simulate(script).transcript) <= 8
 

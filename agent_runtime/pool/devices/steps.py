@@ -5,6 +5,7 @@ These rules keep acknowledged writes, together with the managers' (features/volu
 - A primary acknowledges a write without its standby only with the managers' permission.
 - A standby cuts the link by force before it takes over. That suspends the old primary, which then gets no permission.
 - A standby takes over only with a disk that DRBD knows to be up to date, or on a user's request.
+- A restarted primary starts alone only if it had stopped connecting to its standby.
 - An old primary resumes its I/O only once its containers are killed.
 """
 
@@ -50,6 +51,10 @@ class DeviceRecord(Struct, frozen=True):
     """
     is_superseded: bool = False
     """Another copy of the volume has been activated on this node."""
+    may_be_behind: bool = False
+    """The peer may have later writes, because a primary whose disk fails continues through the standby's, and cannot
+    record that. So it is set before a primary connects, and cleared once it has a good disk and no peer.
+    """
 
 
 class Order(NamedTuple):
@@ -143,6 +148,10 @@ def recorded(order: Order, view: DeviceView) -> DeviceRecord:
     is_primary = order.role == pb.DeviceOrder.PRIMARY
     # A primary whose disk has failed accepts only a peer that has its data.
     is_only_disk = drbd.is_peer_primary and drbd.peer_disk is Disk.DISKLESS and drbd.disk is Disk.UP_TO_DATE
+    if order.link[1]:
+        may_be_behind = record.may_be_behind or drbd.is_primary or not is_primary
+    else:
+        may_be_behind = record.may_be_behind and not (drbd.is_primary and drbd.disk is Disk.UP_TO_DATE)
     return replace(
         record,
         number=order.device.number,
@@ -155,6 +164,7 @@ def recorded(order: Order, view: DeviceView) -> DeviceRecord:
         was_primary=is_primary or (record.was_primary and not drbd.is_in_sync),
         is_verified=record.is_verified or drbd.is_primary or is_only_disk or view.seconds_in_sync >= VERIFY_SECONDS,
         is_superseded=record.is_superseded and order.epoch == record.epoch,
+        may_be_behind=may_be_behind,
     )
 
 
@@ -197,17 +207,23 @@ def _as_primary(order: Order, view: DeviceView, record: DeviceRecord) -> Step | 
         return Step.CREATE_METADATA if record.is_new else Step.WAIT
     if view.is_mounted and not (drbd and drbd.is_primary):
         return Step.UNMOUNT  # a new device is filled without DRBD
-    if (step := _set_up(order, view, record)) is not None:
+    step = _set_up(order, view, record)
+    if step is Step.RECORD and _needs_former_standby(order, view, record):
+        return Step.WAIT
+    # A full disk refuses the record, which must not keep the writes suspended.
+    is_urgent = drbd is not None and drbd.is_suspended and not order.link[1] and record.epoch == order.epoch
+    if step is not None and not (step is Step.RECORD and is_urgent):
         return step
     assert drbd is not None, "it is set up"
     if not drbd.is_primary:
         return _take_over(order, view, record, drbd)
+    if drbd.disk is Disk.DISKLESS and not order.device.is_in_sync:
+        # If the disk failed just as a resynchronization began, DRBD calls the standby's old data up to date.
+        return Step.WAIT if drbd.connection is Connection.STANDALONE else Step.DISCONNECT
     if drbd.connection is Connection.STANDALONE and order.link[1] and view.may_retry:
         return Step.CONNECT
     if drbd.disk is not Disk.UP_TO_DATE:
-        # With a failed disk it works through the standby, which the managers promote once they know it to be in sync.
-        is_unreported = drbd.disk is Disk.DISKLESS and drbd.peer_disk is Disk.UP_TO_DATE and not order.device.is_in_sync
-        return _with_permit(view, pb.ArbitrationRequest.IN_SYNC, Step.WAIT) if is_unreported else Step.WAIT
+        return Step.WAIT  # it works through the standby, until the managers promote that
     if drbd.is_suspended:
         return _with_permit(view, pb.ArbitrationRequest.CONTINUE_ALONE, Step.RESUME)
     if order.device.is_in_sync and not drbd.is_in_sync:
@@ -225,13 +241,19 @@ def _as_primary(order: Order, view: DeviceView, record: DeviceRecord) -> Step | 
     return Step.RESIZE if drbd.size_bytes < view.file_bytes and may_resize else Step.WAIT
 
 
+def _needs_former_standby(order: Order, view: DeviceView, record: DeviceRecord) -> bool:
+    """A new standby is empty, so DRBD would call this node's disk up to date as soon as the two connect."""
+    return record.may_be_behind and record.paired_at != order.device.paired_at and not is_up_to_date(view)
+
+
 def _take_over(order: Order, view: DeviceView, record: DeviceRecord, drbd: DrbdState) -> Step | Ask:
     is_connected = drbd.connection is Connection.CONNECTED
     if is_connected and not drbd.is_peer_primary and drbd.disk is Disk.UP_TO_DATE:
         return _with_permit(view, pb.ArbitrationRequest.START_CONNECTED, Step.PROMOTE)
+    needs_standby = order.device.is_in_sync or record.may_be_behind
     if is_up_to_date(view) or record.is_new:
         kind = pb.ArbitrationRequest.CONTINUE_ALONE
-    elif drbd.disk in (Disk.CONSISTENT, Disk.UP_TO_DATE) and not order.device.is_in_sync and not is_connected:
+    elif drbd.disk in (Disk.CONSISTENT, Disk.UP_TO_DATE) and not needs_standby and not is_connected:
         kind = pb.ArbitrationRequest.RESTART_ALONE
     else:
         may_connect = drbd.connection is Connection.STANDALONE and order.link[1] and view.may_retry

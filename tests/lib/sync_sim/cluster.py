@@ -13,10 +13,11 @@ from lib.fakes.drbd import DrbdModel
 from lib.sim.virtual_time import BEGINNING, VirtualLoop
 from lib.sync_sim.daemons import Daemons
 from lib.sync_sim.leader import NODE_IDS, Leader
-from lib.sync_sim.machine import BLOCK_BYTES, VOLUME_ID, Ledger, Machine
+from lib.sync_sim.machine import BLOCK_BYTES, VOLUME_ID, Ledger, LostWrite, Machine
 from lib.sync_sim.network import LATENCY_SECONDS, Network
 
 from pyswarm.agent_runtime.kernel import btrfs
+from pyswarm.agent_runtime.pool.devices import jobs
 from pyswarm.agent_runtime.pool.devices.steps import DeviceRecord
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, is_settled
 
@@ -41,7 +42,6 @@ class SyncSimulation:
         self.machines = {id: Machine(id, self.model, self.ledger) for id in NODE_IDS}
         self.machines["n1"].record = DeviceRecord(VOLUME_ID, "pg", is_new=True)
         self.on_step: Callable[[str, str], float] = lambda _node_id, _event: LATENCY_SECONDS
-        self.after_tick: Callable[[], None] = lambda: None
         self.held_kernel_steps: set[str] = set()
         self.daemons: dict[str, Daemons] = {}
         self._runs: dict[Daemons, asyncio.Task[NoReturn]] = {}
@@ -101,10 +101,17 @@ class SyncSimulation:
         raise Stuck(f"no progress in {seconds:.0f} s\n{states}\n{self.leader.volume}")
 
     async def recover(self) -> None:
-        """Wait until the volume is in sync, and the database has acknowledged another write."""
+        """Wait until the volume is in sync, and the database has acknowledged another write.
+
+        The writes that a manual failover has left behind must be in a retained copy.
+        """
         await self.until(self.is_healthy, seconds=400)
         count = len(self.ledger.acknowledged)
         await self.until(lambda: self.is_healthy() and len(self.ledger.acknowledged) > count, seconds=400)
+        machines = self.machines.values()
+        copies = (writes for machine in machines for writes in (machine.stored_writes(), *machine.retained.values()))
+        if lost := self.ledger.acknowledged.difference(*copies):
+            raise LostWrite(f"no copy has the acknowledged writes {sorted(lost)}")
 
     async def await_writes(self, node_id: str) -> None:
         """Wait until the node has acknowledged two more writes, so that one of them began after this call."""
@@ -133,7 +140,6 @@ class SyncSimulation:
             self.leader.decide()
             if self._ticks % 8 == 2:
                 self.leader.keep_house()
-        self.after_tick()
         for task in self._runs.values():
             if task.done():
                 task.result()
@@ -176,7 +182,11 @@ def simulate(script: Callable[[SyncSimulation], Awaitable[None]], seed: int = 0)
 
     logging.disable()
     try:
-        with patch.object(btrfs, "resize_to_device", id), asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        with (
+            patch.object(btrfs, "resize_to_device", id),
+            patch.object(jobs, "_rename", lambda source, device, _copy_id: source.rename(device.id)),
+            asyncio.Runner(loop_factory=VirtualLoop) as runner,
+        ):
             return runner.run(run())
     finally:
         logging.disable(logging.NOTSET)

@@ -1,4 +1,4 @@
-"""One run of a worker's daemons: the real `SyncJobs`, `PoolReporter` and `DeviceReconciler` on a simulated machine.
+"""One run of a worker's daemons: the real `SyncJobs`, `PoolReporter`, `DeviceJobs` and `DeviceReconciler`.
 
 The other volume jobs and the pool's report mirror agent_runtime/pool/jobs.py and devices/reports.py.
 """
@@ -8,13 +8,15 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 from lib.sim.virtual_time import HOST
 from lib.sync_sim.leader import Assignment, Leader
-from lib.sync_sim.machine import CopyRecord, Ledger, Machine
+from lib.sync_sim.machine import VOLUME_ID, CopyRecord, Ledger, Machine
 from lib.sync_sim.network import Network
 
+from pyswarm.agent_runtime.pool.devices.jobs import DeviceJobs
 from pyswarm.agent_runtime.pool.devices.reconciler import DeviceReconciler
 from pyswarm.agent_runtime.pool.devices.steps import Step
 from pyswarm.common.specs.cluster_volumes import DEVICE_MIN_BYTES
@@ -51,6 +53,8 @@ class Daemons:
         self._machine.thaw(self._machine)
         async with asyncio.TaskGroup() as tasks:
             self._reconciler = DeviceReconciler(this, users, tasks)
+            pool: Any = SimpleNamespace(devices=self, on_disk=self.on_disk)
+            self._device_jobs = DeviceJobs(pool, self._reconciler)
             self._reporter = PoolReporter(this, self._send_report)
             self._sync = SyncJobs(this, self._arbitrate, self._reporter, this)
             tasks.create_task(self._reporter.run())
@@ -70,8 +74,14 @@ class Daemons:
 
     # -- `Devices` and the tunnel
 
-    def get(self, _device_id: str) -> Machine:
-        return self._machine
+    def get(self, device_id: str) -> Any:
+        return self._machine if device_id == self._machine.id else SimpleNamespace(id=device_id, record=None)
+
+    def of_volume(self, _volume_id: str) -> list[Machine]:
+        return [self._machine] if self._machine.record else []
+
+    def forget(self, _device: object) -> None:
+        """There is no cache."""
 
     async def on_disk(self, action: str, work: Callable[..., Any], *arguments: Any) -> Any:
         if (step := _STEPS.get(action)) is None:
@@ -89,15 +99,22 @@ class Daemons:
     # -- the runtime's stub
 
     async def ReconcileDevice(self, request: pb.ReconcileDeviceRequest, **_options: Any) -> pb.ReconcileDeviceResponse:
+        machine, device_id = self._machine, request.job.order.device.id
+        if machine.record is not None and machine.is_local() and not machine.record.is_new:
+            machine.retained.setdefault(machine.record.copy_id, set()).update(machine.stored_writes())
+            machine.erase()
+        if machine.record is not None and machine.id != device_id:
+            raise Unavailable("the machine still has another device")
+        machine.id = device_id
         return await self._reconciler.reconcile(request)
 
     async def InspectPool(self, _request: pb.InspectPoolRequest) -> pb.PoolReport:
         machine, report = self._machine, pb.PoolReport(available_bytes=2**40, capacity_bytes=2**40)
-        if (record := machine.record) is None:
+        if (record := machine.record) is None and not machine.retained:
             return report
-        entry = report.volumes.add(volume_id=record.volume_id, name=record.name)
-        if machine.is_local():
-            entry.is_incomplete = True
+        entry = report.volumes.add(volume_id=VOLUME_ID, name="pg", copy_ids=machine.retained)
+        if record is None or machine.is_local():
+            entry.is_incomplete = record is not None
             return report
         entry.device.CopyFrom(self._reconciler.report_of(machine.id))
         entry.device.id, entry.device.size_bytes = machine.id, DEVICE_MIN_BYTES
@@ -148,6 +165,7 @@ class Daemons:
     async def _perform(self, job: pb.VolumeJob) -> None:
         machine: Any = self._machine
         desired = job.volumes[0].pool
+        await self._device_jobs.before(job)
         match job.action:
             case pb.VolumeJob.PRECOPY:
                 await self._sync.wait_until_in_sync(job)
@@ -158,13 +176,15 @@ class Daemons:
                     raise FailedPrecondition("the copy has another epoch")
                 await machine.write_copy_record(CopyRecord(desired.epoch, is_sealed=True))
             case pb.VolumeJob.ACTIVATE:
+                if machine.id != desired.device_id:
+                    raise FailedPrecondition("the copy is missing")
                 if machine.copy_record().epoch > desired.epoch:
                     raise FailedPrecondition("the copy has a later epoch")
                 if machine.copy_record().epoch < desired.epoch:
                     await machine.write_copy_record(CopyRecord(desired.epoch))
-            case pb.VolumeJob.DROP_REPLICA:
-                if machine.record and not (machine.record.active_copy_id or machine.is_local() or desired.device_id):
-                    await self._reconciler.stop(machine)
-                    machine.erase()
+            case pb.VolumeJob.DISCARD:
+                machine.retained.pop(job.volumes[0].copy_id, None)
+            case pb.VolumeJob.DROP_REPLICA | pb.VolumeJob.RETIRE:
+                pass
             case _:
                 raise AssertionError(f"the simulator does not know the job {job.id}")

@@ -20,12 +20,14 @@ from pyswarm.manager.features.volumes.cluster.builders import new_cluster_volume
 from pyswarm.manager.features.volumes.cluster.housekeeping import maintain_volume
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.reconcile import apply_report
+from pyswarm.manager.features.volumes.cluster.requests import fail_over
 from pyswarm.manager.features.volumes.cluster.standbys import plan_standbys
 from pyswarm.manager.features.volumes.cluster.takeovers import plan_failover
 from pyswarm.manager.features.volumes.jobs import jobs_on
+from pyswarm.manager.features.volumes.recovery import end_after_cluster_restore
 from pyswarm.manager.features.volumes.requests import move
 from pyswarm.manager.features.volumes.results import apply_result
-from pyswarm.manager.features.volumes.transitions import advance, clean_up_volume, unfinished_operations
+from pyswarm.manager.features.volumes.transitions import advance, cancel, clean_up_volume, unfinished_operations
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
@@ -122,6 +124,18 @@ class Leader:
 
     def move(self, node_id: str) -> None:
         self._commit(move(self.snapshot, self.volume, to_node=node_id, now=self.now, new_id=self._new_id))
+
+    def fail_over(self) -> None:
+        self._commit(fail_over(self.snapshot, self.volume, pools=self.reports, now=self.now, new_id=self._new_id))
+
+    def cancel_failing_operation(self) -> None:
+        if (operation := current_operation(self.snapshot, self.volume)) is not None and operation.retry.error:
+            self._commit(cancel(self.snapshot, operation, now=self.now))
+
+    def restore(self, backup: Snapshot) -> None:
+        self.snapshot = backup.with_changes((), version=self.snapshot.version + 1)
+        self._commit(replace(end_after_cluster_restore(self.snapshot, now=self.now), why="restored from a backup"))
+        self.elect()
 
     def set_availability(self, node_id: str, availability: Availability) -> None:
         node = self._node(node_id)

@@ -4,7 +4,7 @@ A data block holds the set of all writes to it, so that a later write cannot hid
 """
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -41,6 +41,7 @@ class Container:
     """A database with one commit at a time. Containers are numbered in the order of their start."""
 
     number: int
+    device_id: str
     blocks: dict[int, frozenset[int]]
     write: Write | None = None
     is_frozen: bool = False
@@ -49,25 +50,28 @@ class Container:
 
 
 class Ledger:
-    """What the database's clients have been told."""
+    """What the database's clients have been told. A device must serve every write that it has had."""
 
     def __init__(self) -> None:
         self.acknowledged: set[int] = set()
+        self.by_device: defaultdict[str, set[int]] = defaultdict(set)
         self.counts: Counter[str] = Counter()
         self.writes = self.containers = 0
-        self._last_writer = (0, "")
+        self._last_writers: dict[str, tuple[int, str]] = {}
 
     def check_complete(self, node_id: str, container: Container) -> None:
-        if lost := self.acknowledged.difference(*container.blocks.values()):
+        if lost := self.by_device[container.device_id].difference(*container.blocks.values()):
             raise LostWrite(f"{node_id} serves without the acknowledged writes {sorted(lost)}")
 
     def acknowledge(self, node_id: str, container: Container, write_id: int) -> None:
-        if container.number < self._last_writer[0]:
-            raise TwoWriters(f"{node_id} acknowledges write {write_id} after its successor {self._last_writer[1]}")
+        last_number, last_node_id = self._last_writers.get(container.device_id, (0, ""))
+        if container.number < last_number:
+            raise TwoWriters(f"{node_id} acknowledges write {write_id} after its successor {last_node_id}")
         self.check_complete(node_id, container)
         self.acknowledged.add(write_id)
+        self.by_device[container.device_id].add(write_id)
         self.counts[node_id] += 1
-        self._last_writer = (container.number, node_id)
+        self._last_writers[container.device_id] = (container.number, node_id)
 
 
 class ModelDrbd:
@@ -107,13 +111,17 @@ class ModelDrbd:
 
 
 class Machine:
-    """What outlives the daemons. It has the interfaces of `Device` and of `DeviceUsers`."""
+    """What outlives the daemons. It has the interfaces of `Device` and of `DeviceUsers`.
 
-    id = DEVICE_ID
+    Unlike a real node, it has room for only one device. `retained` has the writes of the retired ones, by copy id.
+    """
+
     path = root = data = metadata = Path("/simulated")
 
     def __init__(self, node_id: str, model: DrbdModel, ledger: Ledger) -> None:
         self.node_id, self._model, self._ledger = node_id, model, ledger
+        self.id = DEVICE_ID
+        self.retained: dict[str, set[int]] = {}
         self.record: DeviceRecord | None = None
         self.container: Container | None = None
         self.is_blocked = True
@@ -127,6 +135,14 @@ class Machine:
         self._model.lose_power(self.node_id)
         self.container = None
 
+    def stored_writes(self) -> set[int]:
+        blocks: Any = (self._model.read(self.node_id, block) or () for block in DATA_BLOCKS)
+        return set().union(*blocks)
+
+    def rename(self, device_id: str) -> None:
+        self._ledger.by_device[device_id] = self._ledger.by_device[self.id] & self.stored_writes()
+        self.id = device_id
+
     # -- `Device`
 
     def drbd(self, _number: int = 0) -> ModelDrbd:
@@ -134,6 +150,11 @@ class Machine:
 
     def is_local(self) -> bool:
         return not self._model.storages[self.node_id].has_metadata
+
+    def make_local(self) -> None:
+        if (storage := self._model.storages[self.node_id]).is_broken:
+            raise FailedPrecondition("Input/output error")
+        storage.has_metadata = False
 
     def is_mounted(self) -> bool:
         return self.node_id in self._model.resources and self._model.resources[self.node_id].is_open
@@ -219,7 +240,7 @@ class Machine:
     def start_container(self) -> Container:
         blocks = {block: self.read(block) or frozenset() for block in DATA_BLOCKS}
         self._ledger.containers += 1
-        self.container = Container(self._ledger.containers, blocks)
+        self.container = Container(self._ledger.containers, self.id, blocks)
         return self.container
 
     def run_container(self, *, may_write: bool) -> None:

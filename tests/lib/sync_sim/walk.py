@@ -7,10 +7,10 @@ from typing import Final
 
 from lib.sync_sim.cluster import TICK_SECONDS, SyncSimulation
 from lib.sync_sim.leader import NODE_IDS
-from lib.sync_sim.machine import LostWrite
 from lib.sync_sim.network import LATENCY_SECONDS
 
 from pyswarm.agent_runtime.pool.devices.drbd_state import Disk
+from pyswarm.manager.core.volumes.cluster_state import cluster_of
 from pyswarm.manager.features.volumes.cluster.standbys import REPLACE_AFTER_SECONDS
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.states import Availability
@@ -20,21 +20,12 @@ FAULTS: Final = (
     *("reboot", "reboot", "blackout", "restart", "hang", "cut", "isolate", "partition"),
     *("disk error", "disk error", "move"),
     *("election", "no quorum", "move", "drain", "long wait"),
+    *("restore", "restore", "failover", "failover"),
 )
 
 
 async def walk(cluster: SyncSimulation) -> None:
-    """Accept a lost write only in the known limit of the protocol.
-
-    A primary whose disk has failed goes on with the standby's. If its own then works again while the managers do not
-    have the pair as in sync, it restarts alone with the old data.
-    """
-    faults = _Walk(cluster)
-    try:
-        await faults.run()
-    except* LostWrite:
-        if not faults.has_met_known_limit:
-            raise
+    await _Walk(cluster).run()
 
 
 class _Walk:
@@ -44,12 +35,10 @@ class _Walk:
         self._cluster, self._random = cluster, cluster.random
         self._faults = self._random.sample(FAULTS, self._random.randint(2, 8))
         self._repairs: list[tuple[float, str, Callable[[], object]]] = []
-        self._stale_ids: set[str] = set()
-        self.has_met_known_limit = False
+        self._backups = {cluster.leader.device.id: [cluster.leader.snapshot]}
 
     async def run(self) -> None:
         cluster = self._cluster
-        cluster.after_tick = self._watch_failed_disks
         cluster.on_step, cluster.network.fault_rate = self._on_step, self._random.choice((0.0, 0.03, 0.15))
         for _ in range(round(FAULT_SECONDS / TICK_SECONDS)):
             if self._random.random() < 0.06:
@@ -59,10 +48,23 @@ class _Walk:
         cluster.on_step, cluster.network.fault_rate = lambda _node_id, _event: LATENCY_SECONDS, 0.0
         self._repair(float("inf"))
         cluster.end_faults()
+        for node_id in NODE_IDS:  # a backup may have a drain
+            cluster.leader.set_availability(node_id, Availability.ACTIVE)
         await cluster.run_for(5)
         if cluster.machines[(primary_id := cluster.leader.volume.node_id)].state.disk is Disk.DISKLESS:
             await self._reboot_unless_failed_over(primary_id)
+        await cluster.until(self._is_healthy_after_remedy, seconds=400)
         await cluster.recover()
+
+    def _is_healthy_after_remedy(self) -> bool:
+        """A user must fail over after a conflict, and if the primary has restarted just as its standby was replaced."""
+        leader = self._cluster.leader
+        record = self._cluster.machines[leader.volume.node_id].record
+        if cluster_of(leader.volume).conflict or (record and record.paired_at != leader.device.paired_at):
+            with suppress(SwarmError):
+                leader.cancel_failing_operation()
+                leader.fail_over()
+        return self._cluster.is_healthy()
 
     async def _reboot_unless_failed_over(self, node_id: str) -> None:
         """If the only up-to-date disk has failed, a user must repair it and restart its node."""
@@ -71,16 +73,6 @@ class _Walk:
         if state.is_primary and state.peer_disk is not Disk.UP_TO_DATE:
             cluster.lose_power(node_id)
             cluster.start_daemons(node_id)
-
-    def _watch_failed_disks(self) -> None:
-        leader = self._cluster.leader
-        for node_id, machine in self._cluster.machines.items():
-            state = machine.state
-            if state.is_primary and (state.disk, state.peer_disk) == (Disk.DISKLESS, Disk.UP_TO_DATE):
-                self._stale_ids.add(node_id)
-            elif state.is_in_sync:
-                self._stale_ids.discard(node_id)
-        self.has_met_known_limit |= leader.volume.node_id in self._stale_ids and not leader.device.is_in_sync
 
     def _on_step(self, _node_id: str, _event: str) -> float:
         if self._random.random() < 0.05:
@@ -92,6 +84,7 @@ class _Walk:
         pair = (leader.volume.node_id, leader.device.standby_node_id or "n3")
         node_id, fault = self._random.choice((*pair, *pair, *NODE_IDS)), self._random.choice(self._faults)
         cluster.note(f"fault: {fault}, {node_id}")
+        self._backups.setdefault(leader.device.id, []).append(leader.snapshot)
         if fault in ("cut", "partition"):
             for other in NODE_IDS:
                 cluster.model.cut(node_id, other)
@@ -124,6 +117,12 @@ class _Walk:
             case "drain" if cluster.network.has_quorum:
                 leader.set_availability(node_id, Availability.DRAIN)
                 self._later(f"the drain of {node_id}", leader.set_availability, node_id, Availability.ACTIVE)
+            case "restore":
+                # Only backups that know the present device: a `Machine` has no room for a second one.
+                leader.restore(self._random.choice(self._backups[leader.device.id]))
+            case "failover" if cluster.network.has_quorum:
+                with suppress(SwarmError):
+                    leader.fail_over()
             case "long wait":
                 leader.skipped_seconds += REPLACE_AFTER_SECONDS
 

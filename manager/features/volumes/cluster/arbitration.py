@@ -12,6 +12,7 @@ from typing import Final
 from pyswarm.common.rules.agent_features import SYNC_VOLUMES
 from pyswarm.common.rules.nat import tunnel_destination
 from pyswarm.manager.core.dispatcher.volume_jobs import standby_images
+from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, with_cluster, with_device
 from pyswarm.manager.features.volumes.cluster.jobs import pool_volume
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
@@ -75,7 +76,10 @@ def sync_jobs(snapshot: Snapshot, node_id: str) -> Iterator[pb.VolumeJob]:
         if node is None or cluster is None or cluster.device is None or cluster.is_removing:
             continue
         if node_id == volume.node_id:
-            yield _job(volume, cluster.device, pb.DeviceOrder.PRIMARY, node, snapshot.node(cluster.standby_node_id))
+            standby = snapshot.node(cluster.standby_node_id)
+            if is_lost(standby) and not (cluster.device.is_in_sync or cluster.device.is_unconfirmed):
+                standby = None  # only a primary that has stopped connecting may restart alone
+            yield _job(volume, cluster.device, pb.DeviceOrder.PRIMARY, node, standby)
         elif node_id == cluster.standby_node_id:
             job = _job(volume, cluster.device, pb.DeviceOrder.STANDBY, node, snapshot.node(volume.node_id))
             job.images.extend(sorted(images[volume.id]))

@@ -18,6 +18,7 @@ RESTART_ALONE, START_CONNECTED = Ask(ArbitrationRequest.RESTART_ALONE), Ask(Arbi
 
 ALONE = {"connection": Connection.STANDALONE, "peer_disk": Disk.UNKNOWN}
 CONNECTING = {"connection": Connection.CONNECTING, "peer_disk": Disk.UNKNOWN}
+WAS_ALONE = ALONE | {"is_in_sync": False, "may_be_behind": False}
 RESYNCING = {"peer_disk": Disk.INCONSISTENT, "is_in_sync": False}
 TAKING_OVER = {"is_primary": False, "is_mounted": False}
 RESTARTED = TAKING_OVER | {"is_verified": False, "disk": Disk.CONSISTENT}
@@ -33,6 +34,7 @@ def pair(role: Any, **changes: Any) -> tuple[Order, DeviceView]:
     device = changed(SyncDevice(number=1, is_in_sync=True, paired_at=5.0))
     record = DeviceRecord("v1", "data", 1, 2, "c1", LINK, 5.0, "c1" * is_primary, False, is_primary, True)
     drbd = DrbdState(is_primary, Disk.UP_TO_DATE, Connection.CONNECTED, False, Disk.UP_TO_DATE, size_bytes=100)
+    record = replace(record, may_be_behind=True)
     record = replace(changed(record), **changes.pop("stored", {}))
     view = DeviceView(record, changed(drbd), True, is_primary, 100, 100, seconds_in_epoch=steps.HANDOVER_SECONDS)
     order = Order(role, device, 2, "c1", changes.get("ordered_bytes", 100), changes.get("link", LINK))
@@ -56,11 +58,19 @@ def pair(role: Any, **changes: Any) -> tuple[Order, DeviceView]:
         ({"stored": {"paired_at": 4.0}}, Step.DISCONNECT),
         ({"stored": {"paired_at": 4.0}, **ALONE}, Step.RECORD),
         (ALONE, Step.CONNECT),
-        (ALONE | {"link": NO_PEER}, CONTINUE_ALONE),
+        (ALONE | {"may_be_behind": False}, Step.RECORD),
+        (ALONE | {"link": NO_PEER}, Step.RECORD),
+        (ALONE | {"link": NO_PEER, "is_suspended": True}, CONTINUE_ALONE),
+        (ALONE | {"link": NO_PEER, "is_suspended": True, "stored": {"epoch": 1}}, Step.RECORD),
+        (CONNECTING | {"link": NO_PEER, "is_suspended": True, "stored": {"link": LINK}}, Step.DISCONNECT),
+        (ALONE | {"may_be_behind": False, "is_suspended": True}, Step.RECORD),
+        (ALONE | {"link": NO_PEER, "disk": Disk.DISKLESS}, Step.WAIT),
+        (ALONE | {"link": NO_PEER, "may_be_behind": False}, CONTINUE_ALONE),
+        ({"stored": {"paired_at": 4.0}, "disk": Disk.DISKLESS, **ALONE}, Step.WAIT),
         (ALONE | {"may_retry": False}, CONTINUE_ALONE),
         ({"disk": Disk.DISKLESS}, Step.WAIT),
-        ({"disk": Disk.DISKLESS, "is_in_sync": False}, IN_SYNC),
-        ({"disk": Disk.DISKLESS, **RESYNCING}, Step.WAIT),
+        ({"disk": Disk.DISKLESS, "is_in_sync": False}, Step.DISCONNECT),
+        ({"disk": Disk.DISKLESS, "is_in_sync": False, **ALONE}, Step.WAIT),
         ({"disk": Disk.INCONSISTENT, "is_in_sync": False}, Step.WAIT),
         ({"is_suspended": True}, CONTINUE_ALONE),
         ({"is_suspended": True, "permit": ArbitrationRequest.CONTINUE_ALONE}, Step.RESUME),
@@ -95,8 +105,15 @@ def test_the_primarys_next_step(changes: dict[str, Any], step: Step | Ask) -> No
         (RESTARTED | ALONE | {"link": NO_PEER}, Step.WAIT),
         (RESTARTED | ALONE | {"may_retry": False}, Step.WAIT),
         (RESTARTED | ALONE | {"is_new": True}, CONTINUE_ALONE),
-        (RESTARTED | ALONE | {"is_in_sync": False}, RESTART_ALONE),
-        (RESTARTED | ALONE | {"is_in_sync": False, "disk": Disk.OUTDATED}, Step.CONNECT),
+        (RESTARTED | ALONE | {"is_in_sync": False}, Step.CONNECT),
+        (RESTARTED | ALONE | {"may_be_behind": False}, Step.CONNECT),
+        (RESTARTED | WAS_ALONE, RESTART_ALONE),
+        (RESTARTED | WAS_ALONE | {"disk": Disk.OUTDATED}, Step.CONNECT),
+        (RESTARTED | ALONE | {"link": NO_PEER, "is_in_sync": False, "disk": Disk.UP_TO_DATE}, Step.WAIT),
+        (RESTARTED | ALONE | {"stored": {"paired_at": 4.0}}, Step.WAIT),
+        (RESTARTED | ALONE | {"stored": {"paired_at": 4.0}, "drbd": None}, Step.ATTACH),
+        (RESTARTED | ALONE | {"stored": {"epoch": 1}}, Step.RECORD),
+        (RESTARTED | WAS_ALONE | {"stored": {"paired_at": 4.0}}, Step.RECORD),
     ],
 )
 def test_a_node_takes_over_only_with_all_writes(changes: dict[str, Any], step: Step | Ask) -> None:
@@ -121,6 +138,7 @@ def test_a_standby_is_emptied_only_if_the_managers_do_not_count_on_it(missing, c
     ("role", "changes", "step"),
     [
         (STANDBY, {}, Step.WAIT),
+        (STANDBY, ALONE | {"may_be_behind": False}, Step.RECORD),
         (STANDBY, {"ordered_bytes": 200, **ALONE}, Step.EXTEND),
         (STANDBY, ALONE, Step.CONNECT),
         (STANDBY, ALONE | {"link": NO_PEER}, Step.WAIT),
