@@ -19,7 +19,7 @@ from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.schedule import place_one
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
-from pyswarm.proto.model.resources import NO_RESOURCES, Resources
+from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.spec import mounts_of, reservations_of
 from pyswarm.proto.model.states import TaskState
 
@@ -32,6 +32,10 @@ class Contention:
         self._demands: dict[str, dict[str, list[tuple[int, str]]]] = {}
         self._network_users = Counter(n.network_id for _, r in self._waiting for n in r.task_template.networks)
         self._task_counts = Counter(task.service_id for task in tasks)
+        self._claim_counts = Counter(task.service_id for task, revision in self._waiting if _needs(revision))
+        self._total_needs: Counter[str] = Counter()
+        for _, revision in self._waiting:
+            self._total_needs.update(_needs(revision))
 
     def may_win(self, task: Task, *, now: float) -> bool:
         """Whether a task that stayed pending would get a node if it came first."""
@@ -55,11 +59,9 @@ class Contention:
             return False
         if followed := {id for rule, id in rules if rule.is_near}:
             return len(rules) > 1 or not self._can_follow(revision, followed)
-        rivals = sum(
-            other.service_id in repelled or reservations_of(other.task_template) != NO_RESOURCES or bool(other.ports)
-            for _, other in self._waiting
-            if other.service_id != task.service_id
-        )
+        rivals = sum(self._task_counts[id] for id in repelled)
+        if _needs(revision):
+            rivals += len(self._claims) - sum(self._claim_counts[id] for id in (task.service_id, *repelled))
         costs = (1 if repelled else self._tasks_to_fill(info, revision) for info in self._candidates(task, revision))
         return rivals > 0 and not any(total > rivals for total in accumulate(costs))
 
@@ -96,8 +98,7 @@ class Contention:
         leaders = [(task, other) for task, other in self._waiting if task.service_id in service_ids]
         if _sources(revision) or any(self._affinities[task.service_id] or self.may_lose(task) for task, _ in leaders):
             return False
-        rules = affinity_filter_for(self._start, revision, self._table)
-        if rules is None or len(revision.task_template.placement.affinities) > 1 or self._table.anti_affinities:
+        if len(revision.task_template.placement.affinities) > 1 or self._table.anti_affinities:
             return False
         return all(
             not refusal(info, revision) and self._tasks_to_fill(info, revision) > len(self._waiting)
@@ -117,6 +118,8 @@ class Contention:
         fewest = len(self._waiting) + 1
         for name, amount in _needs(revision).items():
             spare = _free(info, name) - amount
+            if self._total_needs[name] <= spare:
+                continue
             totals = accumulate(size for size, id in self._demands_on(info)[name] if id != revision.service_id)
             fewest = min(fewest, next((count for count, total in enumerate(totals, 1) if total > spare), fewest))
         return fewest

@@ -63,7 +63,10 @@ def predict_loss(
     """
     lost_ids = frozenset(node_ids)
     nodes = sorted(filter(None, map(snapshot.node, lost_ids | specs.keys())), key=lambda n: (node_name(n), n.id))
-    changes = [Update(_changed(snapshot, n, None if n.id in lost_ids else specs[n.id], now)) for n in nodes]
+    if specs:  # changes of role that are still pending take effect too
+        specs = {node.id: node.spec for node in snapshot.nodes() if node.spec.role is not node.role} | dict(specs)
+    changed = filter(None, map(snapshot.node, sorted(lost_ids | specs.keys())))
+    changes = [Update(_changed(snapshot, n, None if n.id in lost_ids else specs[n.id], now)) for n in changed]
     start = snapshot.with_changes(changes, version=snapshot.version + 1)
     scenario = LossScenario(
         node_ids=lost_ids, before=snapshot, after=start, view=view or snapshot, now=now, check=check

@@ -13,6 +13,7 @@ from pyswarm.manager.features.routes.checks import certificate_version_warnings,
 from pyswarm.manager.features.routes.handover import check_rollback_keeps_routes
 from pyswarm.manager.features.routes.loop import route_loops
 from pyswarm.manager.features.routes.option_guards import lost_protection_warnings, with_current_protection
+from pyswarm.manager.features.routes.outages import with_proxy_loss
 from pyswarm.manager.features.routes.protection import path_warnings, protection_warnings
 from pyswarm.manager.features.routes.servicer import RoutesServicer
 from pyswarm.manager.features.routes.settings import certificate_notices
@@ -37,6 +38,7 @@ def routes(parts: ManagerParts) -> Feature:
         stack_warnings=_stack_warnings,
         check_rotation=_check_dns_credentials,
         explain=with_route_facts,
+        explain_loss=with_proxy_loss,
     )
 
 

@@ -1,15 +1,20 @@
-"""Find the routes that no task serves, from the assessment of their services (pure)."""
+"""Find the routes that no task serves, now or after the loss of nodes (pure)."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from pyswarm.common.rules.health import Assessment
 from pyswarm.common.rules.served_ports import PortProblem, port_problem
+from pyswarm.manager.api.explain.loss_scenario import LossScenario
 from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.routes.handover import pending_handovers
 from pyswarm.manager.features.routes.table import ServiceRoute
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import HealthState
+from pyswarm.proto.model.node_loss import NodeLoss, Outcome
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.routes import Route
 
@@ -39,6 +44,22 @@ def route_health(snapshot: Snapshot, routes: Sequence[ServiceRoute], *, now: flo
     if any(health.outage for health in result.values()):
         result |= {route: result[route]._replace(outage="") for route in pending_handovers(snapshot) if route in result}
     return result
+
+
+def with_proxy_loss(scenario: LossScenario, loss: NodeLoss) -> NodeLoss:
+    """Warn about the routes if the proxy may stay down. Its remedies differ, because users cannot update it."""
+    service = proxy_service(scenario.before)
+    proxy = next((impact for impact in loss.services if service and impact.service_id == service.id), None)
+    if proxy is None:
+        return loss
+    remedy = "Add a node that can run the proxy, or change its constraints with `pyswarm proxy update`."
+    # The leader chooses the number of replicas, so several do not show that the user wants redundancy.
+    adjusted = replace(proxy, wants_redundancy=False, remedies=(remedy,) if proxy.remedies else ())
+    loss = replace(loss, services=tuple(adjusted if impact is proxy else impact for impact in loss.services))
+    if proxy.outcome in (Outcome.KEEPS_SERVING, Outcome.RESTARTS):
+        return loss
+    verb = "would" if proxy.outcome == Outcome.STAYS_DOWN else "might"
+    return replace(loss, warnings=(*loss.warnings, f"all routes {verb} stop answering, for lack of a running proxy"))
 
 
 def _target_health(snapshot: Snapshot, service: Service, assessment: Assessment, port: int) -> RouteHealth:

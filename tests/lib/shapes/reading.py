@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from pyswarm.common.specs.differences import differences
 from pyswarm.manager.api.explain.events import user_events
 from pyswarm.manager.api.explain.explanation import explain_node, explain_service, explain_task
+from pyswarm.manager.api.explain.node_loss import predict_loss
 from pyswarm.manager.api.explain.older_agents import unchecked_port_warnings
 from pyswarm.manager.api.explain.preview import changed_specs, forecast
 from pyswarm.manager.api.explain.privileges import NodePolicies
@@ -247,6 +248,15 @@ def _(size: int) -> Work:
     before = snapshot_of([service, a_revision(service)], places)
     snapshot, events = before.step([Create(task) for task in replicas(service, size, places)], version=2)
     return partial(user_events, events, snapshot)
+
+
+@shape(predict_loss, "a node with many services")
+def _(size: int) -> Work:
+    services, places = [a_service(f"s{n:06}", reserve_memory_bytes=2**20) for n in range(size // 3)], nodes(3)
+    tasks = [task for service in services for task in replicas(service, 1, places[:1])]
+    return partial(
+        predict_loss, snapshot_of(services, map(a_revision, services), places, tasks), [places[0].id], now=NOW
+    )
 
 
 @shape(forecast, "a new service")

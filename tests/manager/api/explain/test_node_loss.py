@@ -8,7 +8,11 @@ from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.node_loss import predict_loss
+from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
+from pyswarm.manager.features.routes.outages import with_proxy_loss
+from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.node_loss import NodeLoss, Outcome
+from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.spec import Dependency, NodeSpec, PortConfig, ReplicatedJob, RestartPolicy, ServiceSpec
 from pyswarm.proto.model.states import Availability, NodeState, PublishMode, RestartCondition, Role
 
@@ -130,6 +134,18 @@ def test_the_restart_condition_none_keeps_a_service_down_and_its_dependents_are_
     assert loss.warnings == ("service web depends on db, which would stay down",)
 
 
+@pytest.mark.parametrize("constraints", [(), ONLY_N1])
+def test_routes_stop_with_the_last_proxy(constraints: tuple[str, ...]):
+    world = on_n1(a_service_spec(replicas=2, constraints=constraints))
+    web = world.service("web")
+    world.apply([Update(replace(web, spec=replace(web.spec, name=PROXY_NAME, labels={PROXY_LABEL: "service"})))])
+    loss = without_n1(world, explainers=[with_proxy_loss])
+    (proxy,) = loss.services
+    assert ("all routes would stop" in "".join(loss.warnings)) == bool(constraints)
+    assert ("proxy update" in "".join(proxy.remedies)) == bool(constraints)
+    assert not proxy.wants_redundancy
+
+
 def test_a_version_that_has_not_run_yet_is_not_promised():
     world = on_n1(a_service_spec())
     world.update(a_service_spec(image="registry.lab:5000/web:2"))
@@ -146,3 +162,14 @@ def test_a_drain_moves_tasks_and_a_demotion_shrinks_the_quorum():
         world.snapshot, (), specs={"n1": replace(worker, availability=Availability.DRAIN)}, **options
     )
     assert [impact.outcome for impact in drained.services] == [Outcome.STAYS_DOWN, Outcome.RESTARTS]
+
+
+def test_a_manager_whose_demotion_is_pending_does_not_count_for_the_next_demotion():
+    world, worker = World(nodes=0), NodeSpec(role=Role.WORKER, availability=Availability.ACTIVE)
+    world.join(a_node("m1", role=Role.MANAGER, version=0))
+    world.create(a_service_spec(constraints=("node.role==manager",)))
+    world.settle()
+    world.join(replace(a_node("m2", role=Role.MANAGER, version=0), spec=worker))
+    voters = dict.fromkeys(("m1", "m2", "m3"), True)
+    loss = predict_loss(world.snapshot, (), specs={"m1": worker}, voters=voters, now=world.clock.now())
+    assert (loss.node_ids, loss.quorum.voters, loss.services[0].outcome) == (("m1",), 1, Outcome.STAYS_DOWN)

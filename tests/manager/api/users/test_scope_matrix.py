@@ -132,6 +132,7 @@ WITHOUT_STACK = {
     "CAStatus.CheckExternalCAs",
     "ClusterImages.ListClusterImages",
     "ClusterImages.WatchClusterImage",
+    "Control.ExplainNodeLoss",
     "Control.GetCluster",
     "Control.GetInfo",
     "Control.GetRemoteImage",
