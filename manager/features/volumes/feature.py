@@ -8,14 +8,16 @@ from pyswarm.manager.features.parts import ManagerParts
 from pyswarm.manager.features.volumes.api.node_storage import NodeStorageServicer
 from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
 from pyswarm.manager.features.volumes.api.volumes import VolumesServicer
-from pyswarm.manager.features.volumes.cluster.explanation import simulated_operations, with_cluster_volume_facts
+from pyswarm.manager.features.volumes.cluster.explanation import with_cluster_volume_facts
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.service_writes import cluster_volume_steps, with_conversions_kept
 from pyswarm.manager.features.volumes.cluster.space import limit_warnings
 from pyswarm.manager.features.volumes.cluster.sync_nodes import sync_warnings
 from pyswarm.manager.features.volumes.jobs import encoded_jobs_on
 from pyswarm.manager.features.volumes.loop import VolumeLoop
+from pyswarm.manager.features.volumes.node_loss import explain_data_loss
 from pyswarm.manager.features.volumes.reports import VolumeReportsServicer
+from pyswarm.manager.features.volumes.simulation import simulated_volume_loop
 from pyswarm.proto.v1.node_storage_pb2_grpc import add_NodeStorageServicer_to_server, add_StackVolumesServicer_to_server
 from pyswarm.proto.v1.volume_jobs_pb2_grpc import add_VolumeReportsServicer_to_server
 from pyswarm.proto.v1.volumes_pb2_grpc import add_VolumesServicer_to_server
@@ -40,5 +42,6 @@ def volumes(parts: ManagerParts, pools: PoolReports) -> Feature:
         node_jobs=encoded_jobs_on,
         spec_warnings=lambda view, specs: [*limit_warnings(view, specs, pools), *sync_warnings(view, specs)],
         explain=partial(with_cluster_volume_facts, pools=pools),
-        simulate=simulated_operations,
+        simulate=partial(simulated_volume_loop, pools=pools),
+        explain_loss=partial(explain_data_loss, pools=pools),
     )

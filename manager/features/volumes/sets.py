@@ -115,6 +115,16 @@ def services_using(snapshot: Snapshot, names: Collection[str], node_id: str) -> 
     return tuple(services[name] for name in sorted(services))
 
 
+def local_volume_users(snapshot: Snapshot, node_id: str) -> dict[str, set[str]]:
+    """Return the `local` volumes that services have used on a node, with the names of those that still exist."""
+    users: dict[str, set[str]] = {}
+    for slot in _slots_on(snapshot, node_id):
+        names = {slot.service_name} if snapshot.service_by_name(slot.service_name) else set()
+        for volume in slot.volumes:
+            users.setdefault(volume, set()).update(names)
+    return users
+
+
 def refusal_of_destination(
     snapshot: Snapshot, names: Collection[str], source_node_id: str, node_id: str, *, with_tasks: bool = True
 ) -> str:
