@@ -281,6 +281,8 @@ class RuntimeService(rpc.RuntimeServicer):
 
     async def GetDiskUsage(self, request: pb.GetDiskUsageRequest, context: Any) -> pb.DiskUsage:
         usage = await self._disk.usage(containers_only=request.containers_only, ids=request.ids)
+        for directory in request.directories:
+            usage.directories[directory] = await asyncio.to_thread(tree_bytes, directory)
         if request.with_leaving:
             usage.leaving.CopyFrom(await self._collector.forecast())
             usage.retained_copy_bytes = await asyncio.to_thread(tree_bytes, str(self._parts.volumes.copies_root()))

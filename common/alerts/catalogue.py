@@ -543,6 +543,16 @@ _RULES: Final = (
         resolution="No files of service {name} are set aside any more.",
     ),
     AlertRule(
+        "PyswarmQuotaExceeded",
+        "warning",
+        "",
+        "",
+        "The stacks of user {user} hold {used}, more than their disk quota of {quota}, and cannot grow.",
+        "pyswarm volume ls --nodes",
+        hold_seconds=0,
+        resolution="The stacks of user {name} no longer exceed their disk quota.",
+    ),
+    AlertRule(
         "PyswarmRebootStopped",
         "critical",
         "",

@@ -32,6 +32,7 @@ READABLE: Final = frozenset({JSON_FILE, LOCAL})
 SECRET_OPTIONS: Final = frozenset({"splunk-token"})
 
 _CACHE = frozenset({"cache-disabled", "cache-max-size", "cache-max-file", "cache-compress"})
+_SIZE_OPTIONS = ("max-size", "max-file", "max-buffer-size", "fluentd-buffer-limit")
 _COMMON = _CACHE | {"mode", "max-buffer-size", "tag", "labels", "labels-regex", "env", "env-regex"}
 _SPLUNK_OPTIONS = frozenset(
     f"splunk-{name}"
@@ -203,6 +204,25 @@ def log_driver_warnings(spec: ServiceSpec) -> list[str]:
         f"complete its log options: {problem.message}. {problem.remedy}"
         for problem in complete_log_driver_problems(spec.task_template.log_driver)
     ]
+
+
+def log_bytes_beyond_defaults(config: LogDriver) -> tuple[int | None, int]:
+    """Return the disk (None if unlimited) and the memory that valid options add to one container's log.
+
+    The driver may come from the node's defaults, so the options of every driver count.
+    """
+    names = config.options.keys() & _PARSERS.keys()
+    values = {name: _PARSERS[name](config.options[name]) for name in names if name.endswith(_SIZE_OPTIONS)}
+    memory_bytes = max(0, values.get("max-buffer-size", values.get("fluentd-buffer-limit", 0)) - MIB)
+    disk_bytes = 0
+    for prefix, (size, files) in (
+        ("", _LOCAL_FILES if config.name == LOCAL else _JSON_FILES),
+        ("cache-", _LOCAL_FILES),
+    ):
+        if not (total := values.get(f"{prefix}max-size", size) * values.get(f"{prefix}max-file", files)):
+            return None, memory_bytes
+        disk_bytes = max(disk_bytes, total - size * files)
+    return disk_bytes, memory_bytes
 
 
 def log_settings(config: LogDriver) -> LogSettings:

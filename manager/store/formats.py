@@ -135,6 +135,7 @@ SINCE: Final[Mapping[str, int]] = {
     "DataPath.local_address": 6,
     "Task.node_hostname": 6,
     "Task.prefetch": 6,
+    "User.measured_disk_bytes": 6,
     "VolumeCopy.used_seconds": 6,
     "VolumeOperation.copy_node_id": 6,
 }

@@ -10,7 +10,7 @@ CAUSE_SEPARATOR: Final = " Cause: "
 class Alert(Struct, frozen=True, omit_defaults=True, gc=False):
     """One rule that holds for one subject.
 
-    `subject_kind` is "cluster", "node", "service", "volume", "target", "route", "certificate", "container" or
+    `subject_kind` is "cluster", "node", "service", "volume", "target", "route", "certificate", "container", "user" or
     "external-ca". `stack` is that of a service or a route. `severity` is "warning" or "critical". `summary` is one line
     that ends with `cause`, if there is one, and contains users' text. `command` is quoted for a POSIX shell, and
     `remedy` is further advice, or "". `since` is when the problem began, or else when it was first detected, in seconds

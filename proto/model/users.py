@@ -74,6 +74,10 @@ class UserSpec(Struct, frozen=True, omit_defaults=True, gc=False):
         return self.quota is not None or self.requires_user_namespace
 
     @property
+    def disk_quota_bytes(self) -> int:
+        return 0 if self.quota is None else self.quota.disk_bytes
+
+    @property
     def allowed_ports(self) -> tuple[PortRange, ...]:
         """The ports that a scoped user may publish."""
         return self.ports or DEFAULT_PORTS
@@ -107,6 +111,12 @@ class User(Struct, frozen=True, omit_defaults=True, gc=False, tag="user"):
     spec: UserSpec = UserSpec()
     keys: tuple[UserKey, ...] = ()
     invitation: Invitation | None = None
+    measured_disk_bytes: int = 0
+    """What the nodes held for the scope at the last measurement, if that exceeded its disk quota; otherwise 0."""
+
+    @property
+    def exceeds_disk_quota(self) -> bool:
+        return 0 < self.spec.disk_quota_bytes < self.measured_disk_bytes
 
     def has_key(self, key_id: str) -> bool:
         return any(key.id == key_id for key in self.keys)

@@ -4,6 +4,7 @@ The leader decides what the caller may see and remove: node_storage.py and stack
 manager/features/volumes/api.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -15,6 +16,7 @@ from pyswarm.common.rules.disk_totals import cache_totals, container_totals, ima
 from pyswarm.common.rules.folder_volumes import OLDER_MANAGERS, OLDER_MANAGERS_REMEDY, is_folder_volume
 from pyswarm.common.rules.kept_files import TOTALS_KIND
 from pyswarm.common.specs.image_volumes import declared_volumes
+from pyswarm.common.specs.task_directory import task_volume_path
 from pyswarm.common.specs.untracked_files import untracked_files
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Reason, SwarmError
@@ -25,6 +27,7 @@ from pyswarm.proto.v1.kept_files_pb2 import KeptFileSets
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 
 _SERVICE_LABEL = "pyswarm.service"
+_SERVICE_NAME_LABEL = "pyswarm.service.name"
 
 
 async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
@@ -38,6 +41,8 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
         return pb.NodeStorageAnswer(folder=status).SerializeToString()
     if operation.HasField("adopt"):
         return pb.NodeStorageAnswer(adopted=await stub.AdoptVolume(operation.adopt)).SerializeToString()
+    if operation.measure_prefixes:
+        return (await _measure(stub, tuple(operation.measure_prefixes))).SerializeToString()
     if operation.prune:
         pruned = await stub.CollectGarbage(runtime_pb2.CollectGarbageRequest())
         return pb.NodeStorageAnswer(pruned=pruned).SerializeToString()
@@ -62,6 +67,38 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     if sizes := [kept.size_bytes for kept in (await _kept_files(stub)).sets]:
         report.totals.add(kind=TOTALS_KIND, objects=len(sizes), size_bytes=sum(sizes), reclaimable_bytes=sum(sizes))
     return report.SerializeToString()
+
+
+async def _measure(stub: "runtime_pb2_grpc.RuntimeAsyncStub", prefixes: tuple[str, ...]) -> pb.NodeStorageAnswer:
+    """Measure the services and volumes whose names have one of the prefixes, without reading the files of others."""
+    containers = (await stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
+    volumes = (await stub.ListVolumes(runtime_pb2.ListVolumesRequest())).volumes
+    names = {c.id: c.config.labels.get(_SERVICE_NAME_LABEL, "") for c in containers}
+    service_of = {id: name for id, name in names.items() if name.startswith(prefixes)}
+    local = [volume for volume in volumes if not volume.options and not volume.driver]
+    volume_at = {v.directory: v.name for v in local if v.name.startswith(prefixes)}
+    anonymous = [volume for volume in local if volume.anonymous and volume.directory not in volume_at]
+    service_at = {v.directory: service_of[id] for v in anonymous for id in v.containers if id in service_of}
+    service_at |= {path: service_of[c.id] for c in containers if c.id in service_of for path in _task_volumes(c.config)}
+    # Without any id, the runtime would measure all containers.
+    ids, directories = list(service_of) or ["-"], [*service_at, *volume_at]
+    usage = await stub.GetDiskUsage(
+        runtime_pb2.GetDiskUsageRequest(containers_only=True, ids=ids, directories=directories)
+    )
+    service_bytes = Counter[str]()
+    for services, sizes in ((service_of, usage.containers), (service_at, usage.directories)):
+        for key, service in services.items():
+            service_bytes[service] += sizes[key]
+    for kept in (await _kept_files(stub)).sets:
+        if kept.service.startswith(prefixes):
+            service_bytes[kept.service] += kept.size_bytes
+    volume_bytes = {name: usage.directories[directory] for directory, name in volume_at.items()}
+    return pb.NodeStorageAnswer(service_bytes=service_bytes, volume_bytes=volume_bytes)
+
+
+def _task_volumes(config: runtime_pb2.ContainerConfig) -> list[str]:
+    on_disk = (mount for mount in config.mounts if mount.is_task_volume and not mount.in_memory)
+    return [task_volume_path(config.task_directory, mount.source) for mount in on_disk]
 
 
 async def _kept_files(stub: "runtime_pb2_grpc.RuntimeAsyncStub") -> KeptFileSets:

@@ -13,6 +13,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import cluster_options
+from pyswarm.common.specs.log_settings import log_bytes_beyond_defaults
 from pyswarm.common.specs.quotas import FIGURES
 from pyswarm.common.specs.refusals import Refusal, raise_refusals
 from pyswarm.manager.api.access.scope import Labelled
@@ -37,6 +38,12 @@ _BLOCK_BYTES: Final = 4096
 _TASK_BYTES: Final = 1024
 _SETTLED: Final = (UpdateState.UNSET, UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
 
+_ASK_FOR_LESS: Final = "Ask for less, remove something, or have an admin raise the quota with `pyswarm user update`."
+FREE_DISK: Final = (
+    "Have an admin raise the quota with `pyswarm user update`, or delete files that you no longer need and wait for "
+    "the next measurement. Volumes (`pyswarm volume ls --nodes`), kept files (`pyswarm volume kept ls`), and the "
+    "layers and logs of running and ended tasks all count."
+)
 _APPLY_DEFAULTS: Final = (
     "Deploy its stack again, or add --force to `service update`: that applies the stack's defaults."
 )
@@ -48,6 +55,10 @@ _GAPS: Final = {
     "no_layer_limit": (
         "it needs a limit on each container's writable layer, because its stack has a disk quota",
         "Set `storage_opt: {size: …}` or --storage-opt size=….",
+    ),
+    "no_log_limit": (
+        "its logs need a size, because its stack has a disk quota",
+        "Replace the -1 in its log options with a size such as 10m.",
     ),
     "no_volume_limit": (
         "it needs a size, because its stack has a disk quota",
@@ -85,6 +96,7 @@ def scope_usage(snapshot: Snapshot, spec: UserSpec) -> Quota:
         stacks = {*names, *(stack for stack in candidates if stack.startswith(prefixes))}
         for id in {id for stack in stacks for id in snapshot.ids_by(record, "stack", stack)}:
             total.update(_usage(snapshot, snapshot.get(KIND_OF[record].name, id)))
+    total["disk_bytes"] = max(total["disk_bytes"], _measured_disk_bytes(snapshot, spec))
     return Quota(**{figure.field: min(total[figure.field], 2**63 - 1) for figure in FIGURES})
 
 
@@ -104,6 +116,12 @@ def check_quotas(snapshot: Snapshot, changes: Sequence[Change]) -> None:
                 growth = growths.setdefault(owner, {}).setdefault(f"{kind} {_name(obj)}", Counter())
                 add(growth, _usage(snapshot, obj))
     raise_refusals(refusal for id, user in users.items() for refusal in _refusals(snapshot, user, growths[id]))
+
+
+def _measured_disk_bytes(snapshot: Snapshot, spec: UserSpec) -> int:
+    """Return what the nodes hold for a scope if that exceeds its quota, and otherwise 0."""
+    user = snapshot.named(User, spec.name)
+    return user.measured_disk_bytes if user is not None and user.exceeds_disk_quota else 0
 
 
 def _counted_writes(changes: Sequence[Change]) -> dict[tuple[Kind, str], Object | None]:
@@ -127,6 +145,7 @@ def _refusals(snapshot: Snapshot, user: UserSpec, growths: Mapping[str, Usage]) 
     is_closed = {
         "no_memory_limit": quota.memory_bytes,
         "no_layer_limit": quota.disk_bytes,
+        "no_log_limit": quota.disk_bytes,
         "no_volume_limit": quota.disk_bytes,
         "overlapping_runs": any(getattr(quota, figure.field) for figure in FIGURES),
         "no_user_namespace": user.requires_user_namespace,
@@ -145,12 +164,14 @@ def _refusals(snapshot: Snapshot, user: UserSpec, growths: Mapping[str, Usage]) 
         if (used := getattr(usage, field)) + requested > allowed:
             most = max(growths, key=lambda subject: growths[subject][field])
             figures = f"{show(used)} used, {show(requested)} more requested, {show(allowed)} allowed"
-            remedy = "Ask for less, remove something, or have an admin raise the quota with `pyswarm user update`."
+            remedy = FREE_DISK if field == "disk_bytes" and _measured_disk_bytes(snapshot, user) else _ASK_FOR_LESS
             yield Refusal("", most, "", f"exceeds the quota of {user.name} for {label} ({flag}): {figures}", remedy)
 
 
 def _usage(snapshot: Snapshot, obj: Object | None) -> Usage:
     match obj:
+        case Service() if obj.spec.task_template.one_off is not None and obj.job_status.ended_at:
+            return _stored(obj.spec)  # unlike other jobs, it never runs again
         case Service():
             usage = _task_usage(snapshot, obj.spec)
             if obj.previous_spec is not None and obj.update_status.state not in _SETTLED:
@@ -185,13 +206,15 @@ def _task_usage(snapshot: Snapshot, spec: ServiceSpec) -> Usage:
     # The scheduler's rule for the peak of a task's reservations holds for its limits too.
     companions = tuple(replace(c, resources=_limits_as_reservations(c)) for c in task.companions)
     limits = reservations_of(replace(task, resources=_limits_as_reservations(task), companions=companions))
+    log_disk_bytes, log_memory_bytes = log_bytes_beyond_defaults(task.log_driver)
     per_task = {
         "tasks": 1,
-        "memory_bytes": limits.memory_bytes,
+        "memory_bytes": limits.memory_bytes + log_memory_bytes * len(members),
         "nano_cpus": reservations_of(task).nano_cpus,
-        "disk_bytes": sum(layer_limits),
+        "disk_bytes": sum(layer_limits) + (log_disk_bytes or 0) * len(members),
         "no_memory_limit": sum(not member.resources.limits.memory_bytes for member in members),
         "no_layer_limit": layer_limits.count(0),
+        "no_log_limit": log_disk_bytes is None,
         "overlapping_runs": spec.schedule is not None and spec.schedule.concurrency is Concurrency.ALLOW,
         "no_user_namespace": task.container_spec.user_namespace != AUTO,
     }

@@ -39,7 +39,7 @@ class Scope(Struct, frozen=True):
         """Whether a name starts with `STACK_` for one of the stacks. An existing object's label is not checked."""
         return any(
             name.startswith(prefix) and (not stack.endswith("*") or "_" in name[len(prefix) :])
-            for stack, prefix in zip(self.stacks, self._prefixes(), strict=True)
+            for stack, prefix in zip(self.stacks, self.prefixes(), strict=True)
         )
 
     def has_service(self, snapshot: Snapshot, name: str) -> bool:
@@ -79,10 +79,10 @@ class Scope(Struct, frozen=True):
     def collides_with(self, stack: str) -> bool:
         """Whether this stack is outside the scope, but could have the same names as one inside: `shop` and `shop_x`."""
         other = f"{stack}_".casefold()
-        prefixes = (prefix.casefold() for prefix in self._prefixes())
+        prefixes = (prefix.casefold() for prefix in self.prefixes())
         return not self.has_stack(stack) and any(other.startswith(p) or p.startswith(other) for p in prefixes)
 
-    def _prefixes(self) -> Iterator[str]:
+    def prefixes(self) -> Iterator[str]:
         return (stack[:-1] if stack.endswith("*") else f"{stack}_" for stack in self.stacks)
 
 

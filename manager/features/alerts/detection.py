@@ -40,6 +40,7 @@ from pyswarm.manager.features.metrics.servicer import ca_metrics
 from pyswarm.manager.features.reboots.alerts import reboot_alerts
 from pyswarm.manager.features.routes.proxy_reports import ask_proxies
 from pyswarm.manager.features.usage.collector import REUSE_SECONDS_PER_TASK
+from pyswarm.manager.features.usage.disk_quotas import disk_quota_alerts
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.time_slices import run_sliced
 from pyswarm.proto.errors import NotLeader, SwarmError
@@ -68,6 +69,7 @@ SNAPSHOT_RULES: Final[tuple[tuple[str, tuple[str, ...], Callable[[Snapshot, floa
     ("the reboots", _rules("Reboot"), reboot_alerts),
     ("the scheduled jobs", _rules("CronRunOverdue"), overdue_run_alerts),
     ("the floating address", _rules("FloatingAddress"), floating_address_alerts),
+    ("the quotas", _rules("Quota"), disk_quota_alerts),
 )
 """Further sources, their rules, and predicates that need only the store and the time. They run on the event loop."""
 

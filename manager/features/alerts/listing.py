@@ -10,6 +10,7 @@ from pyswarm.manager.features.routes.table import all_routes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import CAUSE_SEPARATOR, Alert
 from pyswarm.proto.model.notifications import Destination, Incident
+from pyswarm.proto.model.users import User
 from pyswarm.proto.v1 import alerts_pb2 as pb
 
 _STATES: Final = ("firing", "caused", "pending", "silenced")
@@ -65,6 +66,9 @@ def _visible_alerts(snapshot: Snapshot, problems: Sequence[Alert], rights: Right
     def is_visible(alert: Alert) -> bool:
         if alert.subject_kind == "volume":
             return scope.has_volume(snapshot, alert.subject_name)
+        if alert.subject_kind == "user":
+            user = snapshot.find(User, alert.subject_id)
+            return user is not None and all(map(scope.has_stack, user.spec.stacks))
         # Several stacks may share a host and its certificate.
         return scope.has_stack(alert.stack) or (alert.subject_kind == "certificate" and alert.subject_name in hosts)
 

@@ -1,4 +1,5 @@
 """Resource usage on the leader: the nodes' latest samples, their sums, an hour of history, and the Usage service.
 
-Everything is kept in memory, and starts empty on each new leader. Agents take the samples (worker/agent/usage/).
+These are kept in memory, and start empty on each new leader. Agents take the samples (worker/agent/usage/).
+The leader also measures the scopes that have a disk quota, and stores which of them exceed it.
 """

@@ -6,6 +6,7 @@ from pyswarm.manager.api.feature import Feature, Term
 from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.features.parts import ManagerParts
 from pyswarm.manager.features.usage.collector import LeaderUsage
+from pyswarm.manager.features.usage.disk_meter import DiskMeter
 from pyswarm.manager.features.usage.full_layers import explain_full_layers
 from pyswarm.manager.features.usage.servicer import UsageServicer
 from pyswarm.proto.v1.usage_pb2_grpc import add_UsageServicer_to_server
@@ -16,7 +17,8 @@ def usage(parts: ManagerParts, samples: LeaderUsage) -> Feature:
 
     def leader_loops(term: Term) -> list[Loop]:
         collector = samples.begin_term(term.dispatcher, parts.clock)
-        return [Loop("usage", lambda _: collector.run())]
+        meter = DiskMeter(parts.store, parts.writer, parts.relay.query_storage)
+        return [Loop("usage", lambda _: collector.run()), Loop("usage", lambda _: meter.run())]
 
     return Feature(
         name="usage",

@@ -41,13 +41,16 @@ from pyswarm.manager.core.orchestrator.reinstatement import reinstate_tasks
 from pyswarm.manager.core.orchestrator.volume_records import REMOVED_MAX
 from pyswarm.manager.core.ownership.volume_owners import record_owners
 from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, may_lift_drain, reboot_request
+from pyswarm.manager.features.usage.disk_quotas import disk_quota_alerts, plan_disk_quotas
 from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
     VERSION_LABEL,
     VERSION_OF_LABEL,
+    Cluster,
     ClusterImage,
     ManagerStatus,
     Network,
@@ -62,6 +65,7 @@ from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec, Mount, SecretRef
 from pyswarm.proto.model.states import MountType, NodeState, PublishMode, Role, TaskState, UpdateState
 from pyswarm.proto.model.users import Quota, User, UserRole, UserSpec
 from pyswarm.proto.v1 import relay_pb2
+from pyswarm.proto.v1.node_storage_pb2 import NodeStorageAnswer
 
 
 def services(count: int, *, stack: str = "", **of_service: Any) -> list[Service]:
@@ -467,6 +471,16 @@ def _(size: int) -> Work:
     services = [a_service(f"s{n}", labels={STACK_LABEL: "s0x"}) for n in range(2 * size)]
     snapshot, changes = snapshot_of(users, services[:size]), [Create(service) for service in services[size:]]
     return lambda: (check_quotas(snapshot, changes), requires_user_namespace(snapshot, ["s0x"]))
+
+
+@shape(plan_disk_quotas, "for many scopes over their quota")
+def _(size: int) -> Work:
+    specs = [UserSpec(f"u{n}", stacks=(f"s{n:05}",), quota=Quota(disk_bytes=1)) for n in range(size)]
+    services = [a_service(f"s{n:05}_web", labels={STACK_LABEL: f"s{n:05}"}) for n in range(size)]
+    users = [User(spec.name, spec=spec, measured_disk_bytes=2) for spec in specs]
+    snapshot = snapshot_of([Cluster("c", format=FORMAT)], users, services)
+    answers = [NodeStorageAnswer(service_bytes={service.spec.name: 9}) for service in services]
+    return lambda: (plan_disk_quotas(snapshot, answers), list(disk_quota_alerts(snapshot, 0)))
 
 
 @shape(check_scope, "beside many users and stacks")

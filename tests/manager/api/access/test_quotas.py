@@ -1,5 +1,6 @@
 """What a quota counts, and which defaults a written spec gets."""
 
+import re
 from contextlib import nullcontext
 from typing import Any
 
@@ -15,7 +16,7 @@ from pyswarm.manager.store.changes import Create, Delete, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.confinement import Confinement
-from pyswarm.proto.model.objects import STACK_LABEL, Cluster, Node, Service, Stack, UpdateStatus
+from pyswarm.proto.model.objects import STACK_LABEL, Cluster, JobStatus, Node, Service, Stack, UpdateStatus
 from pyswarm.proto.model.resources import ResourceRequirements, Resources
 from pyswarm.proto.model.spec import (
     Autoscale,
@@ -23,7 +24,9 @@ from pyswarm.proto.model.spec import (
     ContainerSpec,
     CronSchedule,
     GlobalMode,
+    LogDriver,
     NodeSpec,
+    OneOff,
     Placement,
     ReplicatedJob,
     ReplicatedMode,
@@ -273,3 +276,52 @@ def test_a_scope_over_its_quota_can_still_be_edited() -> None:
     assert scope_usage(snapshot, owner.spec).tasks == 3
     check_quotas(snapshot, [Update(service(replicas=3))])
     assert (has_quotas(snapshot), has_quotas(Snapshot.of())) == (True, False)
+
+
+@pytest.mark.parametrize(("one_off", "ended_at", "tasks"), [(OneOff("a"), 9, 0), (OneOff("a"), 0, 1), (None, 9, 1)])
+def test_a_finished_compose_run_counts_only_in_the_store(one_off: OneOff | None, ended_at: float, tasks: int) -> None:
+    job = service(replace(LIMITED, one_off=one_off), mode=ServiceMode(replicated_job=ReplicatedJob()))
+    usage = scope_usage(Snapshot.of(replace(job, job_status=JobStatus(1, ended_at=ended_at))), user().spec)
+    assert (usage.tasks, usage.memory_bytes, usage.store_bytes) == (tasks, 10 * tasks, 4096 + 1024 * tasks)
+
+
+@pytest.mark.parametrize(
+    ("driver", "options", "message"),
+    [
+        ("json-file", {"max-size": "10m", "max-file": "3"}, ""),
+        ("local", {"max-file": "5"}, ""),
+        ("", {"max-size": "100g"}, "--quota-disk"),
+        ("", {"max-file": "7"}, ""),
+        ("", {"max-file": "8"}, "100MiB more requested"),
+        ("gelf", {"cache-max-size": "1g"}, "--quota-disk"),
+        ("json-file", {"max-size": "-1"}, "its logs need a size"),
+        ("", {"max-buffer-size": "256m"}, "--quota-memory"),
+        ("fluentd", {"fluentd-buffer-limit": "256m"}, "--quota-memory"),
+    ],
+)
+def test_each_containers_logs_count_beyond_their_default_size(driver: str, options: Any, message: str) -> None:
+    container = ContainerSpec(layer_limit_bytes=1)
+    sidecar = Companion("", CompanionKind.SIDECAR, container, memory(1))
+    task = TaskSpec(container, memory(1), companions=(sidecar,), log_driver=LogDriver(driver, options))
+    with pytest.raises(PermissionDenied, match=message) if message else nullcontext():
+        check_quotas(Snapshot.of(user(disk_bytes=96 << 20, memory_bytes=2)), [Create(service(task))])
+
+
+@pytest.mark.parametrize(
+    ("quota", "measured", "message"),
+    [
+        ({"disk_bytes": 96}, 700, "700B used, 32B more requested, 96B allowed.*volume kept ls"),
+        ({"disk_bytes": 700}, 700, ""),
+        ({"disk_bytes": 48}, 0, "32B used.*Ask for less"),
+        ({"disk_bytes": 16}, 20, "32B used"),
+        ({"tasks": 1}, 700, "Ask for less"),
+        ({"tasks": 1, "disk_bytes": 96}, 700, "Ask for less"),
+    ],
+)
+def test_a_scope_that_holds_more_than_its_disk_quota_cannot_grow(quota: Any, measured: int, message: str) -> None:
+    web = with_container(layer_limit_bytes=32)
+    snapshot = Snapshot.of(replace(user(**quota), measured_disk_bytes=measured), web)
+    check_quotas(snapshot, [Update(with_container(layer_limit_bytes=32, dir="/fixed"))])
+    with pytest.raises(PermissionDenied) if message else nullcontext() as refused:
+        check_quotas(snapshot, [Update(service(web.spec.task_template, replicas=2))])
+    assert not message or re.search(message, f"{refused.value.message} {refused.value.remedy}")
