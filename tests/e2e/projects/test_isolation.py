@@ -92,3 +92,37 @@ def test_one_scope_fills_its_disk_memory_and_quota_while_another_answers_and_dep
         deploy_site("v2")
     finally:
         noisy.ok("stack", "rm", "noisy")
+
+
+def test_finished_runs_leave_the_quota(cluster: Cluster, developer: Developer) -> None:
+    cluster.pyswarm("user", "update", f"dev-{developer.name}", "--quota-tasks=2")
+    developer.write({"compose.yaml": json.dumps({"services": {"job": {"image": BUSYBOX}}})})
+    for _ in range(4):
+        developer.ok("compose", "run", "job", "true")
+
+
+def test_what_a_scope_leaves_on_disk_raises_an_alert_and_stops_its_growth(
+    cluster: Cluster, developer: Developer
+) -> None:
+    def await_excess(expected: bool) -> None:
+        cluster.until(lambda: ("(exceeded)" in developer.ok("whoami")) is expected, "a measurement", timeout_seconds=90)
+        assert ("disk quota" in developer.run("alerts").stdout) is expected
+
+    cluster.pyswarm("user", "update", f"dev-{developer.name}", "--quota-disk=96M", "--default-layer-limit=32M")
+    web = {"image": BUSYBOX, "command": "sleep 100000", "init": True, "volumes": ["./app:/app"]}
+    developer.write({"compose.yaml": json.dumps({"services": {"web": web}}), "app/index.html": ""})
+    developer.ok("up")
+    service = f"{developer.name}_web"
+    update = ("service", "update", "--detach", service)
+
+    developer.ok("service", "exec", service, "dd", "if=/dev/zero", "of=/app/fill", "bs=1M", "count=120")
+    await_excess(True)
+    assert "volume kept ls" in developer.fails(*update, "--storage-opt=size=48M")
+    developer.ok("service", "exec", service, "rm", "/app/fill")
+    await_excess(False)
+    assert "--quota-disk" in developer.fails(*update, "--log-driver=json-file", "--log-opt=max-size=100g")
+
+    developer.ok(*update, "--restart-condition=any", "--restart-delay=1s", "--args=cp /dev/zero /fill")
+    await_excess(True)
+    developer.ok(*update, "--args=sleep 100000")
+    await_excess(False)

@@ -1,0 +1,48 @@
+"""A real manager measures what real containers write."""
+
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+from lib.images.busybox import make_rootfs
+from lib.managers.relay_cluster import relay_worker
+from lib.managers.user_cluster import user_cluster
+from lib.runtime.runtime_host import runtime_host
+from lib.util.timeouts import eventually
+
+from pyswarm.manager.features.usage import disk_meter
+from pyswarm.proto.errors import PermissionDenied
+from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.users import Quota, User, UserRole
+from pyswarm.worker.volumes.task_volumes import TaskVolumes
+
+pytestmark = [pytest.mark.kernel, pytest.mark.thorough]
+
+MIB = 1 << 20
+
+
+async def test_layers_logs_and_every_kind_of_local_volume_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(disk_meter, "PAUSE_SECONDS_MIN", 0.1)
+    files = "/layer /named/a /anonymous/a /task/a /memory/a"
+    script = f"for file in {files}; do head -c {4 * MIB} /dev/zero > $file; done; cat /layer; exec sleep 1000"
+    with user_cluster() as cluster:
+        async with (
+            runtime_host(make_rootfs(tmp_path)) as host,
+            relay_worker(cluster, host) as worker,
+            AsyncExitStack() as cleanup,
+        ):
+            cleanup.push_async_callback(TaskVolumes(host.root / "task-volumes").keep_only, ())
+            for stack in ("blog", "shop"):
+                mounts = (
+                    Mount(MountType.VOLUME, f"{stack}_data", "/named"),
+                    Mount(MountType.VOLUME, "", "/anonymous"),
+                    Mount(MountType.TASK, "disk", "/task"),
+                    Mount(MountType.TASK, "memory", "/memory", in_memory=True),
+                )
+                await worker.run_service(f"{stack}_web", script, mounts=mounts, layer_limit_bytes=16 * MIB)
+            cluster.add_user("alice", UserRole.OPERATOR, stacks=("shop",), quota=Quota(disk_bytes=20 * MIB))
+
+            await eventually(lambda: cluster.snapshot.named(User, "alice").exceeds_disk_quota)
+            with pytest.raises(PermissionDenied, match=r"20(\.\d+)?MiB used"):
+                await worker.run_service("shop_more", layer_limit_bytes=16 * MIB)
