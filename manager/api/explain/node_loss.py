@@ -4,7 +4,7 @@ preview.py runs the real deciders on a snapshot in which the nodes are down, and
 contention.py finds the results that depend on the order of scheduling. Features add data and routes (loss_scenario.py).
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
 
@@ -20,6 +20,7 @@ from pyswarm.manager.api.explain.loss_scenario import ExplainLoss, LossScenario
 from pyswarm.manager.api.explain.preview import SimulateStep, recovery
 from pyswarm.manager.api.explain.verdicts import NodeGroup, remedies, verdicts_on
 from pyswarm.manager.core.dispatcher.node_states import updated_node
+from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.names import name_of_node, node_reference
@@ -171,7 +172,7 @@ class _ImpactAssessor:
         if surviving and not _has_ready_survivor(self._start, service):
             return _uncertain(impact, "its other tasks are on nodes that do not answer", "See `pyswarm node ls`.")
         if started and not surviving:
-            if {task.spec_version for task in started}.isdisjoint(task.spec_version for task in running.values()):
+            if not self._has_run(service, started[0], running.values()):
                 cause = "no task of the version that would start is running now"
                 return _uncertain(impact, cause, f"See `pyswarm why {service.spec.name}`.")
             if self._contention.may_lose(started[0]):
@@ -182,6 +183,11 @@ class _ImpactAssessor:
             return impact
         cause, advice = self._shortfall(service, pending)
         return replace(impact, cause=cause, remedies=advice)
+
+    def _has_run(self, service: Service, new: Task, running: Iterable[Task]) -> bool:
+        """Whether a running task shows that the version of a new one works."""
+        revisions = filter(None, map(self._before.revision_of, running))
+        return any(old.id == new.revision_id or differs_only_in_placement(old, service) for old in revisions)
 
     def _shortfall(self, service: Service, pending: Task | None) -> tuple[str, tuple[str, ...]]:
         """Return why a service ends with fewer tasks, and the remedies."""

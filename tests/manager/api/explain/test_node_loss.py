@@ -146,6 +146,13 @@ def test_routes_stop_with_the_last_proxy(constraints: tuple[str, ...]):
     assert not proxy.wants_redundancy
 
 
+def test_a_change_of_placement_that_kept_the_task_is_no_new_version():
+    world = on_n1(a_service_spec())
+    world.update(a_service_spec(constraints=("node.role==worker",)))
+    world.settle()
+    assert outcomes(world) == {"web": Outcome.RESTARTS}
+
+
 def test_a_version_that_has_not_run_yet_is_not_promised():
     world = on_n1(a_service_spec())
     world.update(a_service_spec(image="registry.lab:5000/web:2"))
