@@ -109,6 +109,12 @@ CLUSTER_VOLUMES: Final = "cluster-volumes"
 SYNC_VOLUMES: Final = "sync-volumes"
 """The node can have volumes with `standby: sync`: it has DRBD 8.4, which no other program uses, and WireGuard."""
 
+NO_SYNC_VOLUMES: Final = "no-sync-volumes: "
+"""A node without SYNC_VOLUMES announces this, followed by the cause."""
+
+RETAINED_STANDBYS: Final = "retained-standbys"
+"""The job RETIRE can turn a synchronous standby into a retained copy with an id of its own."""
+
 _KERNEL_DOMAIN_LENGTH_MAX: Final = 64
 _NEW_PROBES: Final = frozenset({"HTTPS", "GRPC"})
 

@@ -194,6 +194,29 @@ async def failover_returns_to_a_primary_that_has_resumed(cluster: SyncSimulation
     await cluster.await_writes("n2")
 
 
+async def stale_primary_is_told_to_continue(cluster: SyncSimulation) -> None:
+    await _stop_both_with_a_stale_primary(cluster)
+    cluster.start_daemons("n1")
+    await cluster.run_for(20)
+    cluster.leader.fail_over()
+    await cluster.await_writes("n1")
+    cluster.start_daemons("n2")
+    await cluster.run_for(4)
+
+
+async def restored_managers_have_missed_a_failover(cluster: SyncSimulation) -> None:
+    backup = cluster.leader.snapshot
+    cluster.lose_power("n1")
+    await cluster.await_writes("n2")
+    cluster.lose_power("n2")
+    cluster.leader.restore(backup)
+    for node_id in ("n1", "n2"):
+        cluster.start_daemons(node_id)
+        await cluster.run_for(10)
+    cluster.leader.fail_over()
+    await cluster.await_writes("n2")
+
+
 async def _continue_alone(cluster: SyncSimulation) -> None:
     cluster.model.cut("n1", "n2")
     await cluster.await_writes("n1")
@@ -265,6 +288,10 @@ def without_refusing_a_restart_in_sync(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(leader, "arbitrate", mutated)
 
 
+def without_retaining_the_standby(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(leader, "RETAINED_STANDBYS", "")
+
+
 def without_forcing_the_disconnect(patch: pytest.MonkeyPatch) -> None:
     disconnect = DrbdModel.disconnect
     patch.setattr(DrbdModel, "disconnect", lambda model, name, **_options: disconnect(model, name, force=False))
@@ -320,6 +347,7 @@ MUTATIONS: tuple[tuple[Mutation, Script, type[AssertionError]], ...] = (
     (without_the_check_of_being_up_to_date, standby_returns_with_a_stale_disk, LostWrite),
     (without_is_verified, restarted_standby_thaws_the_primary, LostWrite),
     (without_may_be_behind, stale_primary_restarts_before_it_reports_being_in_sync, LostWrite),
+    (without_retaining_the_standby, stale_primary_is_told_to_continue, LostWrite),
     (with_connections_to_a_lost_standby, primary_restarts_after_its_standby_died, Stuck),
     # No write is lost: DRBD marks the standby as outdated, so that it can never take over from a hung primary.
     (without_forcing_the_disconnect, hung_primary, Stuck),
@@ -331,6 +359,7 @@ SCRIPTS: tuple[Script, ...] = (
     primary_loses_its_disk_as_a_resynchronization_begins,
     stale_primary_restarts_long_after_its_standby_died,
     standby_is_drained_after_the_primary_lost_its_disk,
+    restored_managers_have_missed_a_failover,
     failover_returns_to_a_stale_disk,
     failover_returns_to_a_primary_that_has_resumed,
 )

@@ -22,8 +22,10 @@ from pyswarm.common.rules.agent_features import (
     IPV6_PORTS,
     KEPT_FILES,
     LOST_VOLUMES,
+    NO_SYNC_VOLUMES,
     PATH_CHECKS,
     REMOTE_BUILDS,
+    RETAINED_STANDBYS,
     ROOT_ROTATION,
     SERVED_PORTS,
     SYNC_VOLUMES,
@@ -70,8 +72,9 @@ def describe_node(
     """Return the node's description. `resources` is the whole machine; `allocatable` excludes the reserve."""
     capacity = replace(machine_capacity(), generic=declared.generic)
     optional = [CLUSTER_VOLUMES] if supports_btrfs() else []
-    if CLUSTER_VOLUMES in optional and data_path is not None and data_path.public_key and not sync_volume_refusal():
-        optional.append(SYNC_VOLUMES)
+    if CLUSTER_VOLUMES in optional:
+        refusal = sync_volume_refusal() if data_path is not None and data_path.public_key else "it cannot use WireGuard"
+        optional += [NO_SYNC_VOLUMES + refusal] if refusal else [SYNC_VOLUMES, RETAINED_STANDBYS]
     if publishes_ipv6:
         optional.append(IPV6_PORTS)
     return NodeDescription(

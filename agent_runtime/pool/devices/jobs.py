@@ -10,6 +10,7 @@ from pyswarm.agent_runtime.pool.devices.device import Device
 from pyswarm.agent_runtime.pool.devices.drbd_state import Disk, DrbdState
 from pyswarm.agent_runtime.pool.devices.reconciler import DeviceReconciler
 from pyswarm.agent_runtime.pool.devices.steps import DeviceRecord
+from pyswarm.agent_runtime.pool.layout import VolumeDirectory
 from pyswarm.agent_runtime.pool.pool import Pool
 from pyswarm.common.atomic_file import sync_directory
 from pyswarm.common.stored_paths import path_exists
@@ -32,6 +33,10 @@ class DeviceJobs:
                 is_replaced = device.record.copy_id == volume.copy_id and device.id != volume.pool.device_id
                 if job.action == pb.VolumeJob.RETIRE and is_replaced:
                     await self._retire(device, device.record)
+                elif job.action == pb.VolumeJob.RETIRE and volume.copy_id.endswith(device.id):
+                    await self._retire(device, device.record)
+                    if device.record is not None:
+                        await self._pool.on_disk(f"retire volume {volume.name}", _retire_as, device, volume.copy_id)
                 elif (
                     job.action == pb.VolumeJob.DESTROY
                     or (job.action == pb.VolumeJob.DISCARD and is_standby and device.id == volume.copy_id)
@@ -98,11 +103,22 @@ def _final_state(device: Device) -> DrbdState:
     return drbd.state() or DrbdState()
 
 
+def _retire_as(device: Device, copy_id: str) -> None:
+    """Give the active copy a new id, because the device's other node has a copy with the present one."""
+    device.mount_if_local()
+    if device.directory.read_record().active_copy_id:
+        _rename_copy(device.directory, copy_id)
+
+
 def _rename(source: Device, device: Device, copy_id: str) -> None:
     source.mount_if_local()
-    if not path_exists((directory := source.directory).copy(copy_id)):
-        directory.active_copy().rename(directory.copy(copy_id))
-    transitions.retire(directory)
+    _rename_copy(source.directory, copy_id)
     source.unmount()
     source.path.rename(device.path)
     sync_directory(device.path.parent)
+
+
+def _rename_copy(directory: VolumeDirectory, copy_id: str) -> None:
+    if not path_exists(directory.copy(copy_id)):
+        directory.active_copy().rename(directory.copy(copy_id))
+    transitions.retire(directory)

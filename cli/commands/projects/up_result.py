@@ -7,6 +7,7 @@ import click
 from msgspec import Struct
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.cli.client.volumes import VolumesClient
 from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
 from pyswarm.cli.commands.projects.cloud_target import acme_warnings, firewall_warnings
 from pyswarm.cli.commands.projects.lab_target import wait_for_lab_ports
@@ -20,7 +21,9 @@ from pyswarm.cli.projects.summary_output import summary_json
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.services.ports import route_url
 from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
+from pyswarm.cli.view.volumes.cluster_volumes import conversion_failure
 from pyswarm.common.printable import escape_line
+from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 
 if TYPE_CHECKING:
@@ -53,6 +56,9 @@ async def finish(
     """Wait until the proxy serves the deployed services' routes, and print the URLs of their ports and routes."""
     names = plan.selected
     services = [row.service for row in deployed.rows if row.spec.name in names]
+    has_volumes = any(has_cluster_mount(service.spec.task_template) for service in services)
+    if has_volumes and options.wait and (failure := conversion_failure(await VolumesClient(client).reports(), names)):
+        return UpResult(plan.summary, "failed", error=failure)
     has_ports = any(service.ports for service in services)
     context = selected_context(settings)
     lab, cloud = (context.lab_directory, context.deployment) if context else (None, None)

@@ -1,8 +1,8 @@
-"""Rows for the lists of cluster volumes and pools, and the confirmation notice of `volume failover` (pure)."""
+"""Rows for the lists of cluster volumes and pools, and notices about failovers and conversions (pure)."""
 
 import math
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from pyswarm.cli.view.table import Column, Row, column, natural_key
@@ -12,8 +12,8 @@ from pyswarm.common.docker_api.cluster_volume_json import UNUSABLE_STATES, Clust
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.pool_space import PoolUsage
-from pyswarm.common.specs.cluster_volumes import CLUSTER
-from pyswarm.common.values.human import ago, size
+from pyswarm.common.specs.cluster_volumes import CLUSTER, SYNC
+from pyswarm.common.values.human import ago, size, utc_time
 from pyswarm.common.values.units import format_bytes, format_duration
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1.volumes_pb2 import PoolStatus
@@ -158,12 +158,19 @@ def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> st
     if status.is_failover_lossless:
         return escape_line(f"This fails over {names} to {standby}, which was in sync.")
     if device is not None and standby == node:
-        loss = f"If the disk of {node} had failed before it restarted, the writes since then will be lost."
-        return escape_line(f"This continues {names} on {node}, and deletes the copy of its standby. {loss}")
+        fate = (
+            "keeps its standby's data as a diverged copy" if status.keeps_standby_copy else "deletes its standby's data"
+        )
+        loss = f"If the disk of {node} had failed before it restarted, only the standby has the writes since then."
+        return escape_line(f"This continues {names} on {node}, and {fate}. {loss}")
     if device is not None and device.is_in_sync:
         loss = f"{standby} was in sync, but cannot confirm that it has every write. The other node's data is kept."
     elif device is not None:
         loss = f"All writes that {standby} has missed will be lost. The other node's data is kept as a diverged copy."
+        if device.paired_at < info.cluster.replicated_at and not device.is_unconfirmed:
+            loss = f"The standby was last in sync at {utc_time(info.cluster.replicated_at)}. {loss}"
+        else:
+            loss = f"It is unknown how far the standby is behind. {loss}"
     elif status.HasField("standby_loss_seconds"):
         loss = f"Writes from up to {_duration(status.standby_loss_seconds)} before {node} failed will be lost."
     else:
@@ -177,6 +184,19 @@ def failover_notice(info: ClusterVolumeInfo, *, is_node_lost: bool = True) -> st
             f"If {node} returns with its data, that is kept as a diverged copy.",
         )
     return "\n".join(map(escape_line, lines))
+
+
+def conversion_failure(reports: Sequence[VolumeReport], services: Collection[str]) -> FailedPrecondition | None:
+    """Return the error if a volume of these services has failed to get or to lose `standby: sync`."""
+    for info in filter(None, (report.cluster_info for report in reports)):
+        is_converted = (info.cluster.options.get("standby") == SYNC) == (info.cluster.device is not None)
+        if info.cluster.conversion_error and not is_converted and not set(services).isdisjoint(info.status.services):
+            for problem in (item for item in info.status.problems if item.kind == "standby"):
+                return FailedPrecondition(
+                    f"volume {info.volume.name}: {problem.message}",
+                    remedy=f"Its services use it as it was. {problem.remedy}",
+                )
+    return None
 
 
 def _duration(seconds: float) -> str:

@@ -216,7 +216,9 @@ def _after_activation(snapshot: Snapshot, operation: VolumeOperation, results: _
     for volume, record in records_of(snapshot, operation):
         result = results[volume.name]
         if record.cluster is not None:
-            record = after_activation(operation, volume, record, replaced_bytes=result.replaced_size_bytes, now=now)
+            record = after_activation(
+                snapshot, operation, volume, record, replaced_bytes=result.replaced_size_bytes, now=now
+            )
         elif result.has_replaced:
             copy = new_copy(snapshot, replaced_copy_id(operation, volume), node_id, CopyState.RETAINED, reason, now=now)
             record = with_copies(record, replace(copy, size_bytes=result.replaced_size_bytes))

@@ -105,9 +105,8 @@ def test_after_both_lose_power_one_alone_continues_only_on_request(cluster, data
     databases.check_every_row()
     cluster.boot(last)
     assert databases.roles() == (first, last)
-    if is_standby_first:
-        databases.wait_for_problem("diverged")
-        databases.discard_diverged_copies()
+    databases.wait_for_problem("diverged")
+    databases.discard_diverged_copies()
 
 
 def test_without_managers_writes_wait_for_a_lost_standby_and_nothing_else_does(cluster, databases):

@@ -185,6 +185,7 @@ def simulate(script: Callable[[SyncSimulation], Awaitable[None]], seed: int = 0)
         with (
             patch.object(btrfs, "resize_to_device", id),
             patch.object(jobs, "_rename", lambda source, device, _copy_id: source.rename(device.id)),
+            patch.object(jobs, "_retire_as", Machine.retain),
             asyncio.Runner(loop_factory=VirtualLoop) as runner,
         ):
             return runner.run(run())

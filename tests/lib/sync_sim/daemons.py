@@ -101,8 +101,7 @@ class Daemons:
     async def ReconcileDevice(self, request: pb.ReconcileDeviceRequest, **_options: Any) -> pb.ReconcileDeviceResponse:
         machine, device_id = self._machine, request.job.order.device.id
         if machine.record is not None and machine.is_local() and not machine.record.is_new:
-            machine.retained.setdefault(machine.record.copy_id, set()).update(machine.stored_writes())
-            machine.erase()
+            machine.retain(machine.record.copy_id)
         if machine.record is not None and machine.id != device_id:
             raise Unavailable("the machine still has another device")
         machine.id = device_id

@@ -12,7 +12,7 @@ from lib.specs.builders import a_cluster, a_node, counting_ids, with_overlay
 from lib.sync_sim.machine import COPY_ID, DEVICE_ID, VOLUME_ID
 from msgspec.structs import replace
 
-from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, SYNC_VOLUMES, VOLUME_JOBS
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, RETAINED_STANDBYS, SYNC_VOLUMES, VOLUME_JOBS
 from pyswarm.common.specs.cluster_volumes import DEVICE_MIN_BYTES
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, current_operation, is_usable, with_cluster
 from pyswarm.manager.features.volumes.cluster.arbitration import arbitrate
@@ -162,5 +162,5 @@ class Leader:
 
 def _worker(id: str, number: int) -> Node:
     node = with_overlay(a_node(id), number)
-    description = replace(node.description, features=(CLUSTER_VOLUMES, SYNC_VOLUMES, VOLUME_JOBS))
+    description = replace(node.description, features=(CLUSTER_VOLUMES, RETAINED_STANDBYS, SYNC_VOLUMES, VOLUME_JOBS))
     return replace(node, role=Role.WORKER, description=description)

@@ -139,6 +139,10 @@ class Machine:
         blocks: Any = (self._model.read(self.node_id, block) or () for block in DATA_BLOCKS)
         return set().union(*blocks)
 
+    def retain(self, copy_id: str) -> None:
+        self.retained.setdefault(copy_id, set()).update(self.stored_writes())
+        self.erase()
+
     def rename(self, device_id: str) -> None:
         self._ledger.by_device[device_id] = self._ledger.by_device[self.id] & self.stored_writes()
         self.id = device_id

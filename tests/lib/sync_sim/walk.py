@@ -51,8 +51,8 @@ class _Walk:
         for node_id in NODE_IDS:  # a backup may have a drain
             cluster.leader.set_availability(node_id, Availability.ACTIVE)
         await cluster.run_for(5)
-        if cluster.machines[(primary_id := cluster.leader.volume.node_id)].state.disk is Disk.DISKLESS:
-            await self._reboot_unless_failed_over(primary_id)
+        for node_id in NODE_IDS:
+            self._reboot_after_disk_error(node_id)
         await cluster.until(self._is_healthy_after_remedy, seconds=400)
         await cluster.recover()
 
@@ -66,11 +66,12 @@ class _Walk:
                 leader.fail_over()
         return self._cluster.is_healthy()
 
-    async def _reboot_unless_failed_over(self, node_id: str) -> None:
-        """If the only up-to-date disk has failed, a user must repair it and restart its node."""
+    def _reboot_after_disk_error(self, node_id: str) -> None:
+        """A user must repair a failed disk and restart its node, if no standby takes over, or during a conflict."""
         cluster = self._cluster
         state = cluster.machines[node_id].state
-        if state.is_primary and state.peer_disk is not Disk.UP_TO_DATE:
+        is_alone = state.is_primary and state.peer_disk is not Disk.UP_TO_DATE
+        if state.disk is Disk.DISKLESS and (is_alone or cluster_of(cluster.leader.volume).conflict):
             cluster.lose_power(node_id)
             cluster.start_daemons(node_id)
 

@@ -13,7 +13,7 @@ from lib.fakes.pool import FakeVolume
 from lib.worlds.pool_world import PoolWorld, database
 from msgspec.structs import replace
 
-from pyswarm.common.rules.agent_features import SYNC_VOLUMES
+from pyswarm.common.rules.agent_features import RETAINED_STANDBYS, SYNC_VOLUMES
 from pyswarm.manager.features.volumes.cluster.arbitration import arbitrate
 from pyswarm.manager.features.volumes.cluster.requests import update
 from pyswarm.manager.store.changes import Update
@@ -55,7 +55,7 @@ class SyncWorld(PoolWorld):
         self.resyncs = 0
         """How often a standby has received a whole device."""
         for node in list(self.snapshot.nodes()):
-            self.describe(node.id, features=(*node.description.features, SYNC_VOLUMES))
+            self.describe(node.id, features=(*node.description.features, SYNC_VOLUMES, RETAINED_STANDBYS))
 
     @property
     def device(self) -> SyncDevice:
@@ -150,6 +150,8 @@ class SyncWorld(PoolWorld):
             is_erased = is_dropped or (job.action == VolumeJob.DISCARD and entry.copy_id == id)
             if device.volume_id == pool.volume_id and (is_retired if device.is_primary else is_erased):
                 del devices[id]
+            elif job.action == VolumeJob.RETIRE and entry.copy_id.endswith(id) and (mirror := devices.pop(id).mirror):
+                stored.copies[entry.copy_id] = mirror.copies[mirror.active]
         if job.action != VolumeJob.ACTIVATE or not pool.device_id:
             return True
         return devices[pool.device_id].is_primary and devices[pool.device_id].is_up_to_date

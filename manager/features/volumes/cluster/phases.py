@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.agent_features import RETAINED_STANDBYS
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.volumes.cluster_state import (
     SCHEDULE_REASON,
@@ -87,7 +88,13 @@ def with_devices_fixed(snapshot: Snapshot, operation: VolumeOperation) -> Volume
 
 
 def after_activation(
-    operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume, *, replaced_bytes: int, now: float
+    snapshot: Snapshot,
+    operation: VolumeOperation,
+    part: OperationVolume,
+    volume: ManagedVolume,
+    *,
+    replaced_bytes: int,
+    now: float,
 ) -> ManagedVolume:
     cluster, source_id = cluster_of(volume), operation.source_node_id
     for copy in volume.copies:
@@ -99,7 +106,7 @@ def after_activation(
     if operation.kind in (OperationKind.RESTORE, OperationKind.FAILOVER) and cluster.epoch >= cluster.highest_epoch:
         volume = with_cluster(volume, conflict="")
     volume = with_replicas(volume, source_id)
-    return _without_old_storage(operation, part, volume) if _changes_storage(part) else volume
+    return _without_old_storage(snapshot, operation, part, volume, now) if _changes_storage(part) else volume
 
 
 def after_failure(
@@ -174,14 +181,24 @@ def _with_roles_swapped(snapshot: Snapshot, volume: ManagedVolume, now: float) -
     return replace(volume, node_id=node_id, node_name=node_name, copies=copies, relocated_at=now)
 
 
-def _without_old_storage(operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume) -> ManagedVolume:
-    """Have the old device's standbys deleted. Snapshots that stay behind become retained copies."""
+def _without_old_storage(
+    snapshot: Snapshot, operation: VolumeOperation, part: OperationVolume, volume: ManagedVolume, now: float
+) -> ManagedVolume:
+    """Have the old device's standbys deleted, unless its primary had failed: they may then have the last writes.
+
+    Snapshots that stay behind become retained copies.
+    """
     cluster, source_id = cluster_of(volume), operation.source_node_id
-    if part.old_device is not None:
-        for node_id in sorted(set(cluster.replica_node_ids) - {source_id}):
-            volume = with_job(volume, PoolAction.DISCARD, node_id, part.old_device.id)
-        if source_id != volume.node_id:
-            volume = with_job(volume, PoolAction.DISCARD, volume.node_id, part.old_device.id)
+    if (device := part.old_device) is not None:
+        has_failed = any(copy.id == part.old_copy_id and copy.is_diverged for copy in volume.copies)
+        for node in filter(None, map(snapshot.node, sorted({*cluster.replica_node_ids, volume.node_id} - {source_id}))):
+            is_standby = node.id != volume.node_id or (node.id == device.standby_node_id and not part.source_device_id)
+            if has_failed and is_standby and RETAINED_STANDBYS in node.description.features:
+                reason = f"the standby before a {operation.kind.name.lower()}"
+                kept = new_copy(snapshot, f"{node.number}{device.id}", node.id, CopyState.RETIRING, reason, now=now)
+                volume = with_copies(volume, replace(kept, is_diverged=True))
+            else:
+                volume = with_job(volume, PoolAction.DISCARD, node.id, device.id)
     if part.source_device_id:
         return volume
     source_name = next((copy.node_name for copy in volume.copies if copy.id == part.old_copy_id), "")

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from pyswarm.common.rules.agent_features import RETAINED_STANDBYS
 from pyswarm.common.rules.pool_space import LOW_PERCENT
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.manager.core.tasks.names import name_of_node
@@ -81,6 +82,8 @@ def cluster_status(
         status.used_bytes, status.snapshot_bytes = entry.used_bytes, entry.snapshot_bytes
     standby_id = cluster_of(volume).standby_node_id
     if may_fail_over(snapshot, volume):
+        standby = snapshot.node(standby_id)
+        status.keeps_standby_copy = standby is None or RETAINED_STANDBYS in standby.description.features
         standby_id = failover_node(snapshot, volumes, pools, now=now) or standby_id
     if has_failed_primary(snapshot, volume):
         status.newer_than_standby = newer_than_standby(snapshot, volume)

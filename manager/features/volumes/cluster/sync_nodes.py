@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from pyswarm.common.rules.agent_features import SYNC_VOLUMES
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, NO_SYNC_VOLUMES, SYNC_VOLUMES
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import SYNC, cluster_mounts, cluster_options, declared_options
 from pyswarm.common.values.units import format_bytes
@@ -33,10 +33,20 @@ def needs_device(volume: ManagedVolume) -> bool:
 def sync_refusal(snapshot: Snapshot, node: Node) -> str:
     """Return why a node cannot have a device, as the rest of a sentence about it, or ""."""
     if SYNC_VOLUMES not in node.description.features or not node.number:
-        return "cannot have `standby: sync`: it needs drbd-utils, DRBD 8.4, WireGuard and this version of pyswarm"
+        return f"cannot have `standby: sync`: {_unmet_requirement(node)}"
     if node.role is Role.MANAGER and sum(other.role is Role.MANAGER for other in snapshot.nodes()) < _MANAGERS_MIN:
         return "cannot have `standby: sync`: the managers would lose their quorum with it"
     return ""
+
+
+def _unmet_requirement(node: Node) -> str:
+    features = node.description.features
+    if SYNC_VOLUMES in features:
+        return "it has yet to join the overlay network"
+    if CLUSTER_VOLUMES not in features:
+        return "it does not support cluster volumes, which need btrfs-progs"
+    causes = (feature.removeprefix(NO_SYNC_VOLUMES) for feature in features if feature.startswith(NO_SYNC_VOLUMES))
+    return next(causes, "it needs drbd-utils, or this version of pyswarm to report another cause")
 
 
 def pair_refusal(snapshot: Snapshot, volume: ManagedVolume) -> str:

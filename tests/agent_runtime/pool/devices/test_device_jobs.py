@@ -181,6 +181,19 @@ async def test_a_complete_standby_is_retained_when_its_copy_is_retired(standby: 
     assert await standby.rows_of("c1") == "acknowledged"
 
 
+async def test_a_standby_can_be_retained_under_its_own_id_until_that_is_discarded(standby: Node) -> None:
+    for _ in range(2):
+        await standby.run(Job.RETIRE, in_device("d2", copy_id="7d1"))
+    assert ((await standby.report()).copy_ids, await standby.rows_of("7d1")) == (["7d1"], "acknowledged")
+    await standby.run(Job.DISCARD, job_volume(copy_id="7d1"))
+    assert standby.device_ids() == []
+
+
+async def test_an_incomplete_standby_is_not_retained_under_its_own_id(empty_standby: Node) -> None:
+    await empty_standby.run(Job.RETIRE, in_device("d2", copy_id="7d1"))
+    assert empty_standby.device_ids() == []
+
+
 async def test_a_standby_is_deleted_only_by_the_jobs_that_name_it(empty_standby: Node) -> None:
     await empty_standby.run(Job.DESTROY, job_volume("other"))
     await empty_standby.run(Job.DROP_REPLICA, in_device())  # for the snapshots in the current standby's pool

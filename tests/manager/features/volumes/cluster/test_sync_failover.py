@@ -258,7 +258,10 @@ def test_a_restarted_primary_without_its_standby_continues_only_on_request(stand
     assert "`pyswarm volume failover pg` continues on node n1" in world.problems()
     world.perform(fail_over, pools=world.reports)
     world.until(lambda: world.device.is_in_sync)
-    assert (world.data(), world.task_nodes(), world.volume().copies) == ([1], ["n1"], ())
+    world.boot("n2")
+    world.steps()
+    assert (world.data(), world.task_nodes()) == ([1], ["n1"])
+    assert diverged_data(world, "n2") == ([[1]] if standby == "down" else [])
 
 
 def test_a_restarted_primary_is_not_preferred_to_a_standby_that_has_yet_to_report():

@@ -7,6 +7,8 @@ from lib.worlds.sync_world import SYNC, SyncWorld, in_sync
 from lib.worlds.world import FEATURES
 from msgspec.structs import replace
 
+from pyswarm.cli.view.volumes.cluster_volumes import conversion_failure
+from pyswarm.cli.view.volumes.managed_volumes import VolumeReport
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images
 from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.features.volumes.cluster.requests import fail_over, take_snapshot
@@ -238,6 +240,9 @@ def test_a_failed_conversion_is_repeated_only_when_the_option_is_set_again():
     world.steps(after_seconds=600)
     assert (world.data(), world.cluster.device, world.snapshot.count("operation")) == ([1], None, 2)
     assert "could not be converted: node n1: no space" in world.problems()
+    reports = [VolumeReport(world.volume(), cluster_status=world.status())]
+    assert "volume pg: it could not be converted: node n1: no space" in str(conversion_failure(reports, ["db"]))
+    assert conversion_failure(reports, ["web"]) is None
     world.set_options(standby="sync")
     world.until(lambda: world.status().sync_state == "in sync")
 
@@ -324,14 +329,16 @@ def test_a_restore_under_a_new_name_whose_activation_fails_removes_only_the_new_
     assert (world.data(), [snapshot.label for snapshot in world.cluster.snapshots]) == ([1], ["before"])
 
 
-def test_a_backup_is_restored_into_a_new_device_and_the_lost_nodes_data_is_kept():
+@pytest.mark.parametrize("node_id", ["n2", "n3"])
+def test_a_backup_is_restored_into_a_new_device_and_both_nodes_data_is_kept(node_id: str):
     world = in_sync(backup="offsite", failover="manual")
     world.perform(back_up, target="", is_live=False)
     world.write(2)
     world.kill("n1")
     with pytest.raises(FailedPrecondition, match="has a standby, which may have newer data"):
         world.start(restore)
-    world.perform(restore, id=world.volume().backups[-1].id, to_node="n3")
+    world.perform(restore, id=world.volume().backups[-1].id, to_node=node_id)
     world.boot("n1")
     world.until(lambda: world.device.is_in_sync)
-    assert (world.data(), world.on("n1").copies[world.volume().copies[-1].id]) == ([1], [1, 2])
+    kept = {copy.node_id: world.on(copy.node_id).copies[copy.id] for copy in world.volume().copies}
+    assert (world.data(), kept) == ([1], {"n1": [1, 2], "n2": [1, 2]})

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.view.volumes.cluster_volumes import failover_notice, standby_summary
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
-from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, VOLUME_JOBS
+from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, SYNC_VOLUMES, VOLUME_JOBS
 from pyswarm.common.specs.cluster_volumes import cluster_option_problems
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
@@ -21,9 +21,11 @@ from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.alerts import Alert
+from pyswarm.proto.model.networks import DataPath
 from pyswarm.proto.model.spec import Placement, ServiceSpec
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest, VolumeJob
+from pyswarm.worker.agent import describe
 
 OPTIONS = {"standby": "sync", "limit-bytes": "1G"}
 
@@ -85,6 +87,19 @@ def test_nodes_without_drbd_or_with_an_older_agent_are_refused():
     for node_id in ("n2", "n3"):
         world.describe(node_id, features=(CLUSTER_VOLUMES, VOLUME_JOBS))
     assert_refused(world, FailedPrecondition, "no two nodes.*n2 .* needs drbd-utils.* this version of pyswarm")
+
+
+@pytest.mark.parametrize(
+    ("has_btrfs", "key", "cause"),
+    [(True, "key", "no DRBD module;"), (True, "", "it cannot use WireGuard;"), (False, "key", "need btrfs-progs;")],
+)
+def test_a_refusal_names_what_the_node_lacks(has_btrfs: bool, key: str, cause: str, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(describe, "supports_btrfs", lambda: has_btrfs)
+    monkeypatch.setattr(describe, "sync_volume_refusal", lambda: "no DRBD module")
+    world = SyncWorld()
+    for node_id in ("n2", "n3"):
+        world.describe(node_id, features=describe.describe_node(data_path=DataPath(public_key=key)).features)
+    assert_refused(world, FailedPrecondition, cause)
 
 
 def test_such_a_node_gets_neither_the_volume_nor_its_standby():
@@ -214,7 +229,7 @@ def test_why_says_what_prevents_a_failover():
     [
         ("n1", "", "This fails over pg to n2, which was in sync."),
         ("n1", "n2", "n2 was in sync, but cannot confirm that it has every write."),
-        ("n2", "n1", "This continues pg on n1, and deletes the copy of its standby."),
+        ("n2", "n1", "This continues pg on n1, and keeps its standby's data as a diverged copy."),
     ],
 )
 def test_a_failover_says_what_it_may_lose(down: str, restarted: str, notice: str):
@@ -224,6 +239,27 @@ def test_a_failover_says_what_it_may_lose(down: str, restarted: str, notice: str
         world.boot(restarted)
     world.steps()
     assert notice in failover_notice(info(world))
+
+
+def test_a_failover_says_that_a_standby_of_an_earlier_version_is_deleted():
+    world = in_sync()
+    world.describe("n2", features=(CLUSTER_VOLUMES, SYNC_VOLUMES, VOLUME_JOBS))
+    world.kill("n2")
+    world.boot("n1")
+    world.steps()
+    assert "deletes its standby's data" in failover_notice(info(world))
+
+
+def test_a_failover_says_since_when_the_standby_is_behind():
+    world = in_sync()
+    world.kill("n2")
+    world.steps(after_seconds=1)
+    world.kill("n1")
+    world.boot("n2")
+    world.steps()
+    assert "The standby was last in sync at " in failover_notice(info(world))
+    world.restore_managers(world.snapshot)
+    assert "unknown how far" in failover_notice(info(world))
 
 
 # -- without the option
