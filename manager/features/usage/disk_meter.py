@@ -16,6 +16,7 @@ from pyswarm.proto.v1.node_storage_pb2 import NodeStorageAnswer, NodeStorageQuer
 log = get_logger(__name__)
 
 PAUSE_SECONDS_MIN: Final = 30.0
+PAUSE_SECONDS_MAX: Final = 300.0
 _PAUSE_FACTOR: Final = 20
 """A node walks every file, so the pause is this many times as long as the last round."""
 _CONCURRENT_QUERIES: Final = 8
@@ -36,7 +37,7 @@ class DiskMeter:
         while True:
             while not measured_users(snapshot := self._store.view):
                 await self._store.wait_for_change(snapshot.version, ["user", "cluster"])
-            await asyncio.sleep(max(PAUSE_SECONDS_MIN, round_seconds * _PAUSE_FACTOR))
+            await asyncio.sleep(min(max(PAUSE_SECONDS_MIN, round_seconds * _PAUSE_FACTOR), PAUSE_SECONDS_MAX))
             started_at = time()
             await self.measure()
             round_seconds = time() - started_at

@@ -23,7 +23,7 @@ MIB = 1 << 20
 
 
 async def test_layers_logs_and_every_kind_of_local_volume_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(disk_meter, "PAUSE_SECONDS_MIN", 0.1)
+    monkeypatch.setattr(disk_meter, "PAUSE_SECONDS_MAX", 0.1)
     files = "/layer /named/a /anonymous/a /task/a /memory/a"
     script = f"for file in {files}; do head -c {4 * MIB} /dev/zero > $file; done; cat /layer; exec sleep 1000"
     with user_cluster() as cluster:
