@@ -7,6 +7,8 @@ from lib.specs.builders import a_revision, a_service
 from lib.worlds.cluster_volume_world import PER_SLOT, cluster, with_pool
 from msgspec.structs import replace
 
+from pyswarm.manager.api.explain.loss_files import with_lost_files
+from pyswarm.manager.api.explain.node_loss import predict_loss
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
 from pyswarm.manager.core.scheduler.mounts.cluster_placement import place_on_cluster_volumes
 from pyswarm.manager.core.scheduler.schedule import schedule
@@ -14,9 +16,9 @@ from pyswarm.manager.features.volumes.cluster.explanation import explain_cluster
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.service_writes import cluster_volume_steps
 from pyswarm.manager.store.changes import Create
-from pyswarm.proto.model.objects import Node, Service
-from pyswarm.proto.model.spec import ContainerSpec
-from pyswarm.proto.model.states import Availability
+from pyswarm.proto.model.objects import ClusterImage, Node, Service
+from pyswarm.proto.model.spec import ContainerSpec, Mount, VolumeSpec
+from pyswarm.proto.model.states import Availability, MountType
 from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume
 
 
@@ -59,6 +61,17 @@ def _(size: int) -> Work:
     tasks, revision = replicas(service, count), a_revision(service)
     snapshot = snapshot_of([service, revision], places, tasks, _volumes(count, ""))
     return partial(explain_cluster_volumes, snapshot, revision, tasks, PoolReports())
+
+
+@shape(with_lost_files, "every replica uses a host path, an image and a file server of the lost node")
+def _(size: int) -> Work:
+    places = nodes(size)
+    export = VolumeSpec("local", options={"device": f"{places[0].description.hostname}:/files"})
+    mounts = (Mount(source="/srv", target="/srv"), Mount(MountType.VOLUME, "files", "/files", volume=export))
+    service = a_service("db", replicas=size, container=ContainerSpec("db:1", mounts=mounts))
+    image = ClusterImage("db:1", version=1, name="db:1", holders=(places[0].id,))
+    snapshot = snapshot_of([service, a_revision(service), image], places, replicas(service, size, places))
+    return partial(predict_loss, snapshot, [places[0].id], now=NOW, explainers=[with_lost_files])
 
 
 @shape(eviction_deadline, "the node of all replicas is drained during an update")
