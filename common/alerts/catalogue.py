@@ -400,6 +400,16 @@ _RULES: Final = (
         resolution="The standby of volume {name} is no longer missing or late.",
     ),
     AlertRule(
+        "PyswarmVolumeStandbyBlocked",
+        "warning",
+        "",
+        "",
+        "Volume {volume} has a standby, but its service may not start there after a failover.",
+        "pyswarm why --without {node_id}",
+        hold_seconds=300,
+        resolution="The standby of volume {name} is no longer blocked.",
+    ),
+    AlertRule(
         "PyswarmVolumeAlmostFull",
         "warning",
         "pyswarm_volume_used_bytes / pyswarm_volume_limit_bytes >= 0.8",

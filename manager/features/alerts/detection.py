@@ -35,6 +35,7 @@ from pyswarm.manager.features.alerts.predicates.services import full_layer_alert
 from pyswarm.manager.features.alerts.predicates.stuck import overdue_run_alerts, restarting_container_alerts
 from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
 from pyswarm.manager.features.alerts.sources import AlertSources
+from pyswarm.manager.features.alerts.standby_checks import StandbyChecks
 from pyswarm.manager.features.metrics.figures import fill_cluster_metrics
 from pyswarm.manager.features.metrics.servicer import ca_metrics
 from pyswarm.manager.features.reboots.alerts import reboot_alerts
@@ -108,6 +109,7 @@ class Detector:
         self._decided_keys: Collection[str] = ()
         self._detected_at = -inf
         self._rounds = 0
+        self._standbys = StandbyChecks(sources.clock)
         self._responses: dict[str, tuple[float, _FindingList]] = {}
         self._failures: CounterWindow[str] = CounterWindow(WINDOW_SECONDS)
         self._oom_kills: CounterWindow[str] = CounterWindow(WINDOW_SECONDS)
@@ -244,8 +246,11 @@ class Detector:
     async def _volume_findings(self, snapshot: Snapshot, now: float) -> _FindingList:
         if not (snapshot.count("volume") or snapshot.count("home") or snapshot.count("target")):
             return []
-
-        return await asyncio.to_thread(lambda: list(volume_alerts(snapshot, self._sources.pools, now=now)))
+        pools = self._sources.pools
+        standbys = _isolated(
+            "the standbys", _rules("VolumeStandbyBlocked"), lambda: self._standbys.findings(snapshot, pools, now=now)
+        )
+        return await asyncio.to_thread(lambda: [*volume_alerts(snapshot, pools, now=now), *standbys])
 
     async def _route_findings(self, snapshot: Snapshot, previous_keys: Collection[str], now: float) -> _FindingList:
         if not has_routes(snapshot):

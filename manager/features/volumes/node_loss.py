@@ -37,7 +37,10 @@ def explain_data_loss(scenario: LossScenario, loss: NodeLoss, pools: PoolReports
     loss, data = with_lost_files(scenario, loss), []
     standbys: defaultdict[str, list[ManagedVolume]] = defaultdict(list)
     for volume, names in _affected_volumes(scenario):
-        data.append(replace(_volume_impact(scenario, volume, pools), services=tuple(sorted(names))))
+        item = replace(_volume_impact(scenario, volume, pools), services=tuple(sorted(names)))
+        if not names and volume.cluster is None:  # a record outlives `volume rm`
+            item = replace(item, detail=f"{item.detail}; no service uses it, and it may have been removed")
+        data.append(item)
         for service in filter(None, map(scenario.view.service_by_name, names)):
             if volume.cluster is not None and volume.cluster.standby_since:
                 standbys[service.id].append(_after(scenario, volume))
