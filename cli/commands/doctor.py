@@ -20,6 +20,7 @@ from pyswarm.cli.doctor.backup_findings import (
 from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
 from pyswarm.cli.doctor.facts import Finding
 from pyswarm.cli.doctor.machine_findings import apparmor_findings, machine_findings
+from pyswarm.cli.doctor.redundancy_findings import redundancy_findings
 from pyswarm.cli.failure import EXIT_FAILURE
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -79,6 +80,7 @@ def doctor(
     findings += target_findings(facts.backups)
     findings += btrfs_findings(facts.backups, facts.nodes_without_btrfs)
     findings += older_agent_findings(facts.older_agents)
+    findings += redundancy_findings(facts.single_points)
     levels = Counter(finding.level for finding in findings)
     for finding in findings:
         click.echo(_as_json(finding) if format_ else _as_text(finding))

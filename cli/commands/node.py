@@ -1,14 +1,11 @@
-"""`pyswarm node …`: the group, `ls` and `rm`."""
+"""`pyswarm node …`: the group and `ls`."""
 
 from collections.abc import Sequence
 
-import click
-
-from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.shared import (
-    change_each,
     echo_list,
     echo_warnings,
     filter_option,
@@ -32,6 +29,7 @@ _LAZY = {
     "update": Lazy(".node_update:update", "Update a node's availability, role or labels."),
     "promote": Lazy(".node_update:promote", "Promote one or more workers to managers."),
     "demote": Lazy(".node_update:demote", "Demote one or more managers to workers."),
+    "rm": Lazy(".node_update:remove", "Remove nodes that have left, and revoke their certificates."),
     "inspect": Lazy(".node_inspect:inspect", "Display detailed information on one or more nodes."),
     "ps": Lazy(".services.ps:node_ps", "List the tasks on one or more nodes."),
 }
@@ -61,14 +59,3 @@ def list_nodes(settings: Settings, filters: Sequence[str], format_: str, quiet: 
     self_id, leader_addr, nodes = run_query(find())
     echo_list([node_row(n, self_id=self_id) for n in nodes], node_columns(nodes), format_=format_, quiet=quiet)
     echo_warnings([*unreachable_manager_warnings(nodes, leader_addr), *node_warnings(nodes)])
-
-
-@node.command("rm", help="Remove nodes that have left, and revoke their certificates.")
-@click.option("-f", "--force", is_flag=True, help="Force remove a node, even if it is up")
-@click.argument("names", metavar="NODE...", nargs=-1, required=True)
-@pass_settings
-def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
-    async def remove_one(client: ControlClient, name: str) -> None:
-        await client.remove_node((await client.node(name)).id, force=force)
-
-    change_each(connect(settings), names, remove_one)

@@ -1,4 +1,4 @@
-"""`pyswarm node update`, `promote` and `demote`."""
+"""`pyswarm node update`, `promote`, `demote` and `rm`."""
 
 from collections.abc import Callable, Sequence
 
@@ -6,6 +6,7 @@ import click
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.node_loss import change_request, predict_cost
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.following import continues_in_background, run_and_follow
@@ -13,6 +14,7 @@ from pyswarm.cli.commands.membership.readdress import close_ports, readdress
 from pyswarm.cli.commands.node_roles import wait_for_roles
 from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.shared import (
+    change_each,
     echo_each_failure,
     echo_stderr,
     echo_warnings,
@@ -22,15 +24,16 @@ from pyswarm.cli.commands.task_waits import wait_until_drained
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION, ROLE
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.cluster.node_changes import stranded_service_warnings
+from pyswarm.cli.view.cluster.node_loss import cost_warnings, demotion_note
 from pyswarm.common.node.addresses import machine_addresses
 from pyswarm.common.node.advertising import advertise_options
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.node.manager_ports import split_port_flags
-from pyswarm.proto.errors import NotFound, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import NodeSpec
-from pyswarm.proto.model.states import Availability, Role
+from pyswarm.proto.model.states import Availability, NodeState, Role
+from pyswarm.proto.v1.control_pb2 import ExplainNodeLossRequest
 
 _detach_option = click.option("-d", "--detach", is_flag=True, help="Exit without waiting for the role to take effect")
 
@@ -159,6 +162,27 @@ def demote(settings: Settings, detach: bool, names: Sequence[str]) -> None:
     _set_role(settings, names, Role.WORKER, detach=detach)
 
 
+@click.command("rm", cls=Command, help="Remove nodes that have left, and revoke their certificates.")
+@click.option("-f", "--force", is_flag=True, help="Force remove a node, even if it is up")
+@click.argument("names", metavar="NODE...", nargs=-1, required=True)
+@pass_settings
+def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
+    async def remove_one(client: ControlClient, name: str) -> None:
+        node = await client.node(name)
+        report = await predict_cost(client, ExplainNodeLossRequest(nodes=[node.id]))
+        warnings = [f"without {name}, {warning}" for warning in cost_warnings(report, with_remedies=False)]
+        try:
+            await client.remove_node(node.id, force=force)
+        except FailedPrecondition:
+            # Show what --force would cost. The refusal of a node that is down names its data itself.
+            if node.status.state is NodeState.READY and node.role is Role.WORKER:
+                echo_warnings(warnings)
+            raise
+        echo_warnings(warnings)
+
+    change_each(connect(settings), names, remove_one)
+
+
 def _set_role(settings: Settings, names: Sequence[str], role: Role, *, detach: bool) -> None:
     async def write() -> None:
         async with connect(settings) as client:
@@ -209,11 +233,13 @@ async def _update_spec(client: ControlClient, name: str, change: Callable[[NodeS
     async def write(current: Node) -> Node:
         spec = change(current.spec)
         if spec != current.spec:
-            # Read first: a demoted manager soon stops answering.
-            tasks = await client.tasks(node_ids=[current.id])
-            nodes = await client.nodes() if tasks.tasks else ()
+            # Ask first: a demoted manager soon stops answering.
+            report = await predict_cost(client, change_request({current.id: spec}))
             await client.update_node(current, spec)
-            echo_warnings(stranded_service_warnings(current, spec, tasks, nodes))
+            echo_warnings(cost_warnings(report))
+            is_demotion = current.spec.role is Role.MANAGER and spec.role is Role.WORKER
+            if is_demotion and (note := demotion_note(report.losses[0].quorum)):
+                echo_stderr(note)
         return current
 
     return await update_with_retry(lambda: client.node(name), write)

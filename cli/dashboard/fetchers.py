@@ -14,6 +14,7 @@ from pyswarm.cli.client.backup_overview import read_backup_overview
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
 from pyswarm.cli.client.event_following import follow_events
 from pyswarm.cli.client.networks import NetworksClient
+from pyswarm.cli.client.node_loss import single_points_if_supported
 from pyswarm.cli.client.node_storage import query_nodes
 from pyswarm.cli.client.overview import get_restriction, list_cluster_images, list_task_page
 from pyswarm.cli.client.routes import RoutesClient
@@ -40,6 +41,8 @@ _RAFT_SECONDS: Final = 2.0
 _LIST_SECONDS: Final = 5.0
 _NODES_SECONDS: Final = 30.0
 """The interval of queries that the managers relay to nodes."""
+_SINGLE_POINTS_SECONDS: Final = 60.0
+"""The leader simulates the loss of every node."""
 _SIZES_SECONDS: Final = 600.0
 _OUTPUT_LINES: Final = 15
 _HISTORY_SECONDS: Final = 10.0
@@ -57,6 +60,8 @@ def follow(query: records.Query[Any], client: ControlClient, mirror: Mirror) -> 
         case records.RestrictionQuery():
             fetch = partial(_restriction, client, mirror, query.service_id)
             return _after_each_change(mirror, fetch, min_seconds=_WHY_SECONDS)
+        case records.SinglePointsQuery():
+            return _periodically(_SINGLE_POINTS_SECONDS, partial(single_points_if_supported, client))
         case records.RaftQuery():
             return _periodically(_RAFT_SECONDS, partial(_raft, client))
         case records.AlertsQuery():

@@ -14,6 +14,7 @@ from pyswarm.cli.view.services.routes import RouteOverview
 from pyswarm.cli.view.table import Row
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.audit_record import Record
+from pyswarm.proto.model.node_loss import NodeLossReport
 from pyswarm.proto.model.objects import Config, Node, Secret
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import alerts_pb2, control_pb2, layers_pb2, usage_pb2
@@ -110,6 +111,10 @@ class WhyQuery(Query[control_pb2.Explanation], frozen=True):
     """`pyswarm why` for the task, service or node with this id or name."""
 
     id: str
+
+
+class SinglePointsQuery(Query[NodeLossReport | None], frozen=True):
+    """What `pyswarm why --each` lists; None if the managers are too old."""
 
 
 class RestrictionQuery(Query[str], frozen=True):

@@ -9,6 +9,7 @@ from msgspec import Struct
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.common.rules.pool_space import PoolUsage
 from pyswarm.proto.model.conditions import NodeCondition
+from pyswarm.proto.model.node_loss import NodeLossReport
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.v1.alerts_pb2 import ListAlertsResponse
 from pyswarm.proto.v1.notifications_pb2 import Destination
@@ -191,6 +192,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     """Why the leader did not list the alerts."""
     destinations: Sequence[Destination] | None = None
     """On a manager, if the leader listed them."""
+    single_points: NodeLossReport | Problem | None = None
+    """On a manager: the nodes whose loss would do harm, or why the leader did not list them."""
     manager_count: int = 0
     pool: Pool = Pool()
     apparmor: AppArmorFacts | None = None

@@ -13,6 +13,7 @@ from pyswarm.cli.client.backup_overview import read_backup_overview
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.join import is_unknown_call
 from pyswarm.cli.client.networks import NetworksClient
+from pyswarm.cli.client.node_loss import single_points_if_supported
 from pyswarm.cli.client.notifications import NotificationsClient
 from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.client.runtime import runtime_channel
@@ -42,6 +43,7 @@ from pyswarm.proto.model import objects
 from pyswarm.proto.model.conditions import RESTART_REQUIRED, NodeCondition
 from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
+from pyswarm.proto.model.node_loss import NodeLossReport
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.paths import API_PORT, LAYERS_PORT, RAFT_PORT, NodePaths
 from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc, volume_jobs_pb2
@@ -109,6 +111,7 @@ async def gather_facts(
         alerts=alerts,
         alerts_error=alerts_error,
         destinations=await _read(settings, lambda c: NotificationsClient(c.channel).destinations()) if alerts else None,
+        single_points=await _single_points(settings) if alerts else None,
         manager_count=sum(peer.manager_status is not None for peer in nodes),
         pool=await _pool(settings) if machine.is_root else Pool(),
         apparmor=await probe_apparmor(settings, HostAppArmor())
@@ -153,6 +156,14 @@ async def _alerts(settings: Settings) -> tuple[ListAlertsResponse | None, Proble
             return await list_alerts(client.channel), None
     except SwarmError as error:
         return None, _problem(error)
+
+
+async def _single_points(settings: Settings) -> NodeLossReport | Problem | None:
+    try:
+        async with connect(settings) as client:
+            return await single_points_if_supported(client)
+    except SwarmError as error:
+        return _problem(error)
 
 
 async def _node(settings: Settings) -> tuple[NodeRecord | None, Node]:

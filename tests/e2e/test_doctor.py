@@ -151,6 +151,7 @@ def test_a_node_finds_its_managers_by_itself(two: Cluster) -> None:
     assert messages_of(report, "tcp", "ok") == f"tcp 2377, 2378 of {two.lab.host('m1').address} can be reached"
     report = doctor(two, on="m1")
     assert messages_of(report, "node", "ok") == "a manager"
+    assert "m1 is a single point of failure (the quorum is lost" in messages_of(report, "redundancy", "note")
     assert messages_of(report, "ports", "ok")
 
 

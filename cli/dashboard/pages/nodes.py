@@ -1,4 +1,4 @@
-"""The list of nodes with their usage and reservations, and the managers' Raft status."""
+"""The list of nodes with their usage and reservations, the single points of failure, and the managers' Raft status."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -10,7 +10,8 @@ from pyswarm.cli.dashboard.pages.components import Column, Content
 from pyswarm.cli.dashboard.pages.status import Status, node_role, node_status
 from pyswarm.cli.dashboard.pages.urls import Request, node_url
 from pyswarm.cli.dashboard.pages.usage import gauge_bar, gauge_legend, latest, node_gauges, usage_failure
-from pyswarm.cli.dashboard.records import ClusterView, Query, RaftQuery, Usage, UsageQuery
+from pyswarm.cli.dashboard.records import ClusterView, Query, RaftQuery, SinglePointsQuery, Usage, UsageQuery
+from pyswarm.cli.view.cluster.node_loss import NO_SINGLE_POINT, loss_summary, unchecked_text
 from pyswarm.cli.view.cluster.raft import HELD, RAFT_COLUMNS, quorum_text, why_no_quorum
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.objects import Node
@@ -28,6 +29,8 @@ _COLUMNS: Final = (
     Column("Disk", "usage"),
 )
 _FILTERS: Final = {"": "All", "problems": "Problems", "managers": "Managers", "workers": "Workers"}
+_LOSS_COLUMNS: Final = (Column("Node", "name"), Column("Without it", "wide"))
+_LOSSES_MAX: Final = 20
 _RAFT_FIGURES: Final = ("TERM", "COMMIT", "LAG", "LAST CONTACT", "JOURNAL")
 _RAFT_COLUMNS: Final = (
     Column("Manager", "name"),
@@ -37,7 +40,7 @@ _RAFT_COLUMNS: Final = (
 
 
 def needs(_view: ClusterView, _request: Request) -> list[Query[Any]]:
-    return [_USAGE, RaftQuery()]
+    return [_USAGE, RaftQuery(), SinglePointsQuery()]
 
 
 def content(view: ClusterView, request: Request) -> Content:
@@ -50,6 +53,7 @@ def content(view: ClusterView, request: Request) -> Content:
         "heading": ui.heading("Nodes", h.span(".count")[f"{len(nodes):,}"], tools=tools),
         "list": [usage_failure(view.result(_USAGE)), ui.card(None, body), gauge_legend() if nodes else None],
         "raft": raft_card(view),
+        "single-points": _single_points_card(view),
     }
     return Content("Nodes", sections)
 
@@ -68,6 +72,26 @@ def raft_card(view: ClusterView) -> h.Node:
         tone = "ok" if result.value["Quorum"] == HELD else "bad"
         quorum = h.span(class_=f"status {tone}")[f"Quorum {quorum_text(result.value)}"]
     return ui.card("Raft", ui.loaded(result, "the Raft status", _raft_table), aside=quorum)
+
+
+def _single_points_card(view: ClusterView) -> h.Node:
+    result = view.result(SinglePointsQuery())
+    report = result.value
+    if report is None or result.error:
+        return ui.failure("Could not load the single points of failure.", result.error)
+    rows = []
+    for loss in report.losses[:_LOSSES_MAX]:
+        link = h.a(href=node_url(loss.node_ids[0]))[loss.node_names[0]]
+        rows.append(ui.table_row(_LOSS_COLUMNS, f"without {loss.node_ids[0]}", [link, loss_summary(loss)]))
+    body = [ui.table(_LOSS_COLUMNS, rows)] if rows else []
+    if omitted := report.losses[_LOSSES_MAX:]:
+        body.append(h.p(".notice")[ui.with_code(f"{len(omitted):,} more: `{view.command} why --each`")])
+    if report.unchecked_nodes:
+        body.append(ui.failure("The list is incomplete.", f"{unchecked_text(report)}."))
+    details = ui.with_code(f"Details: `{view.command} why --without NODE`")
+    return ui.card(
+        "Single points of failure", body or ui.empty("None", f"{NO_SINGLE_POINT.capitalize()}."), aside=details
+    )
 
 
 def _is_selected(view: ClusterView, node: Node, request: Request) -> bool:

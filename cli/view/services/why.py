@@ -1,6 +1,6 @@
 """Render the output of `pyswarm why`: the state, each node's filter results, the history, and remedies (pure)."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from pyswarm.cli.view.table import render_table
 from pyswarm.common.printable import escape_line
@@ -19,10 +19,12 @@ def explanation_text(explanation: pb.Explanation, *, now: float) -> str:
         rows = [[str(s.index or "-"), ago(s.at, now) if s.at else "", s.what, s.cause] for s in explanation.steps]
         parts.append(render_table(["INDEX", "WHEN", "WHAT HAPPENED", "WHY"], rows))
     if explanation.remedies:
-        parts.append(
-            "\n".join(["What would help:", *(f"  - {escape_line(remedy)}" for remedy in explanation.remedies)])
-        )
+        parts.append(remedies_text(explanation.remedies))
     return "\n\n".join(parts)
+
+
+def remedies_text(remedies: Iterable[str]) -> str:
+    return "\n".join(["What would help:", *(f"  - {escape_line(remedy)}" for remedy in remedies)])
 
 
 def _groups(groups: Sequence[pb.NodeGroup]) -> str:

@@ -1,14 +1,22 @@
-"""Plan which machines `up` and `scale` delete, and describe the data on them. Changes nothing."""
+"""Plan which machines `up` and `scale` delete, and describe their data and the effect on services. Changes nothing."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from google.protobuf.json_format import ParseDict
+
+from pyswarm.cli.failure import EXIT_BAD_FLAG
+from pyswarm.cli.view.cluster.node_loss import cost_warnings
+from pyswarm.common.printable import escape_line
 from pyswarm.deploy.machines.interface import DeployError, Machine, MachineState, Role, StoppableProvider
 from pyswarm.deploy.machines.steps.cluster import Cluster, machine_named, no_manager_error
-from pyswarm.deploy.machines.steps.cluster_state import ClusterState
+from pyswarm.deploy.machines.steps.cluster_state import ClusterState, Member, parse_json_lines
 from pyswarm.deploy.machines.steps.deployment import Deployment
 from pyswarm.deploy.machines.steps.policy import MachineVolumes, active_members, surplus
 from pyswarm.deploy.machines.steps.volumes import read_volumes
+from pyswarm.proto.codec.messages import from_message
+from pyswarm.proto.model.node_loss import NodeLossReport
+from pyswarm.proto.v1 import control_pb2
 
 
 @dataclass(frozen=True)
@@ -27,7 +35,8 @@ def plan_removal(deployment: Deployment, cluster: Cluster, current: ClusterState
         ids = {machine.id for machine in named}
         members = [member for member in _state_unless_stopped(deployment, cluster).members if member.machine.id in ids]
         volumes = read_volumes(deployment, cluster, members)
-        return Removal(named, [_notice(m.machine, volumes[m.machine.id], "drained and removed") for m in members])
+        notices = [_notice(m.machine, volumes[m.machine.id], "drained and removed") for m in members]
+        return Removal(named, [*notices, *_cost_notices(cluster, members)])
     roles = {member.machine.role for member in surplus(current.members, desired)}
     if deployment.spec.has_named_machines or not roles:
         return Removal()
@@ -36,6 +45,7 @@ def plan_removal(deployment: Deployment, cluster: Cluster, current: ClusterState
     volumes = read_volumes(deployment, cluster, members)
     machines = [member.machine for member in surplus(members, desired, volumes)]
     notices = [_notice(machine, volumes[machine.id], "drained and removed") for machine in machines]
+    notices += _cost_notices(cluster, [member for member in members if member.machine in machines])
     notices += [
         f"Warning: {m.machine.id} stays, and must become ready first: {m.not_ready_reason}. "
         f"To remove it instead: `pyswarm deploy scale --name {deployment.name} --remove {m.machine.id}`."
@@ -102,6 +112,22 @@ def _answered_state(deployment: Deployment, cluster: Cluster) -> ClusterState:
             remedy="Finish `pyswarm deploy up` with the previous counts, or start over after `pyswarm deploy down`.",
         )
     return cluster_state
+
+
+def _cost_notices(cluster: Cluster, members: Sequence[Member]) -> list[str]:
+    """Return the managers' prediction. `_notice` names the volumes, including those that no service uses."""
+    flags = [f"--without={member.node.id}" for member in members if member.node]
+    if not flags:
+        return []
+    result = cluster.attempt("why", "--drained", "--format", "json", *flags)
+    if result.status == EXIT_BAD_FLAG:  # an earlier release
+        return []
+    reports = parse_json_lines(result.output)
+    if not reports:
+        return [f"Warning: the effect on services is unknown. {escape_line(' '.join(result.errors.split()))}"]
+    message = ParseDict(reports[-1], control_pb2.NodeLossReport(), ignore_unknown_fields=True)
+    warnings = [f"  - {escape_line(text)}" for text in cost_warnings(from_message(message, NodeLossReport))]
+    return ["Warning: on the remaining machines, not counting new ones:", *warnings] if warnings else []
 
 
 def _notice(machine: Machine, volumes: MachineVolumes, action: str) -> str:

@@ -249,28 +249,6 @@ def test_a_promotion_returns_when_the_node_has_joined(pyswarm: Any, nodes: Any, 
     assert (result.status, result.err, len(polls)) == (0, "", 3)
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("constraint", "words", "is_stranded"),
-    [
-        ("node.labels.zone==a", "update --label-rm zone m1", True),
-        ("node.labels.zone==a", "update --label-add zone=b m1", True),
-        ("node.labels.zone==a", "update --availability drain m1", True),
-        ("node.labels.zone==a", "update --availability pause m1", False),
-        ("node.labels.zone==a", "update --label-add disk=ssd m1", False),
-        ("node.role==manager", "demote m1", False),
-        ("node.role==manager", "demote m2 m1", True),
-    ],
-)
-def test_a_change_that_leaves_a_service_without_a_node_is_warned_of(
-    pyswarm: Any, nodes: Any, constraint: str, words: str, is_stranded: bool
-) -> None:
-    service = a_service("db", constraints=(constraint,))
-    nodes.add(service, a_revision(service), a_task(service=service, node="n1"))
-    result = pyswarm.run("node", *words.split())
-    assert (result.status, "service db has no other node" in result.err) == (0, is_stranded)
-
-
 def test_rm_continues_after_an_error_and_then_fails(pyswarm: Any, nodes: Any) -> None:
     result = pyswarm.run("node", "rm", "m2", "w1")
     assert (result.status, result.out) == (1, "w1\n")

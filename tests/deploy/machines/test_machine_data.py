@@ -23,6 +23,7 @@ from pyswarm.deploy.machines.interface import (
     ProviderSpec,
     Role,
 )
+from pyswarm.deploy.machines.shells import CommandResult
 from pyswarm.deploy.machines.steps.cluster_state import Member, Node, cluster_state_of
 from pyswarm.deploy.machines.steps.converge import converge
 from pyswarm.deploy.machines.steps.deployment import Deployment, Interaction
@@ -111,6 +112,20 @@ def test_the_volumes_of_a_stopped_machine_are_named_before_the_question(user: Us
     user.cloud.stop("w2")
     user.up(workers=1)
     assert "loses its volumes: data-of-w2. The managers cannot ask its node" in user.question
+
+
+def test_a_service_that_would_stay_down_is_named_before_the_question(user: User) -> None:
+    user.cloud.with_stranded_tasks, user.agrees = ["w1", "w2"], False
+    with pytest.raises(DeployError, match="declined"):
+        user.up(workers=1)
+    assert user.question.count("service db stays down: no suitable node") == 1
+
+
+@pytest.mark.parametrize(("status", "is_reported"), [(125, False), (1, True)], ids=["earlier release", "error"])
+def test_machines_are_removed_without_a_prediction(user: User, status: int, is_reported: bool) -> None:
+    user.cloud.prediction_failure = CommandResult(status, "", "Error: it failed")
+    user.up(workers=1)
+    assert ("the effect on services is unknown" in user.question, len(user.cloud.there)) == (is_reported, 4)
 
 
 def test_a_running_machine_whose_node_was_removed_is_asked_for_its_volumes(user: User) -> None:

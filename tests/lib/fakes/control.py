@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from pyswarm.common.rpc.server import serve_unix
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, OutOfSequence
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, OutOfSequence, PermissionDenied, Reason
 from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.proto.model.objects import (
     Attachment,
@@ -134,6 +134,10 @@ class FakeControl(control_pb2_grpc.ControlServicer):
             node = replace(node, role=node.spec.role, manager_status=status if node.spec.role is Role.MANAGER else None)
         self.nodes[node.id] = node
         return to_message(node, types_pb2.Node)
+
+    async def ExplainNodeLoss(self, request: pb.ExplainNodeLossRequest, context: Any) -> pb.NodeLossReport:
+        """Answer like a manager of an earlier release. `live_manager` has the prediction."""
+        raise PermissionDenied("this daemon does not serve the method", reason=Reason.UNKNOWN_METHOD)
 
     async def RemoveNode(self, request: pb.RemoveNodeRequest, context: Any) -> pb.RemoveNodeResponse:
         self.requests.append(request)

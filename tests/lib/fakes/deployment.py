@@ -125,6 +125,7 @@ class FakeDeployment:
     without_volumes: Sequence[str] = ()
     with_cluster_volumes: Sequence[str] = ()
     with_stranded_tasks: Sequence[str] = ()
+    prediction_failure: CommandResult | None = None
 
     def pause(self, seconds: float) -> None:
         self.now += seconds
@@ -155,6 +156,11 @@ class FakeDeployment:
                 names = [text.removeprefix("--filter=node=") for text in filters]
                 output = _lines(*(row for name in names for row in self.volume_rows(name))).output
                 return CommandResult(int(not all(self.there[name].is_up for name in names)), output, "")
+            case ("why", "--drained", "--format", "json", *flags):
+                names = [text.removeprefix("--without=") for text in flags]
+                stranded = {"name": "db", "outcome": "stays down", "cause": "no suitable node", "of_a_later_release": 1}
+                services = [stranded for name in names if name in self.with_stranded_tasks]
+                return self.prediction_failure or _lines({"losses": [{"node_ids": names, "services": services}]})
             case ("raft", *_):
                 members = [{"NodeID": n, "Hostname": n, "Voter": self.there[n].is_up, "Lag": 0} for n in self.managers]
                 return _lines({"Members": members})

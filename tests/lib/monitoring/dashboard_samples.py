@@ -22,6 +22,7 @@ from pyswarm.common.audit_record import Operation, Record
 from pyswarm.proto.model import objects, spec
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
+from pyswarm.proto.model.node_loss import NodeLoss, NodeLossReport, ServiceImpact
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, TaskStatus
 from pyswarm.proto.model.resources import Platform, ResourceRequirements, Resources
 from pyswarm.proto.model.states import Availability, JobState, NodeState, Reachability, Role, TaskState, UpdateState
@@ -65,6 +66,9 @@ class SampleCluster(Struct, frozen=True):
     node_volumes: records.NodeVolumes = records.NodeVolumes(
         ({**_VOLUME, "SizeBytes": 2 * 10**9, "Services": "shop_db"},), (("w3", "node w3 is down."),)
     )
+    single_points: NodeLossReport = NodeLossReport(
+        (NodeLoss(("n",), ("w1",), services=(ServiceImpact("s", "shop_db", "stays down"),)),), unchecked_nodes=2
+    )
 
     def view_for(self, request: Request) -> ClusterView:
         """Return the view once all that the page needs has loaded."""
@@ -105,6 +109,7 @@ class SampleCluster(Struct, frozen=True):
             records.RoutesQuery: self.routes,
             records.WhyQuery: self.explanation,
             records.RaftQuery: raft_json(self.raft),
+            records.SinglePointsQuery: self.single_points,
             records.RestrictionQuery: "",
             records.LastOutputQuery: self.output,
             records.SecretsQuery: self.secrets,

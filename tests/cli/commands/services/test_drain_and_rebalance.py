@@ -92,11 +92,20 @@ def test_a_drain_fails_for_a_stranded_task_that_ran_on_other_nodes_before(
 
 
 def test_a_drain_warns_of_a_service_that_waits_for_its_local_volume(pyswarm: Any, manager: LiveManager):
+    manager.upgrade()
     create(pyswarm, manager, 1, "--mount", "type=volume,source=data,target=/data")
     (node,) = where(manager)
     result = pyswarm.run("node", "update", "--availability", "drain", node)
     assert result.status == 0
-    assert f"Warning: service web waits because {node} is drained, and its local volume data stays there" in result.err
+    assert "Warning: service web stays down" in result.err
+    assert "`pyswarm volume move data --to NODE`" in result.err
+
+
+def test_a_drain_warns_of_a_host_path_that_stays_behind(pyswarm: Any, manager: LiveManager):
+    manager.upgrade()
+    create(pyswarm, manager, 1, "--mount", "type=bind,source=/srv/pg,target=/data")
+    (node,) = where(manager)
+    assert "host path /srv/pg stays" in pyswarm.run("node", "update", "--availability", "drain", node).err
 
 
 @pytest.mark.usefixtures("short_placement_wait")

@@ -141,6 +141,7 @@ def test_the_overview_reports_good_health_only_while_it_can_read_the_cluster() -
         ("/services", "out of memory · 3 restarts in a row fatal: no database", "starting fatal"),
         ("/services/shop_worker", "that ended Full logs starting fatal: no database", "Ready"),
         ("/services/shop_worker", "Restarting task: non-zero exit (137): out of memory · 3 restarts", "Waiting"),
+        ("/nodes", "w1 stays down: shop_db The list is incomplete. 2 nodes", "No single node"),
         ("/nodes/m1", "3 restarts in a row fatal: no database", "Full logs"),
         ("/resources", "shop_password 2 hours ago shop_db spare 2 hours ago none", "shop_conf"),
         ("/resources?q=shop_db", "shop_password", "spare"),

@@ -6,13 +6,11 @@ import pytest
 from lib.worlds.volume_world import BIND, LOCAL, VolumeWorld, mounting, read_only
 from msgspec.structs import replace
 
-from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.cluster.node_changes import stranded_service_warnings
 from pyswarm.common.rules.host_data import host_data_paths
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec
-from pyswarm.proto.model.states import Availability, MountType, NodeState, TaskState, VolumePolicy
+from pyswarm.proto.model.states import MountType, NodeState, TaskState, VolumePolicy
 
 BOUND_VOLUME = replace(LOCAL, volume=VolumeSpec(options={"type": "none", "o": "bind", "device": "/srv/pg"}))
 
@@ -122,14 +120,8 @@ def test_an_update_that_excludes_the_node_is_announced():
         assert world.nodes_of("db") == [node_id]
 
 
-def test_a_drain_is_announced_and_moves_the_task():
+def test_a_drain_moves_the_task():
     world = written_on_busy_n1()
-    node, service = world.snapshot.node("n1"), world.service("db")
-    assert node is not None
-    listed = TaskList(world.tasks("db"), {}, {}, {service.id: service})
-    drained = replace(node.spec, availability=Availability.DRAIN)
-    (warning,) = stranded_service_warnings(node, drained, listed, list(world.snapshot.nodes()))
-    assert "its data in host path /srv/pg stays there" in warning
     world.drain("n1")
     world.settle()
     assert world.nodes_of("db") == ["n2"]

@@ -6,12 +6,11 @@ import pytest
 from lib.worlds.volume_world import BIND, LOCAL, VolumeWorld, mounting, read_only
 from msgspec.structs import replace
 
-from pyswarm.cli.records import TaskList
-from pyswarm.cli.view.cluster.node_changes import stranded_service_warnings
 from pyswarm.common.rules.agent_features import HOST_FOLDERS, TASK_FEATURES
 from pyswarm.common.rules.host_folders import FOLDER_LABEL, TO_CREATE, awaited_folder
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.api.explain.host_folders import found_folders
+from pyswarm.manager.api.explain.node_loss import predict_loss
 from pyswarm.manager.core.dispatcher.assignments import assignments_of
 from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.leader.dirty import DirtySet
@@ -243,14 +242,11 @@ def test_other_services_are_not_checked(spec: ServiceSpec):
 
 def test_a_drain_warns_that_the_service_will_wait():
     world = created_on_n1()
-    node, service = world.snapshot.node("n1"), world.service("db")
+    node = world.snapshot.node("n1")
     assert node is not None
-    tasks, drained = (
-        TaskList(world.tasks("db"), {}, {}, {service.id: service}),
-        replace(node.spec, availability=Availability.DRAIN),
-    )
-    (warning,) = stranded_service_warnings(node, drained, tasks, list(world.snapshot.nodes()))
-    assert warning.startswith(f"service db waits for its host folder {PATH} because")
+    drained = replace(node.spec, availability=Availability.DRAIN)
+    (impact,) = predict_loss(world.snapshot, (), specs={"n1": drained}, now=world.clock.now()).services
+    assert (impact.outcome, PATH in impact.cause) == ("stays down", True)
 
 
 @pytest.mark.long
