@@ -10,7 +10,6 @@ from shlex import quote
 from msgspec import Struct
 
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, required_features, unmet_requirements
-from pyswarm.common.rules.constraints import matches
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY, is_silent
 from pyswarm.common.specs.cluster_volumes import INSTALL_REMEDY
@@ -40,6 +39,7 @@ from pyswarm.manager.core.scheduler.mounts.single_node import single_node_remedy
 from pyswarm.manager.core.scheduler.mounts.writers import exclusive_mount_remedy
 from pyswarm.manager.core.scheduler.node_info import NodeInfo, host_ports
 from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.tasks.constraints import matches
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.network_support import ENGINE_NO_OVERLAY, NO_ENCRYPTION, TOO_OLD
 from pyswarm.manager.core.tasks.node_support import CLUSTER_IMAGES, is_fixed_by_upgrade

@@ -8,8 +8,8 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
-from pyswarm.common.rules.constraints import normal_architecture
 from pyswarm.common.specs.constraint import LABEL_PREFIXES, Constraint, parse_constraint
+from pyswarm.manager.core.tasks.constraints import normal_architecture
 from pyswarm.proto.model.objects import Node
 
 _ATTRIBUTE_GETTERS: Final[Mapping[str, Callable[[Node], str]]] = {

@@ -7,8 +7,8 @@ disagree.
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from pyswarm.common.rules.constraints import satisfies as satisfies
 from pyswarm.manager.core.tasks.conditions import cannot_have_started
+from pyswarm.manager.core.tasks.constraints import satisfies as satisfies
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.reasons import ReasonCode, Why

@@ -17,12 +17,12 @@ from pyswarm.common.alerts.catalogue import (
     Subject,
     new_alert,
 )
-from pyswarm.common.rules.constraints import satisfies
 from pyswarm.common.rules.health import Assessment, last_ended_run
 from pyswarm.common.rules.layer_usage import describe_layer, fullest
 from pyswarm.common.rules.task_waits import task_error
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import service_counts
+from pyswarm.manager.core.tasks.constraints import satisfies
 from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.alerts.counter_window import CounterWindow

@@ -9,9 +9,9 @@ from lib.harness.examples import examples
 from lib.specs.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.common.rules.constraints import matches
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.core.tasks.constraints import matches
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Node, Revision, Service, Task

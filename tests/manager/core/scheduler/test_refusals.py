@@ -8,12 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from lib.specs.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 
-from pyswarm.common.rules.constraints import matches
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.manager.core.scheduler.filters import explain, refusal
 from pyswarm.manager.core.scheduler.node_index import NodeIndex
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.core.tasks.constraints import matches
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import Availability, PlacementStrategy, TaskState

@@ -7,11 +7,11 @@ import pytest
 from lib.specs.builders import GIB, a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.common.rules.constraints import matches
 from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.manager.core.scheduler import least_loaded as module
 from pyswarm.manager.core.scheduler.least_loaded import OWN_POOL_NODES_MIN
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.core.tasks.constraints import matches
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task

@@ -1,4 +1,4 @@
-"""Whether a node meets placement constraints (pure). Used by the scheduler and for the CLI's warnings."""
+"""Whether a node meets placement constraints (pure)."""
 
 import ipaddress
 from collections.abc import Sequence
