@@ -70,7 +70,7 @@ def test_a_created_folder_keeps_its_services_through_a_drain_down_and_a_lost_dis
     assert hosts_of(cluster, db) == hosts_of(cluster, f"{admin.name}_reader") == [home]
     assert "is unchanged" in admin.ok("up")
 
-    assert "waits for its host folder" in admin.run("node", "update", "--availability=drain", home).stderr
+    assert "stays down: waits for" in admin.run("node", "update", "--availability=drain", home).stderr
     cluster.until(lambda: "--availability active" in admin.ok("why", db), "the task waits for its node")
     admin.ok("down")
     assert "that node takes no tasks" in admin.run("up", "--dry-run").stderr

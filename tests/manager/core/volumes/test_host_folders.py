@@ -247,6 +247,7 @@ def test_a_drain_warns_that_the_service_will_wait():
     drained = replace(node.spec, availability=Availability.DRAIN)
     (impact,) = predict_loss(world.snapshot, (), specs={"n1": drained}, now=world.clock.now()).services
     assert (impact.outcome, PATH in impact.cause) == ("stays down", True)
+    assert impact.cause.startswith("waits for")
 
 
 @pytest.mark.long
