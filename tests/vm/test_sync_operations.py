@@ -12,6 +12,7 @@ from lib.vm.postgres_client import ClientOfAllNodes
 from lib.vm.sync_cluster import VmCluster, vm_cluster
 from lib.vm.sync_scene import VOLUME, Scene, kill_daemon, resynchronized, settle
 from lib.vm.vm_node import WAIT_SECONDS, until
+from lib.volumes.volume_lab import cluster_status
 
 pytestmark = pytest.mark.vm
 
@@ -29,6 +30,13 @@ def cluster() -> Iterator[VmCluster]:
 @pytest.fixture(scope="module")
 def client(cluster: VmCluster) -> ClientOfAllNodes:
     return ClientOfAllNodes({guest.name: guest.address for guest in cluster.guests}, cluster.lab.switch.command())
+
+
+@pytest.fixture(scope="module")
+def target(cluster: VmCluster) -> None:
+    cluster.on_each_guest(BridgedMachine.enable_backups)
+    key_file = f"--key-file={cluster.lab.directory}/backup.key"
+    cluster.pyswarm("volume", "target", "create", key_file, "offsite", str(cluster.backup_directory))
 
 
 @pytest.fixture
@@ -50,18 +58,20 @@ def test_a_drain_swaps_the_roles_and_copies_nothing(cluster: VmCluster, scene: S
     assert not any(map(resynchronized, cluster.guests))
 
 
-def test_a_backup_is_restored_onto_both_nodes(cluster: VmCluster, client: ClientOfAllNodes) -> None:
-    cluster.on_each_guest(BridgedMachine.enable_backups)
-    key_file = f"--key-file={cluster.lab.directory}/backup.key"
-    cluster.pyswarm("volume", "target", "create", key_file, "offsite", str(cluster.backup_directory))
+@pytest.mark.usefixtures("target")
+@pytest.mark.parametrize("is_full", [False, True])
+def test_a_backup_is_restored_onto_both_nodes(cluster: VmCluster, client: ClientOfAllNodes, is_full: bool) -> None:
     with client.writing():
         scene = settle(cluster, client)
-        saved_rows = client.acknowledged()
+        saved_rows, earlier_ids = client.acknowledged(), backup_ids(cluster)
         cluster.pyswarm("volume", "backup", VOLUME, timeout_seconds=WAIT_SECONDS)
         scene.check_service_on(scene.primary)
     later_row = max(client.acknowledged())
-    history = cluster.pyswarm("volume", "history", VOLUME).splitlines()
-    (backup_id,) = (row.split()[0] for row in history if "offsite" in row)
+    (backup_id,) = backup_ids(cluster) - earlier_ids
+    if is_full:
+        scene.primary.shell(f"fallocate -l 230M {FILLER}; sync -f {FILLER}")
+        until("the managers know the usage", lambda: cluster_status(cluster, VOLUME).used_bytes > 260 << 20)
+    resource = scene.primary.shell("drbdsetup show | grep ^resource")
 
     cluster.pyswarm("volume", "restore", "--yes", VOLUME, backup_id, timeout_seconds=WAIT_SECONDS)
 
@@ -70,6 +80,7 @@ def test_a_backup_is_restored_onto_both_nodes(cluster: VmCluster, client: Client
     with client.writing():
         standby = check_both_copies(scene)
     assert client.nodes[standby.name].query(f"select count(*) from rows where id = {later_row}").stdout == "0\n"
+    assert (standby.shell("drbdsetup show | grep ^resource") != resource) == is_full, "only then is the device new"
 
 
 def test_a_conversion_in_each_direction_keeps_every_row(cluster: VmCluster, scene: Scene) -> None:
@@ -168,6 +179,10 @@ def check_both_copies(scene: Scene) -> BridgedMachine:
     scene.client.nodes[scene.standby.name].amcheck()
     scene.cluster.on_each_guest(resynchronized)
     return scene.standby
+
+
+def backup_ids(cluster: VmCluster) -> set[str]:
+    return {row.split()[0] for row in cluster.pyswarm("volume", "history", VOLUME).splitlines() if "offsite" in row}
 
 
 def cut_link(scene: Scene) -> None:
