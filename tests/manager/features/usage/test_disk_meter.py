@@ -11,6 +11,7 @@ from lib.runtime.runtime_host import runtime_host
 from lib.util.timeouts import eventually
 
 from pyswarm.manager.features.usage import disk_meter
+from pyswarm.manager.store.changes import Delete
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import MountType
@@ -46,3 +47,18 @@ async def test_layers_logs_and_every_kind_of_local_volume_count(tmp_path: Path, 
             await eventually(lambda: cluster.snapshot.named(User, "alice").exceeds_disk_quota)
             with pytest.raises(PermissionDenied, match=r"20(\.\d+)?MiB used"):
                 await worker.run_service("shop_more", layer_limit_bytes=16 * MIB)
+
+
+async def test_kept_files_count_after_their_service_is_gone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(disk_meter, "PAUSE_SECONDS_MAX", 0.1)
+    script = f"head -c {20 * MIB} /dev/zero > /app/a; touch /out/done; exec sleep 1000"
+    mounts = (Mount(MountType.IMAGE, "rootfs", "/app", writable=True), Mount(MountType.VOLUME, "shop_out", "/out"))
+    with user_cluster() as cluster:
+        async with runtime_host(make_rootfs(tmp_path)) as host, relay_worker(cluster, host) as worker:
+            await worker.run_service("shop_web", script, mounts=mounts)
+            await eventually((host.paths.runtime / "volumes/shop_out/_data/done").exists)
+            cluster.write(Delete("service", cluster.snapshot.service_by_name("shop_web").id))
+            await eventually(lambda: not any((host.paths.runtime / "containers").glob("[!.]*")))
+
+            cluster.add_user("alice", UserRole.OPERATOR, stacks=("shop",), quota=Quota(disk_bytes=16 * MIB))
+            await eventually(lambda: cluster.snapshot.named(User, "alice").measured_disk_bytes == 20 * MIB)
