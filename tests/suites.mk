@@ -103,6 +103,11 @@ mutations: long-prerequisites
 sim-cluster: dev
 	@$(PY) tests/sim/run_cluster.py --seeds $(SEEDS) --first $(SEED) $(OPTIONS)
 
+# The prediction of `pyswarm why --without`, compared with the loss of those nodes in simulated clusters.
+.PHONY: sim-node-loss
+sim-node-loss: dev
+	@$(PY) tests/sim/run_cluster.py --node-loss --seeds $(SEEDS) --first $(SEED) $(OPTIONS)
+
 # Kill the runtime daemon at each step of a container's lifecycle, and its spawner at random. CI runs a few rounds.
 .PHONY: kills
 kills: test-prerequisites

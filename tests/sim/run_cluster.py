@@ -1,8 +1,9 @@
 """Run the whole-cluster simulator on many seeds: `make sim-cluster SEEDS=n SEED=first`.
 
-    python tests/sim/run_cluster.py [--seeds N] [--first SEED] [--processes N] [--digest] [--overload]
+    python tests/sim/run_cluster.py [--seeds N] [--first SEED] [--processes N] [--digest] [--overload | --node-loss]
 
 One seed in ten, each that ends in 9, overloads the managers; the others have the remaining faults.
+With --node-loss, every seed instead compares the prediction of `pyswarm why --without` with the loss itself.
 
 Ends with one line of JSON, and exits with 1 when a seed fails. A failing seed prints the violation, the end of its
 trace and the command that reproduces it.
@@ -15,18 +16,22 @@ import sys
 import time
 from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from lib.cluster_sim.node_loss import NodeLossSimulation
 from lib.cluster_sim.overload import OverloadSimulation
 from lib.cluster_sim.simulation import Broken, Report, Simulation, simulate
 
 OVERLOAD_EVERY = 10
 
 
-def _outcome(seed: int) -> Report | str:
+def _outcome(seed: int, *, is_node_loss: bool) -> Report | str:
     try:
+        if is_node_loss:
+            return simulate(seed, NodeLossSimulation)
         return simulate(seed, OverloadSimulation if seed % OVERLOAD_EVERY == OVERLOAD_EVERY - 1 else Simulation)
     except Broken as broken:
         return str(broken)
@@ -38,7 +43,9 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)), help="default: one per core")
     parser.add_argument("--digest", action="store_true", help="print a digest of where each seed ended")
-    parser.add_argument("--overload", action="store_true", help="run only seeds that overload the managers")
+    scenario = parser.add_mutually_exclusive_group()
+    scenario.add_argument("--node-loss", action="store_true", help="compare predictions with node losses")
+    scenario.add_argument("--overload", action="store_true", help="run only seeds that overload the managers")
     options = parser.parse_args()
     if os.environ.get("PYTHONHASHSEED") != "0":
         # What comes out of a set must not depend on the process: a seed means the same everywhere.
@@ -49,17 +56,21 @@ def main() -> int:
     seeds = range(first, first + options.seeds * step, step)
     reports: list[Report] = []
     broken: list[int] = []
+    run = partial(_outcome, is_node_loss=options.node_loss)
+    again = "make sim-node-loss" if options.node_loss else "make sim-cluster"
     with ProcessPoolExecutor(options.processes) as pool:
-        for seed, outcome in zip(seeds, pool.map(_outcome, seeds, chunksize=5), strict=True):
+        for seed, outcome in zip(seeds, pool.map(run, seeds, chunksize=5), strict=True):
             if isinstance(outcome, Report):
                 reports.append(outcome)
                 if options.digest:
                     print(seed, outcome.digest)
             else:
                 broken.append(seed)
-                print(f"{outcome}\nrun it again: make sim-cluster SEEDS=1 SEED={seed}\n", flush=True)
+                print(f"{outcome}\nrun it again: {again} SEEDS=1 SEED={seed}\n", flush=True)
     faults = sum((report.faults for report in reports), Counter[str]())
     print("  ".join(f"{name} {count}" for name, count in sorted(faults.items())))
+    for name, count in sorted(sum((report.predictions for report in reports), Counter[str]()).items()):
+        print(f"{count:6} {name}")
     figures = {
         "seeds": options.seeds,
         "broken": broken,

@@ -90,6 +90,11 @@ class SimAgent:
         self.tasks: dict[str, AgentTask] = {}
         self.views = Views()
         self.images: set[str] = set()
+        self.can_pull: Callable[[str], bool] = lambda image: MISSING not in image
+        self.features: tuple[str, ...] = (IMAGE_PREFETCH,)
+        self.missing_paths: set[str] = set()
+        """A task that mounts one of these is rejected."""
+        self.needs: Dependencies = {}
         self._pulls: dict[str, asyncio.Task[None]] = {}
         self.outages: list[tuple[float, float | None]] = []
         """The start and end times of its outages."""
@@ -230,7 +235,7 @@ class SimAgent:
     async def _open(self, edge: Dispatcher) -> tuple[str, SessionEnd]:
         # It comes back from each loss of power with another address, which may have been another node's.
         description = replace(self.node.description, data_path=a_data_path(int(self.node_id[1:]) + self._boots))
-        description = replace(description, features=(IMAGE_PREFETCH,), instance_id=f"{self.node_id}-{self._boots}")
+        description = replace(description, features=self.features, instance_id=f"{self.node_id}-{self._boots}")
         return await edge.nodes.register(self.node_id, description, "", conditions=self.conditions)
 
     async def _receive(self) -> None:
@@ -266,7 +271,8 @@ class SimAgent:
                             )
                         if due.changed or due.sequence == 1:
                             self._take(assigner.sent.tasks)
-                            self._take_pulls(assigner.sent.needs)
+                            self.needs = assigner.sent.needs
+                            self._take_pulls(self.needs)
                         if due.wants_receipt and self._is_connected.is_set():
                             assigner.received(due.sequence)
                     await assigner.woken.wait()
@@ -322,13 +328,16 @@ class SimAgent:
             self._reported.set()
             await asyncio.sleep(self._rng.uniform(*PREFETCH_SECONDS))
         await self._work()
-        if MISSING in image or self.fault == DISK_FULL:
+        if not self._can_get(image) or self.fault == DISK_FULL:
             condition = DISK_FULL if self.fault == DISK_FULL else ""
             self._reports[id] = TaskStatus(TaskState.REJECTED, err="failed to pull", node_condition=condition)
         else:
             self.images.add(image)
             self._reports[id] = TaskStatus(TaskState.COMPLETE)
         self._reported.set()
+
+    def _can_get(self, image: str) -> bool:
+        return image in self.images or self.can_pull(image)
 
     def _drive(self, task_id: str) -> None:
         self._drivers[task_id] = asyncio.create_task(self._driven(task_id, self.tasks[task_id]))
@@ -349,9 +358,10 @@ class SimAgent:
         if self.fault == DISK_FULL:
             held.node_condition = DISK_FULL
             return TaskState.REJECTED
-        if MISSING in (image := held.assigned.revision.task_template.container_spec.image):
+        container = held.assigned.revision.task_template.container_spec
+        if not self._can_get(container.image) or any(m.source in self.missing_paths for m in container.mounts):
             return TaskState.REJECTED
-        self.images.add(image)
+        self.images.add(container.image)
         self._report(task_id, held, TaskState.READY)
         await _until(held, lambda: held.must_stop or held.assigned.task.desired_state >= TaskState.RUNNING)
         await self._work()

@@ -57,6 +57,8 @@ class InvariantChecker:
         """By task: when it stopped waiting for its node to recover."""
         self.has_slow_commits = False
         """A commit may take longer than `OVERTAKEN_SECONDS`, so a placement is judged by when it was decided."""
+        self.is_crowded = False
+        """A replacement may fit on no node, or only in the room that a stopping task leaves."""
         self.placements = 0
         self.runs = 0
         self.nodes_lost = 0
@@ -131,7 +133,7 @@ class InvariantChecker:
         service, node = snapshot.service(stopped.service_id), snapshot.node(stopped.node_id)
         if service is None or service.spec.mode.is_job or node is None or stopped.id in self._given_up:
             return
-        if not can_prefetch(node) or (is_drained(node) and drain_deadline(node) <= now):
+        if self.is_crowded or not can_prefetch(node) or (is_drained(node) and drain_deadline(node) <= now):
             return
         constraints = service.spec.task_template.placement.constraints
         others = (n for n in snapshot.nodes() if accepts_new_tasks(n) and satisfies(n, constraints))
@@ -246,6 +248,7 @@ class InvariantChecker:
         ):
             raise InvariantBroken(f"task {task.id} was placed on {node.id}, which has a condition")
         here = [t for t in snapshot.tasks_of_node(node.id) if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
+        here = [t for t in here if t.is_wanted or not self.is_crowded]
         reserved = [r.task_template.resources.reservations for t in here if (r := snapshot.revision_of(t)) is not None]
         if sum(r.nano_cpus for r in reserved) > node.description.resources.nano_cpus:
             raise InvariantBroken(f"more processors are reserved on {node.id} than it has, with task {task.id}")

@@ -104,6 +104,8 @@ class Report:
     timeouts: int = 0
     """Requests that agents gave up because the managers were slow."""
     faults: Counter[str] = field(default_factory=Counter)
+    predictions: Counter[str] = field(default_factory=Counter)
+    """How often each prediction about a node loss met each event."""
     virtual_seconds: float = 0.0
     digest: str = ""
 
@@ -239,11 +241,15 @@ class Simulation:
             consensus=self.consensus,
             offload=self._decide_in_thread,
             failure_log=StrictFailureLog(),
-            extra_loops=[Loop("dispatcher", lambda failures: edge.run(failures.log), is_vital=True)],
+            extra_loops=[Loop("dispatcher", lambda failures: edge.run(failures.log), is_vital=True), *self._loops()],
             hooks=FEATURES,
         )
         self._leading = asyncio.create_task(leading)
         self._leading.add_done_callback(self._ended)
+
+    def _loops(self) -> Sequence[Loop]:
+        """Return the features' loops for a new term."""
+        return ()
 
     async def _decide_in_thread(self, decide: Callable[[], T], *, tasks: int) -> T:
         """Decide on the current snapshot and return the result late, as a slow thread does."""
