@@ -6,6 +6,7 @@ from contextlib import contextmanager
 
 from lib.lifecycle import actions
 from lib.lifecycle.actions import Action, Turn
+from lib.lifecycle.predictions import predicted_loss
 from lib.lifecycle.site import DATABASE, STACK
 from lib.lifecycle.terminal import MANAGER, Outcome, Violation
 
@@ -45,8 +46,8 @@ def remove_volume(turn: Turn) -> None:
 def power_off(turn: Turn) -> None:
     """A worker that does not have the database stays off until the workers are repaired."""
     host = turn.random.choice((turn.database, turn.database, turn.other))
-    turn.world.machines.switch_off(host)
-    turn.world.machines.wait_until_down(host)
+    with predicted_loss(turn, host):
+        turn.world.machines.switch_off(host)
     commands = (
         do_nothing,
         _deploy_impatiently,
@@ -99,8 +100,8 @@ def switch_all_off(turn: Turn) -> None:
 
 def miss_root_rotation(turn: Turn) -> None:
     """The database's node is off during a forced rotation, so it can come back only as a new node."""
-    turn.world.machines.switch_off(turn.database)
-    turn.world.machines.wait_until_down(turn.database)
+    with predicted_loss(turn, turn.database):
+        turn.world.machines.switch_off(turn.database)
     actions.rotate_root(turn)
 
 
@@ -122,10 +123,8 @@ def lose_disk(turn: Turn) -> None:
 
 
 def lose_machine(turn: Turn) -> None:
-    machines = turn.world.machines
-    with _losing_volume(turn):
-        machines.destroy(turn.database)
-    machines.wait_until_down(turn.database)
+    with predicted_loss(turn, turn.database), _losing_volume(turn):
+        turn.world.machines.destroy(turn.database)
     _meanwhile(turn, (*_AFTER_LOSS, _remove_database_node, actions.repair_workers))
 
 
