@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
+from math import isinf
 from typing import Final
 
 from msgspec.structs import replace
@@ -100,7 +101,7 @@ def _volume_impact(scenario: LossScenario, volume: ManagedVolume, pools: PoolRep
     if (source := next(_remaining_sources(scenario, later, pools), None)) is None:
         remedy = f"Back it up: `pyswarm volume update {volume.name} --backup TARGET`."
         return replace(impact, is_lost=True, detail="no complete standby or backup remains", remedies=(remedy,))
-    is_current = source.data_at > scenario.now
+    is_current = isinf(source.data_at)
     return replace(
         impact,
         copied_at=0.0 if is_current else source.data_at,
@@ -123,12 +124,10 @@ def _interrupted_services(scenario: LossScenario, loss: NodeLoss) -> Iterator[Se
     """An operation has stopped these services' tasks, so they depend on its nodes without running there."""
     view, listed_ids = scenario.view, {impact.service_id for impact in loss.services}
     for op in unfinished_operations(scenario.before):
-        if not op.holds_tasks or scenario.node_ids.isdisjoint((op.source_node_id, op.destination_node_id)):
+        names, node_ids = [part.name for part in op.volumes], (op.source_node_id, op.destination_node_id)
+        if not op.holds_tasks or scenario.node_ids.isdisjoint(node_ids):
             continue
-        names = [part.name for part in op.volumes]
-        for service in (
-            each for id in (op.source_node_id, op.destination_node_id) for each in services_using(view, names, id)
-        ):
+        for service in (each for id in node_ids for each in services_using(view, names, id)):
             states = {task.state for task in view.tasks_of_service(service.id) if task.is_live}
             if service.id not in listed_ids and TaskState.RUNNING not in states:
                 listed_ids.add(service.id)

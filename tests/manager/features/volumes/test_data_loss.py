@@ -122,6 +122,12 @@ def test_the_newest_remaining_copy_is_named_with_its_time():
     assert (backup.is_lost, backup.copied_at) == (False, 5.0)
 
 
+def test_a_backup_with_a_time_in_the_future_is_not_called_current():
+    world = running(db({}))
+    world.apply([Update(replace(world.volume(), backups=(Backup("b1", target="offsite", created_at=world.now + 9),)))])
+    assert without(world, "n1").data[0].detail == "its backup lacks the latest writes"
+
+
 def test_a_standby_that_is_catching_up_is_no_copy():
     world = SyncWorld()
     world.is_resync_slow = True
