@@ -24,7 +24,7 @@ from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_o
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.names import name_of_node, node_reference
-from pyswarm.manager.core.tasks.placement import is_lost, reason_to_leave
+from pyswarm.manager.core.tasks.placement import is_drained, is_lost, is_stopping, reason_to_leave
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Update
@@ -33,7 +33,7 @@ from pyswarm.proto.model.node_loss import NodeLoss, Outcome, QuorumImpact, Servi
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import NodeSpec
-from pyswarm.proto.model.states import NodeState, RestartCondition, Role, TaskState
+from pyswarm.proto.model.states import NodeState, RestartCondition, Role, TaskState, UpdateState
 
 REMEDIES_MAX: Final = 3
 VERDICTS_MAX: Final = 3_000
@@ -73,23 +73,59 @@ def predict_loss(
         node_ids=lost_ids, before=snapshot, after=start, view=view or snapshot, now=now, check=check
     )
     loss = NodeLoss(tuple(n.id for n in nodes), tuple(map(node_name, nodes)), _quorum(voters, lost_ids, specs))
-    evicted = (task for node in nodes for task in start.tasks_of_node(node.id) if task.is_live and _leaves(start, task))
+    tasks = (task for node in nodes for task in start.tasks_of_node(node.id))
+    evicted = (task for task in tasks if (task.is_live or _is_being_replaced(snapshot, task)) and _leaves(start, task))
     services = list(filter(None, map(start.service, sorted({task.service_id for task in evicted}))))
     if only_harm and all(_has_ready_survivor(start, service) for service in services):
         summary = _explained(scenario, loss, explainers)
         if not summary.is_harmful:
             return summary
-    table, service_ids = None, {service.id for service in services}
-    if loss.quorum.holds and services:
-        # Tasks that are already pending compete with the replacements.
-        service_ids.update(task.service_id for task in start.tasks_unordered() if _is_waiting(task))
-        end, table = recovery(start, service_ids, now=now, steps=steps, check=check)
-        scenario = replace(scenario, after=end)
-    assessor, impacts = _ImpactAssessor(scenario, start, service_ids, table), []
+    # Services that are in transition compete with the replacements, and may have been about to use the nodes.
+    others = _unsettled(snapshot, excluded={service.id for service in services})
+    end, impacts = _simulate(scenario, [*services, *others], steps, has_quorum=loss.quorum.holds)
+    affected = [impacts[service.id] for service in services]
+    if at_risk := [impacts[s.id] for s in others if impacts[s.id].outcome in (Outcome.UNCERTAIN, Outcome.STAYS_DOWN)]:
+        _, baseline = _simulate(replace(scenario, after=snapshot), others, steps, has_quorum=True)
+        affected += (impact for impact in at_risk if _is_worse(impact, than=baseline[impact.service_id]))
+    return _explained(replace(scenario, after=end), replace(loss, services=tuple(affected)), explainers)
+
+
+def _unsettled(snapshot: Snapshot, *, excluded: Collection[str]) -> list[Service]:
+    """Return the services whose tasks may be about to start or move. Finished and future runs of jobs do not count."""
+    drained = {node.id for node in snapshot.nodes() if is_drained(node) or is_lost(node)}
+    running, complete = TaskState.RUNNING, TaskState.COMPLETE
+    versions, ids = set(), set()
+    for task in snapshot.tasks_unordered():
+        if task.is_wanted and (task.desired_state is not complete or task.is_live):
+            versions.add((task.service_id, task.spec_version))
+            if task.state is not running or task.move is not None or task.node_id in drained:
+                ids.add(task.service_id)
+    return [
+        service
+        for service in snapshot.services()
+        if service.id not in excluded and not service.is_stopped
+        if service.id in ids
+        or service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+        or ((service.id, service.spec_version) not in versions and not service.spec.mode.is_job)
+    ]
+
+
+def _simulate(
+    scenario: LossScenario, services: Sequence[Service], steps: Sequence[SimulateStep], *, has_quorum: bool
+) -> tuple[Snapshot, dict[str, ServiceImpact]]:
+    """Let the services settle, starting from `scenario.after`. Return the final state, and the impacts by service."""
+    ids, end, table = {service.id for service in services}, scenario.after, None
+    if has_quorum and ids:
+        end, table = recovery(scenario.after, ids, now=scenario.now, steps=steps, check=scenario.check)
+    assessor, impacts = _ImpactAssessor(replace(scenario, after=end), scenario.after, ids, table), {}
     for service in services:
-        check()
-        impacts.append(assessor.impact(service))
-    return _explained(scenario, replace(loss, services=tuple(impacts)), explainers)
+        scenario.check()
+        impacts[service.id] = assessor.impact(service)
+    return end, impacts
+
+
+def _is_worse(impact: ServiceImpact, *, than: ServiceImpact) -> bool:
+    return than.outcome != Outcome.STAYS_DOWN and (impact.outcome, impact.cause) != (than.outcome, than.cause)
 
 
 def _changed(snapshot: Snapshot, node: Node, spec: NodeSpec | None, now: float) -> Node:
@@ -155,7 +191,9 @@ class _ImpactAssessor:
         at_end = list(_running(self._end, service))
         started = [task for task in at_end if task.id not in running]
         # An update in progress may also replace the tasks on other nodes.
-        surviving = min(len(at_end), sum(not _leaves(self._start, task) for task in running.values()))
+        staying = sum(not _leaves(self._start, task) for task in running.values())
+        kept = len(at_end) - len(started)
+        surviving = max(kept, min(len(at_end), staying))
         is_replicated = service.spec.mode.replicated is not None
         impact = ServiceImpact(
             service.id,
@@ -169,14 +207,14 @@ class _ImpactAssessor:
             stack=service.stack,
         )
         pending = next(filter(_is_waiting, self._end.tasks_of_service(service.id)), None)
-        if surviving and not _has_ready_survivor(self._start, service):
+        if at_end and not any(_is_ready(self._end.node(task.node_id)) for task in at_end):
             return _uncertain(impact, "its other tasks are on nodes that do not answer", "See `pyswarm node ls`.")
-        if started and not surviving:
+        if started and not kept:
+            if self._contention.may_lose(started[0]):
+                return _uncertain(impact, _CONTENTION, _ADD_NODE)
             if not self._has_run(service, started[0], running.values()):
                 cause = "no task of the version that would start is running now"
                 return _uncertain(impact, cause, f"See `pyswarm why {service.spec.name}`.")
-            if self._contention.may_lose(started[0]):
-                return _uncertain(impact, _CONTENTION, _ADD_NODE)
         if not at_end and pending and self._table and self._contention.may_win(pending, now=self._now):
             return _uncertain(impact, _CONTENTION, _ADD_NODE)
         if at_end and (len(at_end) >= len(running) or service.spec.mode.is_per_node):
@@ -226,7 +264,11 @@ def _uncertain(impact: ServiceImpact, cause: str, remedy: str) -> ServiceImpact:
 
 def _has_ready_survivor(snapshot: Snapshot, service: Service) -> bool:
     nodes = (snapshot.node(task.node_id) for task in _running(snapshot, service) if not _leaves(snapshot, task))
-    return any(node is not None and node.status.state is NodeState.READY for node in nodes)
+    return any(map(_is_ready, nodes))
+
+
+def _is_ready(node: Node | None) -> bool:
+    return node is not None and node.status.state is NodeState.READY
 
 
 def _running(snapshot: Snapshot, service: Service) -> Iterator[Task]:
@@ -239,6 +281,10 @@ def _leaves(snapshot: Snapshot, task: Task) -> bool:
     return revision is None or bool(
         reason_to_leave(task, snapshot.node(task.node_id), revision.task_template.placement)
     )
+
+
+def _is_being_replaced(snapshot: Snapshot, task: Task) -> bool:
+    return is_stopping(snapshot, task) and any(other.is_live for other in snapshot.tasks_of_service(task.service_id))
 
 
 def _is_waiting(task: Task) -> bool:

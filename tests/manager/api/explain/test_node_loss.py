@@ -180,3 +180,18 @@ def test_a_manager_whose_demotion_is_pending_does_not_count_for_the_next_demotio
     voters = dict.fromkeys(("m1", "m2", "m3"), True)
     loss = predict_loss(world.snapshot, (), specs={"m1": worker}, voters=voters, now=world.clock.now())
     assert (loss.node_ids, loss.quorum.voters, loss.services[0].outcome) == (("m1",), 1, Outcome.STAYS_DOWN)
+
+
+def test_a_service_between_tasks_is_listed_only_if_the_loss_keeps_it_down():
+    world = on_n1(sized("never", 99))
+    world.create(a_service_spec("pinned", constraints=ONLY_N1))
+    world.create(a_service_spec("free"))
+    assert outcomes(world) == {"pinned": Outcome.STAYS_DOWN}
+    assert outcomes(world, voters={"n1": True}) == dict.fromkeys(("pinned", "free"), Outcome.STAYS_DOWN)
+
+
+def test_a_task_that_is_about_to_move_to_the_lost_node_is_no_survivor():
+    world = on_n1(a_service_spec())
+    world.drain("n1")
+    (web,) = predict_loss(world.snapshot, ["n2"], now=world.clock.now()).services
+    assert web.outcome == Outcome.STAYS_DOWN
