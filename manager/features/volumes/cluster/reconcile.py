@@ -140,6 +140,9 @@ def _reconcile_volume(
         volume = _with_conflict(with_cluster(with_replicas(volume, node_id), highest_epoch=epoch), cause)
     if entry is not None and entry.standby_epoch and entry.HasField("standby_age_seconds"):
         volume = with_replica_time(snapshot, volume, pool.received_at - entry.standby_age_seconds)
+    has_device = entry is not None and cluster.device is not None and entry.device.id == cluster.device.id
+    if has_device and node_id not in (volume.node_id, cluster.standby_node_id, *cluster.replica_node_ids):
+        volume = with_replicas(volume, node_id)  # it became the standby after the managers' backup
     # Any other difference from the record may come from a job that has run since the report.
     operation = current_operation(snapshot, volume)
     is_changing = operation is not None and operation.kind not in (OperationKind.BACKUP, OperationKind.VERIFY)
