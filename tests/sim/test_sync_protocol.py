@@ -194,6 +194,16 @@ async def failover_returns_to_a_primary_that_has_resumed(cluster: SyncSimulation
     await cluster.await_writes("n2")
 
 
+async def stale_primary_meets_a_standby_without_a_disk(cluster: SyncSimulation) -> None:
+    await _stop_both_with_a_stale_primary(cluster)
+    cluster.start_daemons("n2")
+    await cluster.run_for(1)
+    cluster.set_hung("n2", True)
+    cluster.model.fail_disk("n2")
+    cluster.start_daemons("n1")
+    await cluster.run_for(8)
+
+
 async def stale_primary_is_told_to_continue(cluster: SyncSimulation) -> None:
     await _stop_both_with_a_stale_primary(cluster)
     cluster.start_daemons("n1")
@@ -215,6 +225,20 @@ async def restored_managers_have_missed_a_failover(cluster: SyncSimulation) -> N
         await cluster.run_for(10)
     cluster.leader.fail_over()
     await cluster.await_writes("n2")
+
+
+async def restored_managers_have_missed_a_new_standby(cluster: SyncSimulation) -> None:
+    backup = cluster.leader.snapshot
+    cluster.leader.move("n3")
+    await cluster.await_writes("n3")
+    cluster.leader.move("n1")
+    await cluster.await_writes("n1")
+    cluster.lose_power("n3")
+    cluster.leader.restore(backup)
+    cluster.start_daemons("n3")
+    await cluster.run_for(10)
+    cluster.leader.fail_over()
+    await cluster.until(lambda: cluster.machines["n3"].retained)
 
 
 async def _continue_alone(cluster: SyncSimulation) -> None:
@@ -359,7 +383,9 @@ SCRIPTS: tuple[Script, ...] = (
     primary_loses_its_disk_as_a_resynchronization_begins,
     stale_primary_restarts_long_after_its_standby_died,
     standby_is_drained_after_the_primary_lost_its_disk,
+    stale_primary_meets_a_standby_without_a_disk,
     restored_managers_have_missed_a_failover,
+    restored_managers_have_missed_a_new_standby,
     failover_returns_to_a_stale_disk,
     failover_returns_to_a_primary_that_has_resumed,
 )

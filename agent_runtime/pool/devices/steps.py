@@ -248,7 +248,8 @@ def _needs_former_standby(order: Order, view: DeviceView, record: DeviceRecord) 
 
 def _take_over(order: Order, view: DeviceView, record: DeviceRecord, drbd: DrbdState) -> Step | Ask:
     is_connected = drbd.connection is Connection.CONNECTED
-    if is_connected and not drbd.is_peer_primary and drbd.disk is Disk.UP_TO_DATE:
+    is_compared = is_connected and drbd.peer_disk is not Disk.DISKLESS  # otherwise DRBD calls any disk up to date
+    if is_compared and not drbd.is_peer_primary and drbd.disk is Disk.UP_TO_DATE:
         return _with_permit(view, pb.ArbitrationRequest.START_CONNECTED, Step.PROMOTE)
     needs_standby = order.device.is_in_sync or record.may_be_behind
     if is_up_to_date(view) or record.is_new:

@@ -3,6 +3,7 @@
 The tests share one lab with the fake DRBD, which tests/vm/test_drbd.py checks against the real one.
 """
 
+import json
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +12,7 @@ import pytest
 from lib.labs.cluster import daemon_pid
 from lib.volumes.sync_databases import SyncDatabases
 from lib.volumes.sync_lab import SyncCluster, sync_lab
+from lib.volumes.volume_lab import cluster_status
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
@@ -60,6 +62,25 @@ def test_the_task_keeps_running_when_its_standby_is_lost(cluster, databases, fau
     cluster.pyswarm("volume", "move", "pg", timeout_seconds=120)
     databases.wait_for_task_on(standby)
     databases.check_every_row()
+
+
+def test_up_fails_until_its_conversion_succeeds(cluster):
+    path = cluster.lab.directory / "compose.json"
+    web = {"image": cluster.web_image("1"), "volumes": ["data:/data"]}
+    web["deploy"] = {"placement": {"constraints": ["node.role==worker"]}}
+
+    def up(options: dict[str, str]) -> tuple[str, ...]:
+        volumes = {"data": {"driver": "cluster", "driver_opts": options}}
+        path.write_text(json.dumps({"name": "shop", "services": {"web": web}, "volumes": volumes}))
+        return "up", "-f", str(path)
+
+    cluster.pyswarm(*up({}))
+    for _ in range(2):
+        error = cluster.refused(*up({"standby": "sync", "limit-bytes": "900000G"}), on="m1")
+        assert "shop_data: it could not be converted" in error
+    cluster.pyswarm(*up({"standby": "sync", "limit-bytes": "512M"}))
+    assert cluster_status(cluster, "shop_data").sync_state
+    cluster.pyswarm("down", "-f", str(path), "--volumes", "--yes")
 
 
 def test_a_standby_that_is_behind_does_not_take_over(cluster, databases):

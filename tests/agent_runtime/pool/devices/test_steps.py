@@ -100,6 +100,8 @@ def test_the_primarys_next_step(changes: dict[str, Any], step: Step | Ask) -> No
         (TAKING_OVER | CONNECTING | {"seconds_in_epoch": 0}, Step.DISCONNECT),
         (TAKING_OVER | ALONE, CONTINUE_ALONE),
         (RESTARTED, Step.WAIT),
+        (RESTARTED | {"disk": Disk.UP_TO_DATE, "peer_disk": Disk.DISKLESS}, Step.WAIT),
+        (RESTARTED | {"is_in_sync": False, "may_be_behind": False}, Step.WAIT),
         (RESTARTED | {"is_in_sync": False}, Step.WAIT),
         (RESTARTED | ALONE, Step.CONNECT),
         (RESTARTED | ALONE | {"link": NO_PEER}, Step.WAIT),
