@@ -95,6 +95,16 @@ async def test_only_a_complete_standby_is_promoted_and_only_once(monkeypatch, ou
     assert rename.called == (outcome == "promoted")
 
 
+@pytest.mark.parametrize("outcome", ["renamed", "done before", "incomplete"])
+async def test_a_complete_standby_is_retained_under_the_id_that_names_it(monkeypatch, outcome: str) -> None:
+    monkeypatch.setattr(jobs, "_rename_copy", rename := Mock())
+    device = a_device("standby", Disk.INCONSISTENT if outcome == "incomplete" else Disk.OUTDATED)
+    device.erase.side_effect = lambda: setattr(device, "record", None)
+    device.directory.read_record().active_copy_id = "" if outcome == "done before" else "c1"
+    await jobs_on(device).before(pool_job(Job.RETIRE, job_volume(copy_id="7d1")))
+    assert (rename.called, device.erase.called) == (outcome == "renamed", outcome == "incomplete")
+
+
 @pytest.mark.parametrize("state", [None, DrbdState()])
 def test_a_stopped_device_is_attached_to_learn_whether_its_data_is_complete(state: DrbdState | None) -> None:
     device = a_device("standby")

@@ -110,6 +110,7 @@ def test_the_primarys_next_step(changes: dict[str, Any], step: Step | Ask) -> No
         (RESTARTED | ALONE | {"is_in_sync": False}, Step.CONNECT),
         (RESTARTED | ALONE | {"may_be_behind": False}, Step.CONNECT),
         (RESTARTED | WAS_ALONE, RESTART_ALONE),
+        (RESTARTED | WAS_ALONE | {"link": NO_PEER}, RESTART_ALONE),
         (RESTARTED | WAS_ALONE | {"disk": Disk.OUTDATED}, Step.CONNECT),
         (RESTARTED | ALONE | {"link": NO_PEER, "is_in_sync": False, "disk": Disk.UP_TO_DATE}, Step.WAIT),
         (RESTARTED | ALONE | {"stored": {"paired_at": 4.0}}, Step.WAIT),
