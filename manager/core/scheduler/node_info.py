@@ -149,7 +149,14 @@ def host_ports(ports: tuple[PortConfig, ...]) -> set[tuple[int, str]]:
 
 
 def anti_affinities_of(revision: Revision) -> set[str]:
-    return {text for text in revision.task_template.placement.affinities if not parse_affinity(text).is_near}
+    """Return the rules with which a placed task keeps others away.
+
+    One that names its own service is left to the new task's revision, so that it ends when the service drops it.
+    """
+    rules = {text: parse_affinity(text) for text in revision.task_template.placement.affinities}
+    return {
+        text for text, rule in rules.items() if not rule.is_near and (rule.label or rule.value != revision.service_name)
+    }
 
 
 def holds_resources(task: Task) -> bool:
