@@ -26,7 +26,7 @@ from pyswarm.manager.api.explain.history import (
     history_of,
     update_step_text,
 )
-from pyswarm.manager.api.explain.host_data import host_path_facts
+from pyswarm.manager.api.explain.host_data import host_path_facts, host_path_remedies
 from pyswarm.manager.api.explain.host_folders import folder_remedies
 from pyswarm.manager.api.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.api.explain.restarts import EmptySlot, empty_slots, restart_limit_fact
@@ -211,6 +211,8 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
             )
     if is_retrying(service) or status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
         advice.append(f"Fix it and update again, or go back: `pyswarm service rollback {service.spec.name}`.")
+    if failed and health.missing:
+        advice += host_path_remedies(snapshot, service, failed)
     if is_retrying(service) or (failed and health.missing) or health.state == HealthState.CRASH_LOOP:
         advice.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
     conditions = conditions_of_tasks(snapshot, tasks)

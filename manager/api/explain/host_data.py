@@ -1,6 +1,6 @@
 """Warn when a replica leaves the data in its host paths behind: before an update, and afterwards in `why` (pure)."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import cached_property
 
 from pyswarm.common.rules.host_data import movable_host_paths
@@ -15,9 +15,9 @@ from pyswarm.manager.core.volumes.host_data import HostData, HostDataLocations
 from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Revision, Service
-from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import UpdateOrder
+from pyswarm.proto.model.objects import Revision, Service, Task
+from pyswarm.proto.model.spec import ServiceSpec, mounts_of
+from pyswarm.proto.model.states import MountType, UpdateOrder
 
 
 class HostPathWarnings:
@@ -61,6 +61,17 @@ class HostPathWarnings:
         table = NodeTable(self._snapshot)
         table.read_cluster_images(self._snapshot)
         return table
+
+
+def host_path_remedies(snapshot: Snapshot, service: Service, failed: Sequence[Task]) -> list[str]:
+    """Return a remedy for each bind mount whose source the latest failure names."""
+    last = max(failed, key=lambda task: task.status.timestamp)
+    return [
+        f"Check host path {mount.source} on node {name_of_node(snapshot, last.node_id)}. If it is missing, copy it "
+        "there with its files, or constrain the service to nodes that have it."
+        for mount in mounts_of(service.spec.task_template)
+        if mount.type is MountType.BIND and f" {mount.source} " in f"{last.status.err} "
+    ]
 
 
 def host_path_facts(snapshot: Snapshot, service: Service) -> list[str]:

@@ -203,7 +203,7 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node, name: str) -> str:
             f"`pyswarm service update {flags} {service}`."
         )
     if verdict.filter == NAMES[CONSTRAINTS[0]]:
-        return " ".join(_constraint_remedy(text, name, service) for text in _unmet_constraints(node, revision))
+        return _constraint_remedy(_unmet_constraints(node, revision), name, service)
     if verdict.filter == NAMES[PLATFORM[0]]:
         return _platform_remedy(revision, node)
     if verdict.filter == FEATURES and CLUSTER_VOLUMES in verdict.refusal:
@@ -230,7 +230,10 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node, name: str) -> str:
         return f"Add a node, or lift the limit: `pyswarm service update --replicas-max-per-node 0 {service}`."
     if flags := " ".join(f"--affinity-rm {quote(rule)}" for rule in revision.task_template.placement.affinities):
         return f"Add a node, or drop its affinity rules: `pyswarm service update {flags} {service}`."
-    return "Add a node, or drop the other service's anti-affinity: `pyswarm service update --affinity-rm RULE SERVICE`."
+    return (
+        "Add a node, or drop the rule that keeps it away: `pyswarm service update --affinity-rm RULE SERVICE`. "
+        "Running tasks keep a dropped rule, so then scale that service to 0 and back."
+    )
 
 
 def condition_remedy(node: Node, condition: NodeCondition) -> str:
@@ -269,11 +272,12 @@ def _network_remedy(refusal: str, node: str) -> str:
     return f"Install what node {node} lacks, and restart its pyswarmd: {refusal}."
 
 
-def _constraint_remedy(text: str, node: str, service: str) -> str:
-    constraint = parse_constraint(text)
-    drop = f"`pyswarm service update --constraint-rm '{text}' {service}`"
-    if constraint.key.startswith("node.labels.") and constraint.is_equal:
-        return (
-            f"Label a node: `pyswarm node update --label-add {constraint.label}={constraint.value} {node}`, or {drop}."
-        )
-    return f"Add a node with {text}, or drop the constraint: {drop}."
+def _constraint_remedy(texts: Sequence[str], node: str, service: str) -> str:
+    """One command covers all unmet constraints, because an update that leaves one would wait for its task."""
+    constraints = [parse_constraint(text) for text in texts]
+    removals = " ".join(f"--constraint-rm '{text}'" for text in texts)
+    drop = f"`pyswarm service update {removals} {service}`"
+    if all(constraint.key.startswith("node.labels.") and constraint.is_equal for constraint in constraints):
+        labels = " ".join(f"--label-add {quote(f'{item.label}={item.value}')}" for item in constraints)
+        return f"Label a node: `pyswarm node update {labels} {node}`, or {drop}."
+    return f"Add a node with {' and '.join(texts)}, or drop the constraint{'s' * (len(texts) > 1)}: {drop}."

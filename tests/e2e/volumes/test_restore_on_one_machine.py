@@ -29,7 +29,8 @@ def test_a_half_full_synchronous_volume_is_restored_in_place_and_then_on_one_mac
             return done.stderr + done.stdout
 
         def wait_for(**replicas: int) -> None:
-            cluster.until(lambda: all(len(cluster.running(name)) == n for name, n in replicas.items()), "tasks", 90)
+            for name, count in replicas.items():
+                cluster.until(lambda name=name, count=count: len(cluster.running(name)) == count, name, 90)
 
         def wait_for_standby() -> None:
             cluster.until(lambda: "in sync" in cluster.pyswarm("volume", "ls", "--cluster"), "the standby", 120)
@@ -78,7 +79,7 @@ def test_a_half_full_synchronous_volume_is_restored_in_place_and_then_on_one_mac
         run("node rm --force w1 w2")
         output = run("volume restore --all-lost --yes")
         assert "volume pg will have one copy only" in output
-        assert str(folder) in output
+        assert f"Check host path {folder} on node m2" in output
         folder.mkdir()
         fixes = r"`pyswarm (node update --label-add|service update --(?:constraint|affinity|re\w+)-)([^`]*)`"
         for start, rest in re.findall(fixes, output):

@@ -170,6 +170,14 @@ def _(size: int) -> Work:
     return partial(explain_service, snapshot_of([service, a_revision(service)], places, gone, waiting), service, [])
 
 
+@shape(explain_service, "many tasks have failed on a host path")
+def _(size: int) -> Work:
+    container = ContainerSpec(mounts=(Mount(MountType.BIND, "/conf", "/conf"),))
+    service, places = a_service(replicas=size, container=container), nodes_for(size)
+    tasks = replicas(service, size, places, state=TaskState.FAILED, err="cannot mount /conf")
+    return partial(explain_service, snapshot_of([service, a_revision(service)], places, tasks), service, [])
+
+
 @shape(explain_service, "many tasks run, and each has a story")
 def _(size: int) -> Work:
     service, places = a_service(replicas=size), nodes_for(size)

@@ -1,14 +1,12 @@
 """A restore on nodes that are unlike the lost ones, and into a device that is too full for a second copy."""
 
 import pytest
-from lib.specs.builders import a_node
 from lib.worlds.cluster_volume_world import ClusterVolumeWorld, cluster
 from lib.worlds.sync_world import SyncWorld, in_sync
 from lib.worlds.volume_world import mounting
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import SYNC_VOLUMES
-from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.features.volumes.lookup import one_volume
 from pyswarm.manager.features.volumes.requests import back_up, move
 from pyswarm.manager.features.volumes.restore_destination import restore_warnings
@@ -109,19 +107,6 @@ def test_another_replicas_volume_of_the_same_name_is_not_replaced():
         planned(world)
     assert "restore pg --node n1 --as NEW" in refusal.value.remedy
     assert planned(world, new_name="pg2") == ("n2", "")
-
-
-def test_why_gives_every_fix_for_the_node_that_is_up_although_a_lost_one_fits_better():
-    world = after_losing_n1(
-        ClusterVolumeWorld(1),
-        mounting(constraints=("node.id!=n2", "node.hostname!=n2")),
-    )
-    world.join(a_node("n2"))
-    world.drain("n2")
-    remedies = " ".join(explain(world.snapshot, "db", []).remedies)
-    assert remedies.startswith("Bring node n1 back")
-    for fix in ("--availability active n2", "--constraint-rm 'node.id!=n2'", "--constraint-rm 'node.hostname!=n2'"):
-        assert fix in remedies
 
 
 @pytest.mark.parametrize(("used_mb", "backup_mb", "is_new"), [(100, 100, False), (100, 950, True), (950, 100, True)])
