@@ -9,9 +9,11 @@ from collections.abc import Iterable, Iterator
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.host_data import host_data_paths, movable_host_paths
-from pyswarm.common.rules.host_folders import data_folders, host_path, protected_folders
+from pyswarm.common.rules.host_data import host_data_paths, may_hold_data, movable_host_paths
+from pyswarm.common.rules.host_folders import DOCKER_SOCKETS, host_path, protected_folders
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.common.specs.volume_options import is_bind_volume
+from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.manager.api.explain.loss_scenario import LossScenario
 from pyswarm.manager.core.operations.cluster_images import is_up, may_be_in_registry
 from pyswarm.manager.core.tasks.names import name_of_node
@@ -22,7 +24,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.node_loss import DataImpact, NodeLoss, Outcome, ServiceImpact
 from pyswarm.proto.model.objects import ClusterImage, Service, Task
 from pyswarm.proto.model.spec import TaskSpec, images_of, mounts_of
-from pyswarm.proto.model.states import FolderState, TaskState
+from pyswarm.proto.model.states import FolderState, MountType, TaskState
 from pyswarm.proto.model.volumes import BackupTarget
 
 
@@ -55,7 +57,7 @@ def _without_restarts(impact: ServiceImpact, outcome: Outcome, cause: str, remed
 
 def _with_host_paths_checked(scenario: LossScenario, impact: ServiceImpact) -> ServiceImpact:
     service = scenario.before.service(impact.service_id)
-    if service is None or not impact.restarted or not data_folders(service.spec.task_template):
+    if service is None or not impact.restarted or not _bound_paths(service.spec.task_template):
         return impact
     for path, node_id, is_missing in _doubtful_paths(scenario, service):
         cause = (
@@ -76,16 +78,29 @@ def _doubtful_paths(scenario: LossScenario, service: Service) -> Iterator[tuple[
         others = (node for node in after.nodes() if is_up(node) and not is_drained(node))
         others = (node for node in others if satisfies(node, template.placement.constraints))
         slots |= {node.id: started[0].slot for node in others if node.id not in slots}
-    folders = project_folders(before, spec) if protected_folders(spec) else None
-    created = {host_path(mount) for mount in mounts_of(template) if mount.create_source}
     for node_id, slot in slots.items():
         templates = _templates(before, filter(has_run, before.tasks_of_node(node_id)))
-        for path in sorted(set(data_folders(template)).difference(*map(data_folders, templates))):
-            if folders is None:
-                if path not in created:
-                    yield path, node_id, False
-            elif (required := folders.requirement(spec, slot, path, node_id)).state is not FolderState.MISSING:
-                yield path, node_id, required.is_created
+        mounted = {path for other in templates for path in _bound_paths(other) if not has_placeholder(path)}
+        for path, may_create in _bound_paths(template).items():
+            if path not in mounted and path in protected_folders(spec):
+                required = project_folders(before, spec).requirement(spec, slot, path, node_id)
+                if required.state is not FolderState.MISSING:
+                    yield path, node_id, required.is_created
+            elif path not in mounted and not may_create:
+                yield path, node_id, False
+
+
+def _bound_paths(template: TaskSpec) -> dict[str, bool]:
+    """Return the mounted host paths that not every node has, and whether a node creates each if it is missing."""
+    paths = {}
+    for mount in mounts_of(template):
+        options = {} if mount.volume is None else mount.volume.options
+        if mount.type is MountType.BIND or is_bind_volume(options):
+            path = host_path(mount) or options.get("device", mount.source)
+            is_optional = path.startswith(("/dev/", "/run/", "/tmp/", "/var/run/")) or path.endswith(".sock")
+            if (is_optional or may_hold_data(path)) and path not in DOCKER_SOCKETS:
+                paths[path] = mount.create_source
+    return paths
 
 
 def _paths_left_behind(scenario: LossScenario, loss: NodeLoss) -> Iterator[str]:

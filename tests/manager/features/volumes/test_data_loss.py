@@ -172,6 +172,14 @@ def test_a_host_path_is_doubted_until_the_standby_has_mounted_it(options: dict[s
     assert finding(running(db(options, replace(BACKUPS, create_source=True)))) is None
 
 
+@pytest.mark.parametrize(
+    "path", ["/srv/{{.Task.Slot}}", "/tmp/files", "/dev/ttyUSB0", "/run/app.sock", "/etc/localtime", "/run/docker.sock"]
+)
+def test_only_the_paths_that_every_node_has_are_taken_for_granted(path: str):
+    (impact,) = without(running(mounting(replace(BACKUPS, source=path, read_only=True))), "n1").services
+    assert impact.outcome == (Outcome.RESTARTS if path in ("/etc/localtime", "/run/docker.sock") else Outcome.UNCERTAIN)
+
+
 def test_a_folder_that_up_has_created_keeps_the_database_down():
     world = running(db(SYNC, BACKUPS))
     service, (task,) = world.service("db"), world.running("db")
