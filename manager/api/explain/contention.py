@@ -13,7 +13,7 @@ from itertools import accumulate
 from pyswarm.common.specs.affinity import Affinity, parse_affinity
 from pyswarm.manager.api.explain.volume_waits import awaited_volume_nodes
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
-from pyswarm.manager.core.scheduler.filters import refusal
+from pyswarm.manager.core.scheduler.filters import has_capacity, refusal
 from pyswarm.manager.core.scheduler.node_info import NodeInfo, host_ports
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.schedule import place_one
@@ -49,7 +49,11 @@ class Contention:
     def may_lose(self, task: Task) -> bool:
         """Whether other services could leave no node for a task that was placed."""
         revision = self._end.revision_of(task)
-        if revision is None or len(self._task_counts) < 2:
+        if revision is None:
+            return False
+        if self._needs_freed_room(task, revision):
+            return True
+        if len(self._task_counts) < 2:
             return False
         rules = self._affinities[task.service_id]
         if any(rule.domain for rule, _ in rules) or self._lacks_addresses(revision) or self._shares_mount(revision):
@@ -80,6 +84,13 @@ class Contention:
                     if not rule.is_near:
                         rules[id].add((rule, task.service_id))
         return rules
+
+    def _needs_freed_room(self, task: Task, revision: Revision) -> bool:
+        """Whether a task fits only after other services' tasks have left, which might stay where they are."""
+        info = self._table.infos[task.node_id]
+        if task.service_id in info.tasks_of_service or has_capacity(info, revision):
+            return False
+        return not any(has_capacity(other, revision) for other in self._candidates(task, revision))
 
     def _lacks_addresses(self, revision: Revision) -> bool:
         counts = ((network, self._network_users[network.network_id]) for network in revision.task_template.networks)

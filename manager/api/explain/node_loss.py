@@ -180,7 +180,7 @@ class _ImpactAssessor:
     def __init__(self, scenario: LossScenario, start: Snapshot, service_ids: set[str], table: NodeTable | None) -> None:
         """`table` is the scheduler's after the simulation, or None if there is no quorum to run one."""
         self._before, self._start, self._end, self._now = scenario.before, start, scenario.after, scenario.now
-        self._table = table
+        self._table, self._lost_ids = table, scenario.node_ids
         self._verdicts = 0
         tasks = (task for id in sorted(service_ids) for task in self._end.tasks_of_service(id) if task.is_live)
         waiting = [task for task in tasks if (old := start.task(task.id)) is None or _is_waiting(old)]
@@ -209,7 +209,11 @@ class _ImpactAssessor:
         pending = next(filter(_is_waiting, self._end.tasks_of_service(service.id)), None)
         if at_end and not any(_is_ready(self._end.node(task.node_id)) for task in at_end):
             return _uncertain(impact, "its other tasks are on nodes that do not answer", "See `pyswarm node ls`.")
-        if started and not kept:
+        lasting = self._lasting(service, at_end)
+        if at_end and not lasting:
+            cause = "an update or a drain may stop its other tasks, even before the loss is detected"
+            return _uncertain(impact, cause, "Ask again when that has finished.")
+        if started and not any(task.id in running for task in lasting):
             if self._contention.may_lose(started[0]):
                 return _uncertain(impact, _CONTENTION, _ADD_NODE)
             if not self._has_run(service, started[0], running.values()):
@@ -221,6 +225,15 @@ class _ImpactAssessor:
             return impact
         cause, advice = self._shortfall(service, pending)
         return replace(impact, cause=cause, remedies=advice)
+
+    def _lasting(self, service: Service, tasks: Sequence[Task]) -> list[Task]:
+        """Leave out the tasks that must leave their node, and those whose slot has a successor on a lost node."""
+        lost = (t for t in self._start.tasks_of_service(service.id) if t.is_live and t.node_id in self._lost_ids)
+        attempts = {task.slot: task.attempt for task in sorted(lost, key=lambda task: task.attempt) if task.slot}
+        if service.spec.task_template.restart_policy.condition is RestartCondition.NONE:
+            # If the older task is stopped first, the slot gets no further task.
+            tasks = [task for task in tasks if task.slot not in attempts or self._start.task(task.id) is not None]
+        return [task for task in tasks if task.attempt >= attempts.get(task.slot, 0) and not _leaves(self._end, task)]
 
     def _has_run(self, service: Service, new: Task, running: Iterable[Task]) -> bool:
         """Whether a running task shows that the version of a new one works."""

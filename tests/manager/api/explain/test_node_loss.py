@@ -13,8 +13,16 @@ from pyswarm.manager.features.routes.outages import with_proxy_loss
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.node_loss import NodeLoss, Outcome
 from pyswarm.proto.model.routes import PROXY_NAME
-from pyswarm.proto.model.spec import Dependency, NodeSpec, PortConfig, ReplicatedJob, RestartPolicy, ServiceSpec
-from pyswarm.proto.model.states import Availability, NodeState, PublishMode, RestartCondition, Role
+from pyswarm.proto.model.spec import (
+    Dependency,
+    NodeSpec,
+    PortConfig,
+    ReplicatedJob,
+    RestartPolicy,
+    ServiceSpec,
+    UpdateConfig,
+)
+from pyswarm.proto.model.states import Availability, NodeState, PublishMode, RestartCondition, Role, UpdateOrder
 
 ONLY_N1 = ("node.hostname==n1",)
 
@@ -195,3 +203,26 @@ def test_a_task_that_is_about_to_move_to_the_lost_node_is_no_survivor():
     world.drain("n1")
     (web,) = predict_loss(world.snapshot, ["n2"], now=world.clock.now()).services
     assert web.outcome == Outcome.STAYS_DOWN
+
+
+def test_room_that_another_service_has_yet_to_free_is_not_promised():
+    world = on_n1(sized("db", 6))
+    world.create(sized("web", 6))
+    world.settle()
+    world.update(sized("web", 0))
+    assert outcomes(world)["db"] == Outcome.UNCERTAIN
+
+
+def test_a_task_whose_successor_is_on_the_lost_node_may_be_stopped_before_the_loss_is_detected():
+    options = {
+        "restart": RestartPolicy(condition=RestartCondition.NONE),
+        "update": UpdateConfig(order=UpdateOrder.START_FIRST),
+    }
+    world = on_n1(a_service_spec(**options))
+    world.update(a_service_spec(image="registry.lab:5000/web:2", **options))
+    for _ in range(20):
+        if len(world.running("web")) < 2:
+            world.round()
+    (web,) = predict_loss(world.snapshot, ["n2"], now=world.clock.now()).services
+    assert (web.running, web.outcome) == (2, Outcome.UNCERTAIN)
+    assert "before the loss is detected" in web.cause
