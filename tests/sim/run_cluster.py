@@ -21,7 +21,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from lib.cluster_sim.node_loss import NodeLossSimulation
+from lib.cluster_sim.node_loss import simulate_loss
 from lib.cluster_sim.overload import OverloadSimulation
 from lib.cluster_sim.simulation import Broken, Report, Simulation, simulate
 
@@ -31,7 +31,7 @@ OVERLOAD_EVERY = 10
 def _outcome(seed: int, *, is_node_loss: bool) -> Report | str:
     try:
         if is_node_loss:
-            return simulate(seed, NodeLossSimulation)
+            return simulate_loss(seed)
         return simulate(seed, OverloadSimulation if seed % OVERLOAD_EVERY == OVERLOAD_EVERY - 1 else Simulation)
     except Broken as broken:
         return str(broken)

@@ -12,7 +12,7 @@ from functools import partial
 from lib.cluster_sim.agent import AgentTask, SimAgent
 from lib.cluster_sim.invariants import InvariantBroken
 from lib.cluster_sim.random_cluster import CLUSTER_IMAGE, TARGET, TENANT, random_node, random_services
-from lib.cluster_sim.simulation import Simulation
+from lib.cluster_sim.simulation import Broken, Report, Simulation, simulate
 from lib.cluster_sim.storage import SimStorage
 from lib.managers.features import FEATURES, PARTS, create_service, update_service
 from msgspec.structs import replace
@@ -44,6 +44,15 @@ UNAFFECTED = "unaffected"
 _PROMISES = (UNAFFECTED, Outcome.KEEPS_SERVING, Outcome.RESTARTS)
 
 
+def simulate_loss(seed: int) -> Report:
+    """Run one seed. An unlisted service may go down only if it also does without the loss. Raises Broken."""
+    report = simulate(seed, NodeLossSimulation)
+    if report.unlisted_outages and (names := report.unlisted_outages - simulate(seed, _ControlRun).unlisted_outages):
+        why = f"{', '.join(sorted(names))}: predicted `{UNAFFECTED}`, but it stays down because of the loss"
+        raise Broken(seed, InvariantBroken(why), ())
+    return report
+
+
 class NodeLossSimulation(Simulation):
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
@@ -55,6 +64,8 @@ class NodeLossSimulation(Simulation):
         """The first one leads."""
         self._image_holders = tuple(self.rng.sample(sorted(self.agents), self.rng.randint(1, 3)))
         self._is_changing = False
+        self._updated: set[str] = set()
+        """Services that ran when their update began. They may be between two tasks when the question is asked."""
         self._interrupted: set[str] = set()
         """Services that had no running container at some time after the loss."""
 
@@ -151,6 +162,7 @@ class NodeLossSimulation(Simulation):
                 agent.impair(DISK_FULL)
                 agent.conditions = (NodeCondition(DISK_FULL),)
             case "updating":
+                self._updated = set(self._running())
                 for service in list(self.store.view.services())[::2]:
                     task = replace(service.spec.task_template, force_update=1)
                     await self._write(partial(self._admitted, replace(service.spec, task_template=task)))
@@ -171,7 +183,8 @@ class NodeLossSimulation(Simulation):
         """Return the prediction's errors."""
         snapshot, node_ids = self.store.view, self._choose_nodes()
         prediction = self.predict(snapshot, node_ids)
-        predicted = dict.fromkeys(self._running(), UNAFFECTED) | {s.name: s.outcome for s in prediction.services}
+        predicted = dict.fromkeys((*self._running(), *self._updated), UNAFFECTED)
+        predicted |= {s.name: s.outcome for s in prediction.services}
         errors = list(self._data_errors(prediction))
         await self._lose(node_ids)
         await self._settle(QUIET_SECONDS)
@@ -183,7 +196,9 @@ class NodeLossSimulation(Simulation):
         for name, outcome in sorted(predicted.items()):
             event = self._event(name)
             self.report.predictions[f"{outcome} -> {event}"] += 1
-            if self._is_broken_promise(outcome, event):
+            if outcome == UNAFFECTED and event is Outcome.STAYS_DOWN:
+                self.report.unlisted_outages.add(name)
+            elif self._is_broken_promise(outcome, event):
                 errors.append(f"{name} without {', '.join(node_ids)}: predicted `{outcome}`, but it {event}")
         return errors
 
@@ -265,6 +280,13 @@ class NodeLossSimulation(Simulation):
             self.report.predictions[f"volume: {predicted} -> {'has a copy' if has_copy else 'lost'}"] += 1
             if not items or (predicted != "lost" and not has_copy):
                 yield f"volume {name}: predicted `{predicted}`, and it {'has a copy' if has_copy else 'is lost'}"
+
+
+class _ControlRun(NodeLossSimulation):
+    async def _predict_and_lose(self) -> list[str]:
+        await self._settle(PATIENCE_SECONDS)
+        self.report.unlisted_outages = self._down()
+        return []
 
 
 def _mounts(task: AgentTask) -> Sequence[Mount]:

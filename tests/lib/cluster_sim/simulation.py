@@ -106,6 +106,8 @@ class Report:
     faults: Counter[str] = field(default_factory=Counter)
     predictions: Counter[str] = field(default_factory=Counter)
     """How often each prediction about a node loss met each event."""
+    unlisted_outages: set[str] = field(default_factory=set)
+    """The services that ended up down, although the prediction did not list them."""
     virtual_seconds: float = 0.0
     digest: str = ""
 
