@@ -101,12 +101,15 @@ def _volume_impact(scenario: LossScenario, volume: ManagedVolume, pools: PoolRep
     if (source := next(_remaining_sources(scenario, later, pools), None)) is None:
         remedy = f"Back it up: `pyswarm volume update {volume.name} --backup TARGET`."
         return replace(impact, is_lost=True, detail="no complete standby or backup remains", remedies=(remedy,))
+    remedies = (f"After the loss, {source.advice}.",)
+    if not source.data_at:
+        return replace(impact, is_lost=True, detail=f"no complete {source.kind.value} is known", remedies=remedies)
     is_current = isinf(source.data_at)
     return replace(
         impact,
         copied_at=0.0 if is_current else source.data_at,
         detail=f"its {source.kind.value} {'has every write' if is_current else 'lacks the latest writes'}",
-        remedies=(f"After the loss, {source.advice}.",),
+        remedies=remedies,
     )
 
 

@@ -128,6 +128,13 @@ def test_a_backup_with_a_time_in_the_future_is_not_called_current():
     assert without(world, "n1").data[0].detail == "its backup lacks the latest writes"
 
 
+def test_a_backup_that_a_restored_cluster_only_suspects_is_no_copy():
+    world = running(db({"backup": "offsite"}))
+    world.apply([Update(replace(world.snapshot.cluster, restored_at=1.0))])
+    (item,) = without(world, "n1").data
+    assert (item.is_lost, item.detail) == (True, "no complete backup is known")
+
+
 def test_a_standby_that_is_catching_up_is_no_copy():
     world = SyncWorld()
     world.is_resync_slow = True
