@@ -19,6 +19,7 @@ from pyswarm.common.specs.image_volumes import declared_volumes
 from pyswarm.common.specs.task_directory import task_volume_path
 from pyswarm.common.specs.untracked_files import untracked_files
 from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.common.values.container_name import task_id_of
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Reason, SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc, volume_jobs_pb2_grpc
@@ -93,7 +94,11 @@ async def _measure(stub: "runtime_pb2_grpc.RuntimeAsyncStub", prefixes: tuple[st
         if kept.service.startswith(prefixes):
             service_bytes[kept.service] += kept.size_bytes
     volume_bytes = {name: usage.directories[directory] for directory, name in volume_at.items()}
-    return pb.NodeStorageAnswer(service_bytes=service_bytes, volume_bytes=volume_bytes)
+    task_of = {c.id: task_id_of(c.id, c.config) for c in containers if c.id in service_of}
+    task_ids = set(task_of.values()) - {task_of.get(id) for v in volumes if v.anonymous for id in v.containers}
+    return pb.NodeStorageAnswer(
+        service_bytes=service_bytes, volume_bytes=volume_bytes, task_ids_without_anonymous_volumes=sorted(task_ids)
+    )
 
 
 def _task_volumes(config: runtime_pb2.ContainerConfig) -> list[str]:

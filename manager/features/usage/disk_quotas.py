@@ -4,7 +4,7 @@ disk_meter.py asks the nodes. While a user's record has the excess, manager/api/
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -37,7 +37,7 @@ def measured_users(snapshot: Snapshot) -> list[User]:
     return [user for user in snapshot.all(User) if user.spec.disk_quota_bytes or user.measured_disk_bytes]
 
 
-def plan_disk_quotas(snapshot: Snapshot, answers: Iterable[NodeStorageAnswer]) -> Plan:
+def plan_disk_quotas(snapshot: Snapshot, answers: Collection[NodeStorageAnswer]) -> Plan:
     """Record which scopes exceed their quota, and free the layers that their users cannot delete."""
     totals = _bytes_by_user(snapshot, answers)
     changes: list[Change] = []
@@ -49,9 +49,10 @@ def plan_disk_quotas(snapshot: Snapshot, answers: Iterable[NodeStorageAnswer]) -
         measured = total if is_over else 0
         if is_over != user.exceeds_disk_quota or abs(measured - user.measured_disk_bytes) > measured * _TOLERANCE:
             changes.append(Update(replace(user, measured_disk_bytes=measured)))
+    disposable_ids = {id for answer in answers for id in answer.task_ids_without_anonymous_volumes}
     for service in snapshot.services() if exceeding_ids else ():
         if any(user.id in exceeding_ids for user in restricting_users(snapshot, service.stack)):
-            changes += _obsolete_full_layers(snapshot, service)
+            changes += _obsolete_full_layers(snapshot, service, disposable_ids)
     return Plan(tuple(changes), why="the disk usage of scopes was measured")
 
 
@@ -82,14 +83,16 @@ def _bytes_by_user(snapshot: Snapshot, answers: Iterable[NodeStorageAnswer]) -> 
     return totals
 
 
-def _obsolete_full_layers(snapshot: Snapshot, service: Service) -> Iterator[Delete]:
+def _obsolete_full_layers(snapshot: Snapshot, service: Service, disposable_ids: Collection[str]) -> Iterator[Delete]:
     """Yield the tasks that failed with a full layer, in slots where a later version runs.
 
-    Failures of the current version stay, because crash loops are detected from the task history.
+    Failures of the current version stay, because crash loops are detected from the task history. So does a task
+    with an anonymous volume, which may be the only copy of a database. Only its node knows of an image's `VOLUME`.
     """
     tasks = snapshot.tasks_of_service(service.id)
     current = (task for task in tasks if task.spec_version == service.spec_version)
     repaired = {slot_key(service, task) for task in current if task.state is TaskState.RUNNING}
     for task in filter(failed_with_full_layer, tasks):
-        if task.spec_version != service.spec_version and slot_key(service, task) in repaired:
+        is_obsolete = task.spec_version != service.spec_version and slot_key(service, task) in repaired
+        if is_obsolete and task.id in disposable_ids:
             yield Delete("task", task.id, task.version)

@@ -16,6 +16,8 @@ from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.users import Quota, User, UserRole
+from pyswarm.proto.v1.node_storage_pb2 import NodeStorageAnswer, NodeStorageQuery
+from pyswarm.worker.agent.node_storage import answer_storage_query
 from pyswarm.worker.volumes.task_volumes import TaskVolumes
 
 pytestmark = [pytest.mark.kernel, pytest.mark.thorough]
@@ -47,6 +49,11 @@ async def test_layers_logs_and_every_kind_of_local_volume_count(tmp_path: Path, 
             await eventually(lambda: cluster.snapshot.named(User, "alice").exceeds_disk_quota)
             with pytest.raises(PermissionDenied, match=r"20(\.\d+)?MiB used"):
                 await worker.run_service("shop_more", layer_limit_bytes=16 * MIB)
+
+            await worker.run_service("blog_plain")
+            query = NodeStorageQuery(measure_prefixes=["blog_"]).SerializeToString()
+            answer = NodeStorageAnswer.FromString(await answer_storage_query(worker.runtime.channel, query))
+            assert answer.task_ids_without_anonymous_volumes == [worker.running("blog_plain")[0].id]
 
 
 async def test_kept_files_count_after_their_service_is_gone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):

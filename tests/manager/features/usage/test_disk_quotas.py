@@ -27,8 +27,8 @@ def user(quota: int = 100, measured: int = 0, stack: str = "shop*") -> User:
     return User("u1", spec=spec, measured_disk_bytes=measured)
 
 
-def changes(*objects: Any, used: int, format: int = 6) -> tuple[Any, ...]:
-    answer = NodeStorageAnswer(service_bytes={"shop_web": used})
+def changes(*objects: Any, used: int, format: int = 6, disposable: str = "old") -> tuple[Any, ...]:
+    answer = NodeStorageAnswer(service_bytes={"shop_web": used}, task_ids_without_anonymous_volumes=[disposable])
     return plan_disk_quotas(Snapshot.of(Cluster("c", format=format), *objects), [answer]).changes
 
 
@@ -76,6 +76,7 @@ def test_all_nodes_retained_copies_and_cluster_volumes_add_up_without_other_stac
         {"is_full": False},
         {"version": 2},
         {"slot": 2},
+        {"disposable": "new"},
         {"next_version": 1},
         {"next_state": TaskState.STARTING},
     ],
@@ -87,7 +88,8 @@ def test_a_full_layer_goes_once_a_later_version_runs_in_a_scope_over_its_quota(s
     failed = a_task("old", slot=get("slot", 1), spec_version=get("version", 1), state=TaskState.FAILED)
     status = replace(failed.status, container_status=ContainerStatus(layer_full=get("is_full", True)))
     successor = a_task("new", spec_version=get("next_version", 2), state=get("next_state", TaskState.RUNNING))
-    planned = changes(user(), web, replace(failed, status=status), successor, used=get("used", 101))
+    objects = (user(), web, replace(failed, status=status), successor)
+    planned = changes(*objects, used=get("used", 101), disposable=get("disposable", "old"))
     assert [change.id for change in planned if isinstance(change, Delete)] == ([] if spared_by else ["old"])
 
 
