@@ -33,7 +33,7 @@ from pyswarm.proto.model.node_loss import NodeLoss, Outcome, QuorumImpact, Servi
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import NodeSpec
-from pyswarm.proto.model.states import NodeState, RestartCondition, Role, TaskState, UpdateState
+from pyswarm.proto.model.states import Availability, NodeState, RestartCondition, Role, TaskState, UpdateState
 
 REMEDIES_MAX: Final = 3
 VERDICTS_MAX: Final = 3_000
@@ -76,6 +76,8 @@ def predict_loss(
     tasks = (task for node in nodes for task in start.tasks_of_node(node.id))
     evicted = (task for task in tasks if (task.is_live or _is_being_replaced(snapshot, task)) and _leaves(start, task))
     services = list(filter(None, map(start.service, sorted({task.service_id for task in evicted}))))
+    if not (services or lost_ids or any(spec.availability is Availability.DRAIN for spec in specs.values())):
+        return _explained(scenario, loss, explainers)  # a new label must not wait for a simulation of all updates
     if only_harm and all(_has_ready_survivor(start, service) for service in services):
         summary = _explained(scenario, loss, explainers)
         if not summary.is_harmful:
@@ -140,7 +142,9 @@ def _quorum(voters: Mapping[str, bool], lost_ids: Collection[str], specs: Mappin
     remaining = sum(voters[id] and id not in lost_ids for id in members)
     if not voters or is_majority(remaining, of=len(members)):
         return QuorumImpact(len(members), remaining)
-    if all(voters.values()):
+    if not members:
+        remedy = "The last manager cannot be demoted: run `pyswarm node promote NODE` first."
+    elif all(voters.values()):
         needed = 2 * (len(members) - remaining) + 1
         remedy = f"The quorum survives this with {needed} managers or more: `pyswarm node promote NODE` adds one."
     else:

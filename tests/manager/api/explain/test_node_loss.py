@@ -226,3 +226,16 @@ def test_a_task_whose_successor_is_on_the_lost_node_may_be_stopped_before_the_lo
     (web,) = predict_loss(world.snapshot, ["n2"], now=world.clock.now()).services
     assert (web.running, web.outcome) == (2, Outcome.UNCERTAIN)
     assert "before the loss is detected" in web.cause
+
+
+def test_the_last_manager_needs_a_successor_before_its_demotion():
+    world, specs = on_n1(), {"n1": NodeSpec(role=Role.WORKER)}
+    quorum = predict_loss(world.snapshot, (), specs=specs, voters={"n1": True}, now=world.clock.now()).quorum
+    assert quorum.remedies == ("The last manager cannot be demoted: run `pyswarm node promote NODE` first.",)
+
+
+def test_a_new_label_simulates_nothing():
+    world, checks = on_n1(sized("pending", 99)), []
+    specs = {"n1": replace(world.snapshot.node("n1").spec, labels={"rack": "a"})}
+    predict_loss(world.snapshot, (), specs=specs, now=world.clock.now(), check=lambda: checks.append(1))
+    assert not checks
