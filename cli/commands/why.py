@@ -18,7 +18,7 @@ from pyswarm.cli.view.services.why import explanation_text
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import NoLeader
 from pyswarm.proto.model.node_loss import NodeLossReport
-from pyswarm.proto.model.states import Availability, Role
+from pyswarm.proto.model.states import Availability, NodeState, Role
 from pyswarm.proto.v1.control_pb2 import ExplainNodeLossRequest
 
 
@@ -52,6 +52,11 @@ def why(settings: Settings, format_: str, without: Sequence[str], drained: bool,
 
 async def _predict(client: ControlClient, names: Sequence[str], *, drained: bool, each: bool) -> NodeLossReport:
     nodes = [await client.node(name) for name in names]
+    echo_warnings(
+        f"node {name} is already down, and the services that this has stopped are left out: see `pyswarm service ls`."
+        for name, node in zip(names, nodes, strict=True)
+        if node.status.state is NodeState.DOWN
+    )
     if drained:
         specs = {node.id: replace(node.spec, availability=Availability.DRAIN, role=Role.WORKER) for node in nodes}
         return await predict_loss(client, change_request(specs))

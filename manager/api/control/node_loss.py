@@ -10,6 +10,7 @@ from pyswarm.common.clock import Clock
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.view import view_of
 from pyswarm.manager.api.caller import check_caller_waits
+from pyswarm.manager.api.explain.loss_files import with_unpinned_images
 from pyswarm.manager.api.explain.node_loss import predict_loss
 from pyswarm.manager.api.feature import Feature
 from pyswarm.manager.api.selection import find_nodes, one_node
@@ -57,7 +58,7 @@ def node_loss_report(
         voters=voters,
         specs={one_node(snapshot, id).id: from_message(spec, NodeSpec) for id, spec in request.node_specs.items()},
         steps=[feature.simulate for feature in features if feature.simulate],
-        explainers=[feature.explain_loss for feature in features if feature.explain_loss],
+        explainers=[*(feature.explain_loss for feature in features if feature.explain_loss), with_unpinned_images],
         view=view_of(snapshot, rights),
         only_harm=request.each,
         check=check,

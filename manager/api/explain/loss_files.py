@@ -23,6 +23,7 @@ from pyswarm.manager.core.volumes.locations import has_run
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.node_loss import DataImpact, NodeLoss, Outcome, ServiceImpact
 from pyswarm.proto.model.objects import ClusterImage, Service, Task
+from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.spec import TaskSpec, images_of, mounts_of
 from pyswarm.proto.model.states import FolderState, MountType, TaskState
 from pyswarm.proto.model.volumes import BackupTarget
@@ -33,6 +34,28 @@ def with_lost_files(scenario: LossScenario, loss: NodeLoss) -> NodeLoss:
     services = tuple(_with_host_paths_checked(scenario, impact) for impact in loss.services)
     loss = replace(loss, services=services, data=(*loss.data, *_lost_host_paths(scenario)))
     return _with_lost_file_servers(scenario, loss)
+
+
+def with_unpinned_images(scenario: LossScenario, loss: NodeLoss) -> NodeLoss:
+    """Doubt restarts from an image that was never resolved, since it may have been loaded on the lost node only.
+
+    A registry usually has it, so alerts and drains do not warn of this.
+    """
+    stored = {image.name for image in scenario.before.all(ClusterImage) if not image.former_since}
+    remedy = (
+        "Put the image into a registry or the cluster (`pyswarm image push`), "
+        "and pin it: `pyswarm service update --image IMAGE SERVICE`, or deploy its stack again."
+    )
+    impacts = []
+    for impact in loss.services:
+        service = scenario.before.service(impact.service_id)
+        if service and scenario.node_ids and impact.outcome == Outcome.RESTARTS and impact.name != PROXY_NAME:
+            unpinned = (name for name in images_of(service.spec.task_template) if "@" not in name)
+            if image := next((name for name in unpinned if name not in stored), ""):
+                cause = f"image {image} has no digest, so no registry is known to have it"
+                impact = _without_restarts(impact, Outcome.UNCERTAIN, cause, remedy)
+        impacts.append(impact)
+    return replace(loss, services=tuple(impacts))
 
 
 def with_stalled_tasks(

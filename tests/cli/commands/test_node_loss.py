@@ -14,7 +14,7 @@ from pyswarm.cli.view.cluster.node_loss import cost_warnings, demotion_note, los
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.node_loss import DataImpact, NodeLoss, NodeLossReport, QuorumImpact, ServiceImpact
-from pyswarm.proto.model.states import Role
+from pyswarm.proto.model.states import NodeState, Role
 
 
 @pytest.fixture
@@ -27,8 +27,8 @@ def manager(pyswarm: Any) -> Iterator[LiveManager]:
         yield live
 
 
-def create(pyswarm: Any, manager: LiveManager, name: str, *flags: str) -> None:
-    pyswarm.ok("service", "create", "-d", "--name", name, *flags, "localhost:1/app:1")
+def create(pyswarm: Any, manager: LiveManager, name: str, *flags: str, digest: str = "@sha256:" + "a" * 64) -> None:
+    pyswarm.ok("service", "create", "-d", "--name", name, *flags, f"localhost:1/app:1{digest}")
     manager.until(lambda: bool(manager.running(name)))
 
 
@@ -43,6 +43,19 @@ def test_why_predicts_the_loss_of_nodes(pyswarm: Any, manager: LiveManager):
     assert pyswarm.ok("why", "--each", "--without", "w2").startswith("None of")
     assert "db stays down" in " ".join(pyswarm.ok("why", "--drained", "--without", "w1").split())
     assert "no such node: w9" in pyswarm.fails("why", "--without", "w9")
+
+
+def test_an_image_that_was_found_in_no_registry_is_not_promised(pyswarm: Any, manager: LiveManager):
+    create(pyswarm, manager, "loaded", digest="")
+    text = " ".join(pyswarm.ok("why", "--without", "w2").split())
+    assert "loaded uncertain 1 -> 0 image localhost:1/app:1 has no digest" in text
+    assert "Warning" not in pyswarm.run("node", "update", "--availability", "drain", "w2").err
+
+
+def test_why_says_that_a_node_is_already_down(pyswarm: Any, manager: LiveManager):
+    manager.add(a_node("w3", state=NodeState.DOWN))
+    assert "node w3 is already down" in pyswarm.run("why", "--without", "w3").err
+    assert not pyswarm.run("why", "--without", "w2").err
 
 
 @pytest.mark.parametrize("words", ["", "--drained", "--without w1 w2", "--each web", "--each --drained --without w1"])
