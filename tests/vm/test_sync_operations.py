@@ -3,7 +3,7 @@
 The tests share one cluster. Each begins in sync, while a client inserts rows on both nodes. The last one powers off.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import pytest
 from lib.applications.postgres import DATA
@@ -98,27 +98,25 @@ def test_a_resynchronization_survives_a_partition_and_a_power_cut_of_each_node(
     cluster: VmCluster, scene: Scene
 ) -> None:
     primary, standby = scene.primary, scene.standby
-    # The target sets the rate, until it reboots. The filler then takes four minutes.
-    standby.shell(f"drbdsetup disk-options {MINOR} --c-plan-ahead=0 --resync-rate=100K")
     cut_link(scene)
     digest = primary.shell(f"head -c 24M /dev/urandom | tee {FILLER} | md5sum; sync {FILLER}")
-    cluster.heal()
 
-    wait_for_resynchronization(scene)
+    begin_resynchronization(scene, cluster.heal)
     cut_link(scene)
-    cluster.heal()
 
-    wait_for_resynchronization(scene)
+    begin_resynchronization(scene, cluster.heal)
     primary.cut_power()
     until("the primary is down", lambda: "Down" in cluster.pyswarm("node", "ls"))
     assert "backup" in cluster.refused("volume", "failover", "--yes", VOLUME, on="m1")
     assert "role:Primary" not in drbd_status(standby)
-    primary.switch_on()
 
-    wait_for_resynchronization(scene)
+    begin_resynchronization(scene, primary.switch_on)
     standby.cut_power()
     scene.wait_for_state("one copy only")
     standby.switch_on()
+    until("the nodes are connected", lambda: "connection:Connected" in drbd_status(primary))
+    for guest in (primary, standby):  # they pass the low rate on to each other
+        guest.shell(f"drbdsetup disk-options {MINOR} --c-plan-ahead=10 --resync-rate=100M")
 
     assert check_both_copies(scene) is standby
     assert standby.shell(f"md5sum < {FILLER}; rm {FILLER}") == digest
@@ -191,10 +189,17 @@ def cut_link(scene: Scene) -> None:
     scene.check_service_on(scene.primary)
 
 
-def wait_for_resynchronization(scene: Scene) -> None:
+def begin_resynchronization(scene: Scene, repair: Callable[[], None]) -> None:
+    """Return while the standby slowly receives blocks. Each new connection resets the rate, so it begins paused."""
+    scene.standby.shell(f"drbdsetup pause-sync {MINOR}")
+    repair()
     scene.wait_for_state("catching up")
+    until("the nodes are connected", lambda: "replication:PausedSyncT" in drbd_status(scene.standby))
+    scene.standby.shell(f"""
+        drbdsetup disk-options {MINOR} --c-plan-ahead=0 --resync-rate=100K
+        drbdsetup resume-sync {MINOR}""")
     scene.check_service_on(scene.primary)
-    until("the standby receives blocks", lambda: "replication:SyncTarget" in drbd_status(scene.standby))
+    assert "replication:SyncTarget" in drbd_status(scene.standby)
 
 
 def begin_promotion(scene: Scene, *, is_applied: bool) -> None:
