@@ -58,7 +58,7 @@ class InvariantChecker:
         self.has_slow_commits = False
         """A commit may take longer than `OVERTAKEN_SECONDS`, so a placement is judged by when it was decided."""
         self.is_crowded = False
-        """A replacement may fit on no node, or only in the room that a stopping task leaves."""
+        """A replacement may fit on no healthy node, or only in the room that a stopping task leaves."""
         self.placements = 0
         self.runs = 0
         self.nodes_lost = 0
@@ -243,9 +243,8 @@ class InvariantChecker:
         is_open = node.status.state is NodeState.READY and node.spec.availability is Availability.ACTIVE
         if not is_open and is_old:
             raise InvariantBroken(f"task {task.id} was placed on {node.id}, which takes none")
-        if _is_broken(node, now) and any(
-            _is_healthy(n, now) and satisfies(n, placement.constraints) for n in snapshot.nodes()
-        ):
+        alternatives = (_is_healthy(n, now) and satisfies(n, placement.constraints) for n in snapshot.nodes())
+        if _is_broken(node, now) and not self.is_crowded and any(alternatives):
             raise InvariantBroken(f"task {task.id} was placed on {node.id}, which has a condition")
         here = [t for t in snapshot.tasks_of_node(node.id) if TaskState.ASSIGNED <= t.state <= TaskState.RUNNING]
         here = [t for t in here if t.is_wanted or not self.is_crowded]

@@ -8,6 +8,7 @@ There is no Raft here: the leader stops if no majority of the managers is left.
 import asyncio
 from collections.abc import Collection, Iterator, Sequence
 from functools import partial
+from random import Random
 
 from lib.cluster_sim.agent import AgentTask, SimAgent
 from lib.cluster_sim.invariants import InvariantBroken
@@ -55,6 +56,8 @@ def simulate_loss(seed: int) -> Report:
 
 class NodeLossSimulation(Simulation):
     def __init__(self, seed: int) -> None:
+        self._choices = Random(f"node loss {seed}")
+        """Separate from the delays, so that a seed keeps its scenario when the product sends one message more."""
         super().__init__(seed)
         self.checker.is_crowded = True
         self.pools = PoolReports()
@@ -62,7 +65,7 @@ class NodeLossSimulation(Simulation):
         self.storage = SimStorage(self.store, self.agents)
         self._managers = [agent for agent in self.agents.values() if agent.node.role is Role.MANAGER]
         """The first one leads."""
-        self._image_holders = tuple(self.rng.sample(sorted(self.agents), self.rng.randint(1, 3)))
+        self._image_holders = tuple(self._choices.sample(sorted(self.agents), self._choices.randint(1, 3)))
         self._is_changing = False
         self._updated: set[str] = set()
         """Services that ran when their update began. They may be between two tasks when the question is asked."""
@@ -94,9 +97,9 @@ class NodeLossSimulation(Simulation):
     # -- the cluster
 
     def _new_agents(self) -> Sequence[SimAgent]:
-        agents, managers = super()._new_agents(), self.rng.choice([1, 3, 3, 3])
+        agents, managers = super()._new_agents(), self._choices.choice([1, 3, 3, 3])
         for number, agent in enumerate(agents):
-            agent.node = random_node(self.rng, agent.node_id, Role.MANAGER if number < managers else Role.WORKER)
+            agent.node = random_node(self._choices, agent.node_id, Role.MANAGER if number < managers else Role.WORKER)
             agent.features, agent.can_pull = agent.node.description.features, self._has_source
         return agents
 
@@ -125,8 +128,8 @@ class NodeLossSimulation(Simulation):
         image = ClusterImage(CLUSTER_IMAGE, name=name, digest=digest, keepers=holders, holders=holders, built_on="n1")
         target = BackupTarget(TARGET, url="/backups", key="00" * 32)
         await self.writer.write([Create(TENANT), Create(image), Create(target)])
-        for spec in random_services(self.rng, sorted(self.agents)):
-            await asyncio.sleep(self.rng.choice([0.2, 0.2, 3.0]))
+        for spec in random_services(self._choices, sorted(self.agents)):
+            await asyncio.sleep(self._choices.choice([0.2, 0.2, 3.0]))
             await self._write(partial(self._admitted, spec))
         await self._settle(8)
 
@@ -145,8 +148,8 @@ class NodeLossSimulation(Simulation):
 
     async def _disturb(self) -> None:
         """Half of the clusters are degraded, or in the middle of a change, when the question is asked."""
-        kind = self.rng.choice(["down", "drained", "draining", "paused", "full", "updating", *["healthy"] * 6])
-        agent = self.rng.choice(list(self.agents.values())[1:])
+        kind = self._choices.choice(["down", "drained", "draining", "paused", "full", "updating", *["healthy"] * 6])
+        agent = self._choices.choice(list(self.agents.values())[1:])
         self.report.faults[kind] += 1
         self._trace(f"before the loss: {kind}, {agent.node_id}")
         match kind:
@@ -167,7 +170,7 @@ class NodeLossSimulation(Simulation):
                     task = replace(service.spec.task_template, force_update=1)
                     await self._write(partial(self._admitted, replace(service.spec, task_template=task)))
         self._is_changing = kind in ("draining", "updating")
-        await (asyncio.sleep(self.rng.uniform(0, 4)) if self._is_changing else self._settle(20))
+        await (asyncio.sleep(self._choices.uniform(0, 4)) if self._is_changing else self._settle(20))
 
     def _remove_unused_host_paths(self) -> None:
         paths = {
@@ -212,12 +215,11 @@ class NodeLossSimulation(Simulation):
         """Prefer busy nodes, and losses that leave a quorum."""
         has_one_manager = len(self._managers) == 1
         agents = [agent for agent in self.agents.values() if agent.is_on]
-        if has_one_manager and self.rng.random() < 0.7:
+        if has_one_manager and self._choices.random() < 0.7:
             agents.remove(self._managers[0])
         weights = [0.5 + sum(task.is_running for task in agent.tasks.values()) for agent in agents]
-        return sorted(
-            {agent.node_id for agent in self.rng.choices(agents, weights, k=self.rng.choice([*[1] * 7, 2, 2, 4]))}
-        )
+        count = self._choices.choice([*[1] * 7, 2, 2, 4])
+        return sorted({agent.node_id for agent in self._choices.choices(agents, weights, k=count)})
 
     async def _lose(self, node_ids: Sequence[str]) -> None:
         self._trace(f"{', '.join(node_ids)} lose power")
