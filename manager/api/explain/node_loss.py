@@ -87,8 +87,8 @@ def predict_loss(
     end, impacts = _simulate(scenario, [*services, *others], steps, has_quorum=loss.quorum.holds)
     affected = [impacts[service.id] for service in services]
     if at_risk := [impacts[s.id] for s in others if impacts[s.id].outcome in (Outcome.UNCERTAIN, Outcome.STAYS_DOWN)]:
-        _, baseline = _simulate(replace(scenario, after=snapshot), others, steps, has_quorum=True)
-        affected += (impact for impact in at_risk if _is_worse(impact, than=baseline[impact.service_id]))
+        baseline_end, baseline = _simulate(replace(scenario, after=snapshot), others, steps, has_quorum=True)
+        affected += (impact for impact in at_risk if _is_worse(impact, baseline[impact.service_id], baseline_end))
     return _explained(replace(scenario, after=end), replace(loss, services=tuple(affected)), explainers)
 
 
@@ -126,8 +126,12 @@ def _simulate(
     return end, impacts
 
 
-def _is_worse(impact: ServiceImpact, *, than: ServiceImpact) -> bool:
-    return than.outcome != Outcome.STAYS_DOWN and (impact.outcome, impact.cause) != (than.outcome, than.cause)
+def _is_worse(impact: ServiceImpact, baseline: ServiceImpact, baseline_end: Snapshot) -> bool:
+    """The simulation does not finish a volume operation between healthy nodes, but the real wait for one ends."""
+    waiting = filter(_is_waiting, baseline_end.tasks_of_service(impact.service_id))
+    is_delayed = any(task_reason(task.status).code == ReasonCode.VOLUME_OPERATION for task in waiting)
+    is_down_anyway = baseline.outcome == Outcome.STAYS_DOWN and not is_delayed
+    return not is_down_anyway and (impact.outcome, impact.cause) != (baseline.outcome, baseline.cause)
 
 
 def _changed(snapshot: Snapshot, node: Node, spec: NodeSpec | None, now: float) -> Node:

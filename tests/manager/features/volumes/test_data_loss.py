@@ -112,6 +112,16 @@ def test_the_prediction_holds_in_each_phase_of_a_move(options: dict[str, str], n
     assert outcome == Outcome.UNCERTAIN or survives(world, node_id) == (outcome != Outcome.STAYS_DOWN)
 
 
+def test_a_drain_depends_on_the_node_to_which_its_volume_is_moving():
+    world = running(db(SYNC, constraints=("node.id!=n3",)))
+    node = world.snapshot.node("n1")
+    spec = replace(node.spec, availability=Availability.DRAIN)
+    world.apply([Update(replace(node, spec=spec, availability_since=world.now))])
+    world.apply(start_move(world.snapshot, [world.volume()], world.snapshot.node("n2"), world.now, world.new_id))
+    assert [impact.outcome for impact in without(world, "n2").services] == [Outcome.STAYS_DOWN]
+    assert without(world, "n3").services == ()
+
+
 def test_the_newest_remaining_copy_is_named_with_its_time():
     world = running(db(ASYNC))
     assert without(world, "n1", "n2").data[0].is_lost
