@@ -118,6 +118,7 @@ def test_a_drain_depends_on_the_node_to_which_its_volume_is_moving():
     spec = replace(node.spec, availability=Availability.DRAIN)
     world.apply([Update(replace(node, spec=spec, availability_since=world.now))])
     world.apply(start_move(world.snapshot, [world.volume()], world.snapshot.node("n2"), world.now, world.new_id))
+    world.step()
     assert [impact.outcome for impact in without(world, "n2").services] == [Outcome.STAYS_DOWN]
     assert without(world, "n3").services == ()
 
