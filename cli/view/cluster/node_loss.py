@@ -26,13 +26,8 @@ def loss_text(loss: NodeLoss, *, now: float) -> str:
             for item in loss.data
         ]
         parts.append(render_table(["DATA", "NODE", "USED BY", "OTHER COPY", "DETAILS"], rows))
-    remedies = [
-        *(remedy for item in loss.data for remedy in item.remedies),
-        *loss.quorum.remedies,
-        *(remedy for service in loss.services for remedy in service.remedies),
-    ]
-    if remedies:
-        parts.append(remedies_text(dict.fromkeys(remedies)))
+    if remedies := _remedies(loss):
+        parts.append(remedies_text(remedies))
     return "\n\n".join(parts)
 
 
@@ -82,6 +77,16 @@ def demotion_note(quorum: QuorumImpact) -> str:
     if not quorum.voters or is_majority(quorum.remaining - 1, of=quorum.voters):
         return ""
     return f"Note: with {plural(quorum.remaining, 'reachable manager')} left, the loss of one breaks the quorum."
+
+
+def _remedies(loss: NodeLoss) -> list[str]:
+    """Return each remedy once, after the names of the data and services that it is for."""
+    pairs = [(remedy, f"{item.kind} {item.name}") for item in loss.data for remedy in item.remedies]
+    pairs += [(remedy, service.name) for service in loss.services for remedy in service.remedies]
+    subjects: dict[str, list[str]] = {}
+    for remedy, name in dict.fromkeys(pairs):
+        subjects.setdefault(remedy, []).append(name)
+    return [*loss.quorum.remedies, *(f"{group_nodes_text(names)}: {remedy}" for remedy, names in subjects.items())]
 
 
 def _quorum_text(quorum: QuorumImpact) -> str:

@@ -43,8 +43,8 @@ def with_unpinned_images(scenario: LossScenario, loss: NodeLoss) -> NodeLoss:
     """
     stored = {image.name for image in scenario.before.all(ClusterImage) if not image.former_since}
     remedy = (
-        "Put the image into a registry or the cluster (`pyswarm image push`), "
-        "and pin it: `pyswarm service update --image IMAGE SERVICE`, or deploy its stack again."
+        "If no registry has the image, load it on a manager (`pyswarm image save`, `pyswarm image load`). "
+        "Then pin it there: `pyswarm service update --image IMAGE SERVICE`, or deploy its stack again."
     )
     impacts = []
     for impact in loss.services:

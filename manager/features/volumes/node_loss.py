@@ -99,7 +99,8 @@ def _volume_impact(scenario: LossScenario, volume: ManagedVolume, pools: PoolRep
         standby = name_of_node(scenario.before, cluster_of(volume).standby_node_id)
         return replace(impact, node=standby, detail=f"it loses its standby, and stays on node {volume.node_name}")
     if (source := next(_remaining_sources(scenario, later, pools), None)) is None:
-        remedy = f"Back it up: `pyswarm volume update {volume.name} --backup TARGET`."
+        set_target = "" if volume.policy.target else f"`pyswarm volume update {volume.name} --backup TARGET`, then "
+        remedy = f"Back it up: {set_target}`pyswarm volume backup {volume.name}`."
         return replace(impact, is_lost=True, detail="no complete standby or backup remains", remedies=(remedy,))
     remedies = (f"After the loss, {source.advice}.",)
     if not source.data_at:

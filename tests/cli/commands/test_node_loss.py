@@ -134,6 +134,12 @@ def test_data_is_shown_with_the_age_of_its_copy():
     ]
 
 
+def test_each_remedy_says_what_it_is_for():
+    services = tuple(ServiceImpact(name, name, "stays down", remedies=("Add a node.",)) for name in ("api", "db"))
+    loss = NodeLoss(("n",), ("n",), services=services, data=(DataImpact("volume", "pg", remedies=("Back it up.",)),))
+    assert loss_text(loss, now=0).endswith("  - volume pg: Back it up.\n  - api, db: Add a node.")
+
+
 def test_control_characters_are_escaped():
     text = "\x1b[2J"
     service = ServiceImpact("s", text, text, cause=text, remedies=(text,))
