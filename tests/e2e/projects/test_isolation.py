@@ -110,6 +110,7 @@ def test_what_a_scope_leaves_on_disk_raises_an_alert_and_stops_its_growth(
 
     cluster.pyswarm("user", "update", f"dev-{developer.name}", "--quota-disk=96M", "--default-layer-limit=32M")
     web = {"image": BUSYBOX, "command": "sleep 100000", "init": True, "volumes": ["./app:/app"]}
+    web["healthcheck"] = {"test": "true", "interval": "1s"}
     developer.write({"compose.yaml": json.dumps({"services": {"web": web}}), "app/index.html": ""})
     developer.ok("up")
     service = f"{developer.name}_web"
@@ -122,7 +123,9 @@ def test_what_a_scope_leaves_on_disk_raises_an_alert_and_stops_its_growth(
     await_excess(False)
     assert "--quota-disk" in developer.fails(*update, "--log-driver=json-file", "--log-opt=max-size=100g")
 
-    developer.ok(*update, "--restart-condition=any", "--restart-delay=1s", "--args=cp /dev/zero /fill")
+    restarts = ("--restart-condition=any", "--restart-delay=1s", "--update-failure-action=continue")
+    developer.ok(*update, *restarts, "--args=dd if=/dev/zero of=/fill bs=1M")
+    cluster.until(lambda: developer.ok("service", "ps", service).count("writable layer") > 3, "four full layers")
     await_excess(True)
     developer.ok(*update, "--args=sleep 100000")
     await_excess(False)
