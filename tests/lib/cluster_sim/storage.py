@@ -16,7 +16,7 @@ from pyswarm.manager.features.volumes.reports import VolumeReportsServicer
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.volumes import ManagedVolume
-from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest, DeviceOrder, VolumeJob
+from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest, DeviceOrder, VolumeJob, VolumeJobResult
 
 POLL_SECONDS = 1.0
 
@@ -59,6 +59,14 @@ class SimStorage(SyncWorld):
 
     def time_on(self, node_id: str) -> float:
         return asyncio.get_running_loop().time()
+
+    def run_job(self, node_id: str, job: VolumeJob) -> VolumeJobResult | None:
+        """A `FakePool` dates its first backup 0, which the managers take as unknown."""
+        result = super().run_job(node_id, job)
+        for volume in result.volumes if result else ():
+            for backup in volume.backups:
+                backup.created_at = self.time_on(node_id)
+        return result
 
     def ask(self, node_id: str, kind: Any, *, name: str = "pg", **fields: int) -> None:
         """The fake devices cannot wait, so a refusal is raised at once, and the request is sent after the job."""
