@@ -21,11 +21,29 @@ from pyswarm.proto.model.node_loss import NodeLoss, Outcome
 @pytest.mark.long
 @pytest.mark.timeout(150)
 def test_no_promised_service_stays_down() -> None:
-    command = [sys.executable, Path(__file__).with_name("run_cluster.py"), "--node-loss", "--seeds=20"]
+    output = _run_seeds("--seeds=20")
+    for outcome in (Outcome.KEEPS_SERVING, Outcome.RESTARTS, Outcome.STAYS_DOWN, "lost", "has a copy"):
+        assert f"{outcome} -> {outcome}" in output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(1107, id="an update competes for its room with or without the loss"),
+        pytest.param(1614, id="a service follows one that may lack its host path"),
+        pytest.param(1665, id="a service follows one that has a pending replica"),
+    ],
+)
+def test_rare_clusters_get_a_true_answer(seed: int) -> None:
+    _run_seeds("--seeds=1", f"--first={seed}", "--processes=1")
+
+
+def _run_seeds(*options: str) -> str:
+    command = [sys.executable, Path(__file__).with_name("run_cluster.py"), "--node-loss", *options]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=140)
     assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-2000:]
-    for outcome in (Outcome.KEEPS_SERVING, Outcome.RESTARTS, Outcome.STAYS_DOWN, "lost", "has a copy"):
-        assert f"{outcome} -> {outcome}" in done.stdout
+    return done.stdout
 
 
 def ignores_memory(snapshot: Snapshot, node_ids: Collection[str], **options: Any) -> NodeLoss:

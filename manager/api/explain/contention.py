@@ -47,11 +47,11 @@ class Contention:
         return bool(node_id) or any(rule.is_near for rule, _ in self._affinities[task.service_id])
 
     def may_lose(self, task: Task) -> bool:
-        """Whether other services could leave no node for a task that was placed."""
+        """Whether other services could leave no node for a task."""
         revision = self._end.revision_of(task)
         if revision is None:
             return False
-        if self._needs_freed_room(task, revision):
+        if not task.node_id or self._needs_freed_room(task, revision):
             return True
         if len(self._task_counts) < 2:
             return False

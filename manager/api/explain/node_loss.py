@@ -15,6 +15,7 @@ from pyswarm.common.rules.host_data import host_data_paths
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.quorum import is_majority
 from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.manager.api.explain.contention import Contention
 from pyswarm.manager.api.explain.loss_scenario import ExplainLoss, LossScenario
 from pyswarm.manager.api.explain.preview import SimulateStep, recovery
@@ -23,6 +24,7 @@ from pyswarm.manager.core.dispatcher.node_states import updated_node
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.scheduler.service_selector import ServiceSelector
 from pyswarm.manager.core.tasks.names import name_of_node, node_reference
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost, is_stopping, reason_to_leave
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
@@ -128,6 +130,8 @@ def _simulate(
 
 def _is_worse(impact: ServiceImpact, baseline: ServiceImpact, baseline_end: Snapshot) -> bool:
     """The simulation does not finish a volume operation between healthy nodes, but the real wait for one ends."""
+    if impact.running and (impact.outcome == Outcome.STAYS_DOWN or impact.cause == _CONTENTION):
+        return True  # the loss changes the order of scheduling, which may decide whether it gets its room back
     waiting = filter(_is_waiting, baseline_end.tasks_of_service(impact.service_id))
     is_delayed = any(task_reason(task.status).code == ReasonCode.VOLUME_OPERATION for task in waiting)
     is_down_anyway = baseline.outcome == Outcome.STAYS_DOWN and not is_delayed
@@ -159,6 +163,7 @@ def _quorum(voters: Mapping[str, bool], lost_ids: Collection[str], specs: Mappin
 def _explained(scenario: LossScenario, loss: NodeLoss, explainers: Sequence[ExplainLoss]) -> NodeLoss:
     for explain in explainers:
         loss = explain(scenario, loss)
+    loss = replace(loss, services=tuple(_with_uncertain_followers(scenario.before, loss.services)))
     visible = [impact for impact in loss.services if scenario.view.service(impact.service_id) is not None]
     return replace(
         loss,
@@ -166,6 +171,19 @@ def _explained(scenario: LossScenario, loss: NodeLoss, explainers: Sequence[Expl
         unaffected_services=scenario.view.count("service") - len(visible),
         warnings=(*loss.warnings, *_warnings(scenario, loss)),
     )
+
+
+def _with_uncertain_followers(snapshot: Snapshot, impacts: Sequence[ServiceImpact]) -> Iterator[ServiceImpact]:
+    """Promise no restart beside a service that got a node in the simulation, but may fail to start there."""
+    doubtful = {impact.service_id for impact in impacts if impact.outcome in (Outcome.UNCERTAIN, Outcome.STAYS_DOWN)}
+    selector = ServiceSelector()
+    for impact in impacts:
+        service = snapshot.service(impact.service_id) if impact.outcome == Outcome.RESTARTS else None
+        rules = map(parse_affinity, service.spec.task_template.placement.affinities if service else ())
+        if any(rule.is_near and doubtful & selector.select(rule, snapshot) for rule in rules):
+            yield _uncertain(impact, "its affinity names a service that may stay down", "Fix that service first.")
+        else:
+            yield impact
 
 
 def _warnings(scenario: LossScenario, loss: NodeLoss) -> Iterator[str]:
