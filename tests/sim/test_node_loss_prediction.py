@@ -33,6 +33,8 @@ def test_no_promised_service_stays_down() -> None:
         pytest.param(1107, id="an update competes for its room with or without the loss"),
         pytest.param(1614, id="a service follows one that may lack its host path"),
         pytest.param(1665, id="a service follows one that has a pending replica"),
+        pytest.param(2203, id="the only node left has a full disk"),
+        pytest.param(2365, id="a drain sends an exclusive mount to the dead node"),
     ],
 )
 def test_rare_clusters_get_a_true_answer(seed: int) -> None:

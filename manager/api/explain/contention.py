@@ -56,7 +56,11 @@ class Contention:
         if len(self._task_counts) < 2:
             return False
         rules = self._affinities[task.service_id]
-        if any(rule.domain for rule, _ in rules) or self._lacks_addresses(revision) or self._shares_mount(revision):
+        if (
+            any(rule.domain for rule, _ in rules)
+            or self._lacks_addresses(revision)
+            or self._shares_mount(task, revision)
+        ):
             return True
         repelled = {id for rule, id in rules if not rule.is_near}
         if not (rules or _needs(revision)):
@@ -68,6 +72,12 @@ class Contention:
             rivals += len(self._claims) - sum(self._claim_counts[id] for id in (task.service_id, *repelled))
         costs = (1 if repelled else self._tasks_to_fill(info, revision) for info in self._candidates(task, revision))
         return rivals > 0 and not any(total > rivals for total in accumulate(costs))
+
+    def has_exclusive_mount(self, task: Task) -> bool:
+        """A single-node volume counts as one."""
+        revision = self._end.revision_of(task)
+        rules = affinity_filter_for(self._start, revision, self._table) if revision and _sources(revision) else None
+        return rules is not None and (rules.exclusive is not None or rules.single_node is not None)
 
     @cached_property
     def _table(self) -> NodeTable:
@@ -96,12 +106,11 @@ class Contention:
         counts = ((network, self._network_users[network.network_id]) for network in revision.task_template.networks)
         return any(self._table.addresses.available(self._start, (n,), count)[0] < count for n, count in counts)
 
-    def _shares_mount(self, revision: Revision) -> bool:
+    def _shares_mount(self, task: Task, revision: Revision) -> bool:
         """Whether another waiting service could claim an exclusive mount or a single-node volume first."""
-        sources = _sources(revision)
-        rules = affinity_filter_for(self._start, revision, self._table) if sources else None
-        if rules is None or (rules.exclusive is None and rules.single_node is None):
+        if not self.has_exclusive_mount(task):
             return False
+        sources = _sources(revision)
         return any(other.service_id != revision.service_id and sources & _sources(other) for _, other in self._waiting)
 
     def _can_follow(self, revision: Revision, service_ids: set[str]) -> bool:

@@ -25,6 +25,7 @@ from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_o
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.service_selector import ServiceSelector
+from pyswarm.manager.core.tasks.conditions import worst_condition
 from pyswarm.manager.core.tasks.names import name_of_node, node_reference
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost, is_stopping, reason_to_leave
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
@@ -42,6 +43,7 @@ VERDICTS_MAX: Final = 3_000
 """A specific remedy needs a verdict on every node. After this many verdicts, services get the general remedy."""
 
 _ADD_NODE: Final = "Add a node that can run it."
+_ASK_AGAIN: Final = "Ask again when its update or move has finished."
 _CONTENTION: Final = "it competes with other services for the remaining nodes, and their order is not determined"
 _SEVERITY: Final[Mapping[str, int]] = {outcome: position for position, outcome in enumerate(Outcome)}
 
@@ -90,7 +92,7 @@ def predict_loss(
     affected = [impacts[service.id] for service in services]
     if at_risk := [impacts[s.id] for s in others if impacts[s.id].outcome in (Outcome.UNCERTAIN, Outcome.STAYS_DOWN)]:
         baseline_end, baseline = _simulate(replace(scenario, after=snapshot), others, steps, has_quorum=True)
-        affected += (impact for impact in at_risk if _is_worse(impact, baseline[impact.service_id], baseline_end))
+        affected += filter(None, (_due_to_loss(each, baseline[each.service_id], baseline_end) for each in at_risk))
     return _explained(replace(scenario, after=end), replace(loss, services=tuple(affected)), explainers)
 
 
@@ -128,14 +130,18 @@ def _simulate(
     return end, impacts
 
 
-def _is_worse(impact: ServiceImpact, baseline: ServiceImpact, baseline_end: Snapshot) -> bool:
-    """The simulation does not finish a volume operation between healthy nodes, but the real wait for one ends."""
-    if impact.running and (impact.outcome == Outcome.STAYS_DOWN or impact.cause == _CONTENTION):
-        return True  # the loss changes the order of scheduling, which may decide whether it gets its room back
+def _due_to_loss(impact: ServiceImpact, baseline: ServiceImpact, baseline_end: Snapshot) -> ServiceImpact | None:
+    """Return what to report of a service in transition, or None if it fares no better without the loss."""
+    # The simulation does not finish a volume operation between healthy nodes, but the real wait for one ends.
     waiting = filter(_is_waiting, baseline_end.tasks_of_service(impact.service_id))
     is_delayed = any(task_reason(task.status).code == ReasonCode.VOLUME_OPERATION for task in waiting)
     is_down_anyway = baseline.outcome == Outcome.STAYS_DOWN and not is_delayed
-    return not is_down_anyway and (impact.outcome, impact.cause) != (baseline.outcome, baseline.cause)
+    if not is_down_anyway and (impact.outcome, impact.cause) != (baseline.outcome, baseline.cause):
+        return impact
+    if impact.running and (is_down_anyway or impact.cause == _CONTENTION):
+        # The loss changes the order of scheduling, which may decide whether it gets its room back.
+        return replace(impact, outcome=Outcome.UNCERTAIN)
+    return None
 
 
 def _changed(snapshot: Snapshot, node: Node, spec: NodeSpec | None, now: float) -> Node:
@@ -238,19 +244,32 @@ class _ImpactAssessor:
         lasting = self._lasting(service, at_end)
         if at_end and not lasting:
             cause = "an update or a drain may stop its other tasks, even before the loss is detected"
-            return _uncertain(impact, cause, "Ask again when that has finished.")
-        if started and not any(task.id in running for task in lasting):
-            if self._contention.may_lose(started[0]):
-                return _uncertain(impact, _CONTENTION, _ADD_NODE)
-            if not self._has_run(service, started[0], running.values()):
-                cause = "no task of the version that would start is running now"
-                return _uncertain(impact, cause, f"See `pyswarm why {service.spec.name}`.")
+            return _uncertain(impact, cause, _ASK_AGAIN)
+        needs_restart = started and not any(task.id in running for task in lasting)
+        if needs_restart and (risk := self._restart_risk(service, started[0], running.values())):
+            return _uncertain(impact, *risk)
         if not at_end and pending and self._table and self._contention.may_win(pending, now=self._now):
             return _uncertain(impact, _CONTENTION, _ADD_NODE)
         if at_end and (len(at_end) >= len(running) or service.spec.mode.is_per_node):
             return impact
         cause, advice = self._shortfall(service, pending)
         return replace(impact, cause=cause, remedies=advice)
+
+    def _restart_risk(self, service: Service, new: Task, running: Iterable[Task]) -> tuple[str, str] | None:
+        """Return why a task that started in the simulation may not start in reality, and the remedy."""
+        node = self._end.node(new.node_id)
+        # The scheduler uses an impaired node if there is no other.
+        if node and (condition := worst_condition(node, service.spec.task_template.networks)):
+            remedy = f"See `pyswarm why {node_reference(self._end, node.id)}`."
+            return f"node {node_name(node)} has the condition {condition.type}", remedy
+        is_noticed_later = any(is_lost(self._start.node(id)) != is_lost(self._before.node(id)) for id in self._lost_ids)
+        if is_noticed_later and self._before.task(new.id) and self._contention.has_exclusive_mount(new):
+            return "its next task may take an exclusive mount to the lost node before the loss is detected", _ASK_AGAIN
+        if self._contention.may_lose(new):
+            return _CONTENTION, _ADD_NODE
+        if not self._has_run(service, new, running):
+            return "no task of the version that would start is running now", f"See `pyswarm why {service.spec.name}`."
+        return None
 
     def _lasting(self, service: Service, tasks: Sequence[Task]) -> list[Task]:
         """Leave out the tasks that must leave their node, and those whose slot has a successor on a lost node."""
