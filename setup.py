@@ -15,7 +15,7 @@ from setuptools.command.build_py import build_py
 from setuptools.errors import CompileError, LinkError
 
 ROOT = Path(__file__).resolve().parent
-TOP_LEVEL_PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
+TOP_LEVEL_PACKAGES = run_path(str(ROOT / "proto" / "packages.py"))["PACKAGES"]
 GENERATOR = run_path(str(ROOT / "proto" / "generate.py"))
 # Only the daemons use the parts in C, and they run only on Linux.
 IS_PURE = sys.platform != "linux"

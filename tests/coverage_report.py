@@ -13,7 +13,7 @@ from pathlib import Path
 
 from coverage import Coverage
 
-from pyswarm.worker.supervisor.pinned_code import PACKAGES
+from pyswarm.proto.packages import PACKAGES
 
 FOLDER = Path("build/coverage")
 WORST_FILES = 15

@@ -9,7 +9,7 @@ import pytest
 from lib.source_checks.source import ROOT
 
 from pyswarm.common import libc
-from pyswarm.worker.supervisor.pinned_code import PACKAGES
+from pyswarm.proto.packages import PACKAGES
 
 
 def output_of(tmp_path: Path, *command: str, environment: dict[str, str] | None = None, **options) -> str:

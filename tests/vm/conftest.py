@@ -19,6 +19,7 @@ from lib.vm.uml_kernel import library
 from lib.vm.vm_node import ARCHIVE, ROOTFS, TOOL, TREE
 
 from pyswarm.deploy.lab.images import BUSYBOX
+from pyswarm.proto.packages import PACKAGES
 
 collect_ignore = ["network_volumes"]  # test_network_volumes.py runs these in a guest
 
@@ -113,7 +114,7 @@ def lone_machine(given: Path) -> Iterator[CabledMachine]:
 
 
 def _compile_bytecode() -> None:
-    for package in ("proto", "common", "cli", "deploy", "manager", "worker", "agent_runtime"):
+    for package in PACKAGES:
         compileall.compile_dir(TREE / package, quiet=1)  # the machines cannot store the bytecode that they compile
 
 

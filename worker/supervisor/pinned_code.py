@@ -23,6 +23,7 @@ from pathlib import Path
 from pyswarm.common.dedicated_thread import run_in_dedicated_thread
 from pyswarm.common.log import get_logger
 from pyswarm.common.procfs import boot_id
+from pyswarm.proto.packages import PACKAGES
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.supervisor.daemons import MODULES
 from pyswarm.worker.supervisor.processes import Process
@@ -30,7 +31,6 @@ from pyswarm.worker.supervisor.processes import Process
 log = get_logger(__name__)
 
 INSTALLATION = Path(__file__).parents[2]
-PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
 CHECK_SECONDS = 2.0
 FULL_SCAN_SECONDS = 60.0
 """A scan of all files takes 20 ms. Between two scans, only the changes that git, pip and dpkg make are looked for."""

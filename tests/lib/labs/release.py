@@ -14,9 +14,9 @@ from lib.labs.cluster import Cluster, daemon_pid
 from lib.util.cache import cached, file_digests
 
 from pyswarm.deploy.lab.machine import LabHost
+from pyswarm.proto.packages import PACKAGES
 
 REPOSITORY = Path(__file__).resolve().parents[3]
-PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
 _BUILD_LIBRARIES = ("grpcio", "grpcio-tools", "protobuf", "setuptools")
 _COMMAND_LINE = "from pyswarm.manager.cli.main import main; main()"
 """As the console script of every version begins."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from lib.source_checks.source import ROOT
 
-from pyswarm.worker.supervisor.pinned_code import PACKAGES
+from pyswarm.proto.packages import PACKAGES
 
 PRINT_MISSING = """
 import pkgutil, sys

@@ -23,7 +23,7 @@ from lib.vm.vm_node import TREE, until
 
 from pyswarm.deploy.lab.switch import BRIDGE, Switch
 from pyswarm.deploy.lab.topology import GATEWAY, PREFIX_LENGTH, REGISTRY
-from pyswarm.worker.supervisor.pinned_code import PACKAGES
+from pyswarm.proto.packages import PACKAGES
 
 _MEMORY = "1024M"
 _XZ_MAGIC = b"\xfd7zXZ\0"

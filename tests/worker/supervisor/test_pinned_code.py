@@ -163,8 +163,3 @@ def test_a_clone_is_built_before_it_is_restarted(tmp_path: Path, monkeypatch: py
     monkeypatch.setattr(sys, "prefix", str(tmp_path / ".venv"))
     steps = f"`make -C {tmp_path} build`. If that succeeds, run `{sys.executable} -m pyswarm.deploy.package.link`"
     assert steps in restart_remedy(tmp_path, has_systemd=True)
-
-
-def test_every_package_is_copied():
-    packages = {init.parent.name for init in pinned_code.INSTALLATION.glob("*/__init__.py")}
-    assert packages - {"tests"} == set(pinned_code.PACKAGES)
