@@ -1,4 +1,4 @@
-"""User-facing errors: each has a message, a stable code and a remedy.
+"""User-facing errors: each has a message, a stable code and a remedy (pure).
 
 Every error that crosses a component boundary is a `SwarmError`. `proto/codec/errors.py` sends it over gRPC (status,
 code, remedy) and rebuilds the same class on the other side, so that the CLI can print message and remedy.

@@ -1,4 +1,4 @@
-"""Build a container's OCI runtime spec from its ContainerConfig and its image config. Pure.
+"""Build a container's OCI runtime spec from its ContainerConfig and its image config. No I/O.
 
 Rejects configurations that could never work before anything is created. The user is resolved later, when the rootfs can
 be read (`users.py`); descriptors, cgroups and mounts are created by `container/prepare.py`.

@@ -1,4 +1,4 @@
-"""Compile an OCI runtime spec into a start program: the system calls that turn a fresh clone into a container. Pure.
+"""Compile an OCI runtime spec into a start program: the system calls that turn a fresh clone into a container. No I/O.
 
 The same compiler serves the daemon's containers and any config.json. They differ in the descriptors that are passed
 (`handover.py`) and in the mounts that the child starts with (`initial_mounts.py`).

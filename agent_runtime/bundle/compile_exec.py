@@ -1,4 +1,4 @@
-"""Compile the start program of an exec: the system calls that add a process to a running container. Pure.
+"""Compile the start program of an exec: the system calls that add a process to a running container. No I/O.
 
 The spawner clones the child into the container's PID namespace and v2 cgroup. The child joins the other namespaces with
 one setns on a pidfd, which is safe against PID reuse. It is not dumpable until execve, so nothing in the container can

@@ -1,4 +1,4 @@
-"""The last steps of every start program, for containers and execs: drop privileges and execute. Pure.
+"""The last steps of every start program, for containers and execs: drop privileges and execute. No I/O.
 
 The order is: rlimits, privileges, working directory, closing all descriptors but the standard streams, seccomp filter,
 execve. Descriptors are closed rather than marked close-on-exec: a path such as /proc/self/fd/7/bin/sh is resolved while

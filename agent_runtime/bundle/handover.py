@@ -1,4 +1,4 @@
-"""The descriptors that are passed to a start program, by name. Pure.
+"""The descriptors that are passed to a start program, by name. No I/O.
 
 The parent opens them in this order, and the program finds each in the slot with the same index.
 

@@ -1,4 +1,4 @@
-"""The mounts that a child starts with, until it pivots to its rootfs: the spawner's or the host's. Pure.
+"""The mounts that a child starts with, until it pivots to its rootfs: the spawner's or the host's. No I/O.
 
 The daemon's children start in the spawner's empty file system, so the cost of a start does not depend on the number of
 host mounts. Children of the OCI CLI start with a copy of the host's mounts, because hooks need their files.

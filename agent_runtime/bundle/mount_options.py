@@ -1,4 +1,4 @@
-"""Parse mount options into attributes, propagation, bind flags and file system data. Pure.
+"""Parse mount options into attributes, propagation, bind flags and file system data. No I/O.
 
 The names are those of the OCI specification, which follows mount(8). An `r` prefix applies an attribute or a
 propagation mode to all submounts as well.

@@ -1,4 +1,4 @@
-"""Write the mounts of a container's start program, in the requested order. Pure."""
+"""Write the mounts of a container's start program, in the requested order. No I/O."""
 
 import msgspec
 

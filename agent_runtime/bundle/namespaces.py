@@ -1,4 +1,4 @@
-"""Write the system calls with which a container joins its cgroups and namespaces and sets its host name. Pure.
+"""Write the system calls with which a container joins its cgroups and namespaces and sets its host name. No I/O.
 
 These calls come first in the start program, the list of system calls that the executor later makes in the new process.
 """

@@ -1,4 +1,4 @@
-"""Cache of the daemon's start programs: the containers of a service differ in little more than their host names. Pure.
+"""Cache of the daemon's start programs: a service's containers differ in little more than their host names. No I/O.
 
 Compiling one takes a third of a millisecond, which is as long as many of its steps take to run. A cached program has a
 placeholder for the host name, also in the HOSTNAME variable. It does not depend on the source of the network namespace

@@ -1,4 +1,4 @@
-"""Write the steps of a start program that assemble the rootfs: attach, mount, mask, make read-only, pivot. Pure.
+"""Write the steps of a start program that assemble the rootfs: attach, mount, mask, make read-only, pivot. No I/O.
 
 No path is trusted: every target is opened with openat2 below the rootfs descriptor, and mounts are moved onto the
 resulting descriptor, so a symlink in an image or a volume cannot redirect a mount.

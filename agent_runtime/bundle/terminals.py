@@ -1,4 +1,4 @@
-"""Write the steps that open a container's terminal in its own devpts, so that it has a name there. Pure.
+"""Write the steps that open a container's terminal in its own devpts, so that it has a name there. No I/O.
 
 A child of the OCI CLI opens the terminal and its parent fetches the master; the daemon passes one to its children.
 """

@@ -1,4 +1,4 @@
-"""The parts of the daemon's start programs that concern a user namespace. Pure.
+"""The parts of the daemon's start programs that concern a user namespace. No I/O.
 
 The child sets the container up with the capabilities of the node's root, so the container's other namespaces belong to
 the node, and its root has no power over them. It enters the user namespace just before it drops its privileges.

@@ -1,4 +1,4 @@
-"""Validate a config.json, naming the field in each error. Pure.
+"""Validate a config.json, naming the field in each error. No I/O.
 
 Types and required fields have already been checked by decoding. Problems that only the kernel or the disk can detect
 are reported when the start program runs; those errors also name the field. `validate_linux.py` validates the `linux`

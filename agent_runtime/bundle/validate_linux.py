@@ -1,4 +1,4 @@
-"""Validate the `linux` object of a config.json, naming the field in each error. Pure; see `validate.py`."""
+"""Validate the `linux` object of a config.json, naming the field in each error. No I/O; see `validate.py`."""
 
 import re
 

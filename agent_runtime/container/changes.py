@@ -1,4 +1,4 @@
-"""State changes of a container, and how each one updates its record. Pure.
+"""State changes of a container, and how each one updates its record. No I/O.
 
 The transition table in `lifecycle.py` defines which change is possible in which phase, and what follows from it.
 """

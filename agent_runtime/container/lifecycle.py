@@ -1,4 +1,4 @@
-"""The container lifecycle state machine, as two tables. Pure.
+"""The container lifecycle state machine, as two tables. No I/O.
 
     CREATED -> RUNNING <-> PAUSED -> ENDING -> STOPPED      CREATED -> STOPPED when it could not be started
 

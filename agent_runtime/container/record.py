@@ -1,4 +1,4 @@
-"""The immutable record of a container, and what can be derived from it. Pure.
+"""The immutable record of a container, and what can be derived from it. No I/O.
 
 `lifecycle.py` defines the transitions from one record to the next.
 """

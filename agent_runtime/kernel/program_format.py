@@ -1,4 +1,4 @@
-"""The binary format of start programs: program.py writes it, and executor.py and `_executor.c` read it (pure).
+"""The binary format of start programs: program.py writes it, and executor.py and `_executor.c` read it (no I/O).
 
 It is separate from program.py because the spawner must not import dataclasses, which take a fifth of its memory. The
 encoding suits an interpreter without memory management (ctypes or C): fixed-size operations, one block of data, and a

@@ -1,4 +1,4 @@
-"""Translate a volume's options into a file system to mount, and mount errors into remedies. Pure.
+"""Translate a volume's options into a file system to mount, and mount errors into remedies. No I/O.
 
 As in Docker, the kernel mounts the file system without a helper program. This module adds what mount.nfs and mount.cifs
 would: the server's address, the NFS version, and a guest's user name.

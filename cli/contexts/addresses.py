@@ -1,4 +1,4 @@
-"""Parse the addresses in a context: managers, and ssh destinations (pure).
+"""Parse the addresses in a context: managers, and ssh destinations (no I/O).
 
 Both end up in ssh's arguments and in gRPC targets, so only plain host names and IP addresses are accepted.
 """

@@ -1,1 +1,1 @@
-"""Flag definitions and parsing: Click types, and conversion of flags to specs (pure)."""
+"""Flag definitions and parsing: Click types, and conversion of flags to specs."""

@@ -1,4 +1,4 @@
-"""Keep the files of merged folders as they are deployed, for commands that leave running services alone (pure)."""
+"""Keep the files of merged folders as they are deployed, for commands that leave running services alone (no I/O)."""
 
 from collections.abc import Mapping, Sequence
 

@@ -1,4 +1,4 @@
-"""Tell a project's own volumes from its external ones, which `down --volumes` must spare (pure).
+"""Tell a project's own volumes from its external ones, which `down --volumes` must spare (no I/O).
 
 As under Compose, a volume that the project creates has a label. So it can be recognized without the project's files.
 """

@@ -1,4 +1,4 @@
-"""Notice where a folder that Compose would share is split in two (pure).
+"""Notice where a folder that Compose would share is split in two (no I/O).
 
 A folder's volume is named after the stack and the path from the Compose file, so moving either file or folder gives
 a new volume.

@@ -1,4 +1,4 @@
-"""Turn a project's service into the job that `compose run` deploys (pure)."""
+"""Turn a project's service into the job that `compose run` deploys (no I/O)."""
 
 import posixpath
 from collections.abc import Collection, Mapping, Sequence

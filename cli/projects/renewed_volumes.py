@@ -1,4 +1,4 @@
-"""Choose the generation of each anonymous volume and `VOLUME` (pure).
+"""Choose the generation of each anonymous volume and `VOLUME` (no I/O).
 
 `up -V` deletes nothing: it mounts a volume whose name has the next number, such as `shop_db-data-0a1b2c3d.2-1`.
 The names are the only record of that, so they work with any manager, and a rollback returns to the earlier volume.

@@ -1,4 +1,4 @@
-"""Combine the managers' plan of a deploy with the builds that are still to come (pure)."""
+"""Combine the managers' plan of a deploy with the builds that are still to come (no I/O)."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, Literal

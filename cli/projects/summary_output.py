@@ -1,4 +1,4 @@
-"""Render the plan of `pyswarm up` as text and as JSON (pure)."""
+"""Render the plan of `pyswarm up` as text and as JSON (no I/O)."""
 
 from collections import Counter
 from collections.abc import Iterator, Sequence

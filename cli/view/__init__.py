@@ -1,1 +1,1 @@
-"""Output formatting: model objects → rows → tables, templates and JSON (pure; the time `now` is passed in)."""
+"""Output formatting: model objects → rows → tables, templates and JSON (the time `now` is passed in)."""

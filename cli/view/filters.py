@@ -1,4 +1,4 @@
-"""Apply `--filter` to the lists of nodes and services, and sort them. The rules are those of Docker's API."""
+"""Apply `--filter` to the lists of nodes and services, and sort them. The rules are those of Docker's API (pure)."""
 
 from collections.abc import Iterable
 

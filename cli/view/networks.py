@@ -1,4 +1,4 @@
-"""`network ls`, and the networks in `container inspect`, under Docker's names."""
+"""`network ls`, and the networks in `container inspect`, under Docker's names (pure)."""
 
 from collections.abc import Collection, Iterable
 from datetime import UTC, datetime

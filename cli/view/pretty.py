@@ -1,4 +1,4 @@
-"""Render `--pretty` output: names and values, with indented sections. Empty values are omitted."""
+"""Render `--pretty` output: names and values, with indented sections. Empty values are omitted (pure)."""
 
 from collections.abc import Mapping, Sequence
 

@@ -1,4 +1,4 @@
-"""Render rows as a table, as JSON lines, with a template, or as ids only."""
+"""Render rows as a table, as JSON lines, with a template, or as ids only (pure)."""
 
 import re
 from collections.abc import Callable, Mapping, Sequence

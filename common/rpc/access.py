@@ -1,4 +1,4 @@
-"""Authorization rules for each RPC, read from the options in the proto files (pure).
+"""Authorization rules for each RPC, read from the options in the proto files.
 
 A method without an `access` option is denied to everyone. Rules are read only from the proto modules that the process
 has imported, which are those of the services that it serves or calls. Importing the rest would cost each daemon a

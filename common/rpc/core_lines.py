@@ -1,4 +1,4 @@
-"""Parse gRPC core's standard error output to find failed TLS handshakes (pure).
+"""Parse gRPC core's standard error output to find failed TLS handshakes.
 
 With the tracer `handshaker` on, the core logs every step of every handshake. One of these records has both the reason
 for a failure and the peer. Routine records are dropped, and unknown ones pass through unchanged. The format is internal

@@ -1,4 +1,4 @@
-"""Decide whether a user may make a call, from the user's stored record and the method's rule (pure).
+"""Decide whether a user may make a call, from the user's stored record and the method's rule.
 
 This covers the method as a whole. What a call may read and write is decided in manager/api/access/.
 """

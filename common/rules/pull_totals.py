@@ -1,4 +1,4 @@
-"""Sum the pull progress of an image's layers into a total for the image (no I/O)."""
+"""Sum the pull progress of an image's layers into a total for the image (pure)."""
 
 from collections.abc import Sequence
 

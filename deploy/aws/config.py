@@ -1,4 +1,4 @@
-"""Convert the options and the desired state to template parameters, and validate them without AWS calls. Pure."""
+"""Convert the options and the desired state to template parameters, and validate them without AWS calls. No I/O."""
 
 import re
 from collections.abc import Mapping, Sequence

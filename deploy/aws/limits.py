@@ -1,6 +1,6 @@
 """Decide whether an account can launch a set of machines, and give every reason why not.
 
-Pure: account.py reads the facts. The proposal and the preflight checks both judge with `refusals`.
+No I/O: account.py reads the facts. The proposal and the preflight checks both judge with `refusals`.
 """
 
 import re

@@ -1,6 +1,6 @@
 """Choose the sizes and counts that the user left out, so that a new cluster fits the account.
 
-Pure. If nothing fits, the smallest choice is returned, and the preflight checks refuse it with all their reasons.
+No I/O. If nothing fits, the smallest choice is returned, and the preflight checks refuse it with all their reasons.
 A full command line is never fitted: it may be a script's, which must not get fewer managers unnoticed.
 """
 

@@ -1,4 +1,4 @@
-"""Assign ports to the template's numbered parameters so that CloudFormation can update the stack. Pure.
+"""Assign ports to the template's numbered parameters so that CloudFormation can update the stack. No I/O.
 
 A port that stays keeps its parameter: CloudFormation creates a resource before it deletes the old one, and AWS refuses
 a duplicate rule or listener. A new port takes an empty parameter if there is one: changing a parameter replaces its

@@ -1,4 +1,4 @@
-"""What a feature adds to the core's pure decisions. The core calls these functions without knowing whose they are."""
+"""What a feature adds to the core's decisions (pure). The core calls these without knowing whose they are."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass

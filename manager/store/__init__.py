@@ -1,1 +1,1 @@
-"""The replicated object store: immutable snapshots, indexes, changes and apply (pure); watch and writer (I/O)."""
+"""The replicated object store: immutable snapshots, indexes, changes and apply; watch and writer do the I/O."""

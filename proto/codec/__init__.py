@@ -1,1 +1,1 @@
-"""Pure conversions for the wire: model records <-> protobuf messages, and errors <-> gRPC status."""
+"""Conversions for the wire: model records <-> protobuf messages, and errors <-> gRPC status (pure)."""

@@ -1,4 +1,4 @@
-"""Describe a node that uses Docker Engine to the scheduler (pure).
+"""Describe a node that uses Docker Engine to the scheduler (no I/O).
 
 The platform and the capacity are the Engine's, not those of the agent's process. Nothing is reserved for the system.
 """

@@ -1,4 +1,4 @@
-"""Decide whether this node can hold the floating address, and from which of its addresses it speaks VRRP (pure)."""
+"""Decide whether this node can hold the floating address, and from which of its addresses it speaks VRRP (no I/O)."""
 
 from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Interface

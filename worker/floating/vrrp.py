@@ -1,4 +1,4 @@
-"""keepalived's configuration, and the VRRP advertisements that it sends (pure).
+"""keepalived's configuration, and the VRRP advertisements that it sends (no I/O).
 
 The configuration uses only keywords that keepalived 2.2.7 (Debian 12) and 2.3.3 (Debian 13) both have.
 """

@@ -1,4 +1,4 @@
-"""Compute the node record that results from each membership operation (pure)."""
+"""Compute the node record that results from each membership operation (no I/O)."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

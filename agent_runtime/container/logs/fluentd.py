@@ -1,4 +1,4 @@
-"""The fluentd log driver, for fluentd and Fluent Bit: event encoding (pure) and the connection.
+"""The fluentd log driver, for fluentd and Fluent Bit: event encoding and the connection.
 
 The record is that of Docker's driver (moby daemon/logger/fluentd), sent in the Forward protocol's message mode: tag,
 time and record as MessagePack.

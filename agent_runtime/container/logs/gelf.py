@@ -1,4 +1,4 @@
-"""The GELF log driver, for Graylog and others: message encoding (pure) and the connection.
+"""The GELF log driver, for Graylog and others: message encoding and the connection.
 
 The fields are those of Docker's driver (moby daemon/logger/gelf), and the framing is the GELF specification's: over TCP
 each message ends with a zero byte; over UDP it is compressed, and split into numbered chunks if it is long.

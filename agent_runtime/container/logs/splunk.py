@@ -1,4 +1,4 @@
-"""The splunk log driver: events for Splunk's HTTP Event Collector (pure), and the connection to it.
+"""The splunk log driver: events for Splunk's HTTP Event Collector, and the connection to it.
 
 Events and requests are those of Docker's driver (moby daemon/logger/splunk). relay.py buffers and retries. The token
 appears only in the Authorization header: it is redacted from any response text that goes into an error message.

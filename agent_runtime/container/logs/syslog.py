@@ -1,4 +1,4 @@
-"""The syslog log driver: the formats that Docker offers (pure), and the connection."""
+"""The syslog log driver: the formats that Docker offers, and the connection."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""Anonymous volumes, unnamed or declared by the image, which are removed with their container. Pure.
+"""Anonymous volumes, unnamed or declared by the image, which are removed with their container. No I/O.
 
 Their name in the API is derived from the container's ID and the mount target: 64 hexadecimal digits, as in Docker.
 """

@@ -1,4 +1,4 @@
-"""Compute a container's effective mounts: its own, those of `volumes_from`, and its image's volumes. Pure."""
+"""Compute a container's effective mounts: its own, those of `volumes_from`, and its image's volumes. No I/O."""
 
 import posixpath
 from collections.abc import Callable, Iterator

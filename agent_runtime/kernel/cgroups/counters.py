@@ -1,4 +1,4 @@
-"""Parse the counters in cgroup v1 and v2 files, for the daemon and for `pyswarm-oci`. Pure.
+"""Parse the counters in cgroup v1 and v2 files, for the daemon and for `pyswarm-oci`.
 
 The callers read the files; a missing one is passed as empty and counts as 0.
 """

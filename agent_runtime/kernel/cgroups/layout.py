@@ -1,4 +1,4 @@
-"""Detect the host's cgroup hierarchies: v1, v2 or both (hybrid). Pure, except for reading mountinfo."""
+"""Detect the host's cgroup hierarchies: v1, v2 or both (hybrid). Reads only mountinfo."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field

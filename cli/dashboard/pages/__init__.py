@@ -1,4 +1,4 @@
-"""The dashboard's pages: pure functions from a view of the cluster and a request to HTML.
+"""The dashboard's pages: functions from a view of the cluster and a request to HTML (pure).
 
 Nothing here reads a clock or calls a manager. The style sheet is static/dashboard.css; the Content Security Policy
 forbids inline styles, so sizes that depend on data are attributes of SVG elements.

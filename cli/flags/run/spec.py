@@ -1,4 +1,4 @@
-"""Build a standalone container's spec from all flags, including those that set several body fields (pure)."""
+"""Build a standalone container's spec from all flags, including those that set several body fields."""
 
 import posixpath
 from collections.abc import Callable, Mapping, Sequence

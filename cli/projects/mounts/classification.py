@@ -1,4 +1,4 @@
-"""Decide whether a local source needs a volume, and which of its files are the author's (pure).
+"""Decide whether a local source needs a volume, and which of its files are the author's (no I/O).
 
 Whatever a service may write is a volume, so a wrong guess about a file costs only an upload or a question.
 `layout.py` adds overrides, services that must spread, and what is already deployed.

@@ -1,4 +1,4 @@
-"""Read the mounts and the `x-pyswarm` overrides of a Compose project from its tree (pure).
+"""Read the mounts and the `x-pyswarm` overrides of a Compose project from its tree (no I/O).
 
 Only what the decisions need is read. The stack file parser reports other mistakes later, so an entry that is malformed
 is passed on unchanged.

@@ -1,4 +1,4 @@
-"""Describe the images that carry a project's files to mounts that need no volume (pure).
+"""Describe the images that carry a project's files to mounts that need no volume (no I/O).
 
 A container's small sources share one image, so twenty mounted files take one build, and an edit changes only the images
 of the containers that mount the file. Containers with the same sources share that image. A large source has its own.

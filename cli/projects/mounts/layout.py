@@ -1,4 +1,4 @@
-"""Settle which local paths are data, and which volume holds each of them (pure).
+"""Settle which local paths are data, and which volume holds each of them (no I/O).
 
 An override wins, then what is deployed, then `classification.py`. A directory inside a data directory is a subpath of
 the same volume, so that a program can rename and link files between the two. Only a path that had a volume before its

@@ -1,4 +1,4 @@
-"""Give each source of a mount one spelling, which does not depend on where the project is checked out (pure)."""
+"""Give each source of a mount one spelling, which does not depend on where the project is checked out (no I/O)."""
 
 import os
 import posixpath

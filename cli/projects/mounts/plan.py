@@ -1,4 +1,4 @@
-"""Rewrite a project's mounts, and describe each of them for the plan (pure)."""
+"""Rewrite a project's mounts, and describe each of them for the plan (no I/O)."""
 
 import posixpath
 from collections.abc import Iterator, Mapping

@@ -1,4 +1,4 @@
-"""Describe the images that fill a project's volumes (pure).
+"""Describe the images that fill a project's volumes (no I/O).
 
 The author's files in each mounted path have an image that every deploy merges. A path inside another has its own, so
 that an edit restarts only the services that mount the file. A volume's local data has a seed, which is copied once.

@@ -1,1 +1,1 @@
-"""Output about a node's containers: their rows, their JSON and their usage (pure)."""
+"""Output about a node's containers: their rows, their JSON and their usage."""

@@ -1,4 +1,4 @@
-"""Rows for `container ls`."""
+"""Rows for `container ls` (pure)."""
 
 import json
 from collections.abc import Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Rows for `container stats` (usage between two samples) and `container top` (pure)."""
+"""Rows for `container stats` (usage between two samples) and `container top`."""
 
 import time
 from collections.abc import Mapping, Sequence

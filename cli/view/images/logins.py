@@ -1,4 +1,4 @@
-"""The rows of `pyswarm login --list`: registries and usernames, never passwords (pure)."""
+"""The rows of `pyswarm login --list`: registries and usernames, never passwords (no I/O)."""
 
 from collections.abc import Iterable
 

@@ -1,4 +1,4 @@
-"""Validate the user's options and convert them to the template's parameters. Pure."""
+"""Validate the user's options and convert them to the template's parameters. No I/O."""
 
 import ipaddress
 import re

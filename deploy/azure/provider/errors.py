@@ -1,4 +1,4 @@
-"""Convert Azure's errors to a cause and a remedy. Pure.
+"""Convert Azure's errors to a cause and a remedy. No I/O.
 
 Azure wraps the cause in errors that say only "see details", and sometimes embeds it as JSON in a message.
 """

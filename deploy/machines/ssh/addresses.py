@@ -1,4 +1,4 @@
-"""Choose the addresses that new machines advertise when some are behind 1:1 NAT. Pure; survey.py gathers the facts.
+"""Choose the addresses that new machines advertise when some are behind 1:1 NAT. No I/O; survey.py gathers the facts.
 
 All machines use private addresses or all use public ones, because a node accepts tunnel packets only from the
 addresses that its peers advertise.

@@ -1,4 +1,4 @@
-"""Parse the hosts listed in the options, and check whether each may become a node of the deployment. Pure."""
+"""Parse the hosts listed in the options, and check whether each may become a node of the deployment. No I/O."""
 
 import ipaddress
 import re

@@ -1,4 +1,4 @@
-"""The state of a deployment: its machines, each with its node, as the provider and the managers report them. Pure."""
+"""The state of a deployment: its machines, each with its node, as the provider and the managers report them. No I/O."""
 
 import json
 from collections.abc import Mapping, Sequence

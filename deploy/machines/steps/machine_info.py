@@ -1,4 +1,4 @@
-"""Parse a machine's properties from the output of `scripts/inspect.sh`, and check whether a package fits it. Pure."""
+"""Parse a machine's properties from the output of `scripts/inspect.sh`, and check whether a package fits it. No I/O."""
 
 import json
 import re

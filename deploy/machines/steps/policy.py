@@ -1,4 +1,4 @@
-"""Decide which machines to remove, in which order to upgrade them, and when a manager can be spared. Pure."""
+"""Decide which machines to remove, in which order to upgrade them, and when a manager can be spared. No I/O."""
 
 import heapq
 from collections import Counter, defaultdict

@@ -1,4 +1,4 @@
-"""Format a price as a table. Pure."""
+"""Format a price as a table. No I/O."""
 
 from pyswarm.cli.view.table import render_table
 from pyswarm.deploy.machines.interface import HOURS_PER_MONTH, Price

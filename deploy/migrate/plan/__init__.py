@@ -1,1 +1,1 @@
-"""The pure part of a migration: the inventory, its translation into a plan, and the edits and checks of specs."""
+"""Migration planning: the inventory, its translation into a plan, and the edits and checks of specs (pure)."""

@@ -1,4 +1,4 @@
-"""IP address allocation (IPAM) for tasks: round-robin, with a queue of tasks that wait for a free address (no I/O).
+"""IP address allocation (IPAM) for tasks: round-robin, with a queue of tasks that wait for a free address (pure).
 
 The store records who holds an address and rejects a second holder. This table adds what the store cannot know: which
 address is next, which are allocated but not yet written, and which are quarantined after release because clients may

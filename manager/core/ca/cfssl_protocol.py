@@ -1,4 +1,4 @@
-"""cfssl's signing API: build the request, and parse and verify the response (pure). cfssl_client.py sends it.
+"""cfssl's signing API: build the request, and parse and verify the response (no I/O). cfssl_client.py sends it.
 
 cfssl copies from the CSR whatever the request does not override, and its configuration decides the rest. So a CSR may
 contain only a key, and nothing in the returned certificate is taken on trust.

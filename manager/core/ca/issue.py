@@ -1,4 +1,4 @@
-"""Sign certificates with the CA's own key (pure). The CSR supplies the public key, and the profile all names."""
+"""Sign certificates with the CA's own key (no I/O). The CSR supplies the public key, and the profile all names."""
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature

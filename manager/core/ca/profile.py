@@ -1,4 +1,4 @@
-"""Certificate profiles: the contents of a leaf certificate, whichever CA signs it (pure)."""
+"""Certificate profiles: the contents of a leaf certificate, whichever CA signs it (no I/O)."""
 
 import ipaddress
 import re

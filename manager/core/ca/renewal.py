@@ -1,4 +1,4 @@
-"""Certificate renewal rules: who may renew which certificate, and which certificates are superseded (pure).
+"""Certificate renewal rules: who may renew which certificate, and which certificates are superseded.
 
 An expired certificate cannot be used in a TLS handshake, so it is sent in the request, which is also signed with its
 key. A key that this CA never certified is refused. So is a superseded one: a certificate that was once copied from a

@@ -1,1 +1,1 @@
-"""Pure logic of API writes: how a request changes services, stacks, secrets, networks, nodes and the cluster."""
+"""API writes: how a request changes services, stacks, secrets, networks, nodes and the cluster (pure)."""

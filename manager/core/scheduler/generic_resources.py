@@ -1,4 +1,4 @@
-"""Generic resources, such as GPUs: what a node has left, and which units a task gets (no I/O).
+"""Generic resources, such as GPUs: what a node has left, and which units a task gets (pure).
 
 Counted resources are allocated by quantity. Named resources are allocated in sorted order, so the same state always
 yields the same decision. A task records the units that it was assigned, and releases exactly those.

@@ -1,4 +1,4 @@
-"""Answer `GetUsage` from a summary: filter by the caller's rights and request, then sort and limit (no I/O)."""
+"""Answer `GetUsage` from a summary: filter by the caller's rights and request, then sort and limit (pure)."""
 
 import heapq
 from collections import Counter

@@ -1,4 +1,4 @@
-"""Parse one WAL segment, and classify an invalid frame as a torn write or as corruption (pure).
+"""Parse one WAL segment, and classify an invalid frame as a torn write or as corruption (no I/O).
 
 wal.py defines the format. An invalid frame is a torn tail if no valid frame with a later sequence number follows it and
 it looks torn: disks write whole sectors, and unwritten ones still hold the preallocated zeros. Otherwise the disk has

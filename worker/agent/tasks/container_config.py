@@ -1,4 +1,4 @@
-"""Build the runtime's container configuration from a task (pure)."""
+"""Build the runtime's container configuration from a task (no I/O)."""
 
 from collections.abc import Mapping, Sequence
 

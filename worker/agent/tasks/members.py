@@ -1,4 +1,4 @@
-"""List the containers of a task as its node runs them: each with its id and its effective spec (pure)."""
+"""List the containers of a task as its node runs them: each with its id and its effective spec (no I/O)."""
 
 import hashlib
 from typing import NamedTuple

@@ -1,4 +1,4 @@
-"""Derive a task's network request from its spec (pure)."""
+"""Derive a task's network request from its spec (no I/O)."""
 
 from collections.abc import Collection
 

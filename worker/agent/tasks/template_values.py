@@ -1,4 +1,4 @@
-"""The values of a task's placeholders, such as `{{.Task.Name}}` (pure)."""
+"""The values of a task's placeholders, such as `{{.Task.Name}}` (no I/O)."""
 
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.objects import NodeDescription

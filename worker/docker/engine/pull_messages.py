@@ -1,4 +1,4 @@
-"""Translate the parts of an image pull: the login that is sent, and the progress and errors that come back (no I/O)."""
+"""Translate the parts of an image pull: the login that is sent, and the progress and errors that come back (pure)."""
 
 import base64
 import json

@@ -1,4 +1,4 @@
-"""Decode the Engine's streamed responses, which arrive in arbitrary chunks: JSON lines, exec output, logs (no I/O)."""
+"""Decode the Engine's streamed responses, which arrive in arbitrary chunks: JSON lines, exec output, logs (pure)."""
 
 import re
 import struct

@@ -1,4 +1,4 @@
-"""Requests about the addresses of links, IPv4 and IPv6 (pure). Formats: linux/if_addr.h."""
+"""Requests about the addresses of links, IPv4 and IPv6 (no I/O). Formats: linux/if_addr.h."""
 
 import socket
 import struct

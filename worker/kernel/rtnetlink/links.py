@@ -1,4 +1,4 @@
-"""Encode link requests and decode link messages (pure). Formats: linux/if_link.h, linux/veth.h, linux/ip.h."""
+"""Encode link requests and decode link messages (no I/O). Formats: linux/if_link.h, linux/veth.h, linux/ip.h."""
 
 import socket
 import struct

@@ -1,4 +1,4 @@
-"""Requests for permanent neighbours and VXLAN FDB entries (pure). Formats: linux/neighbour.h."""
+"""Requests for permanent neighbours and VXLAN FDB entries (no I/O). Formats: linux/neighbour.h."""
 
 import socket
 import struct

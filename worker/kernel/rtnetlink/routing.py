@@ -1,4 +1,4 @@
-"""Requests about routes and routing rules, IPv4 and IPv6 (pure). Formats: linux/rtnetlink.h, linux/fib_rules.h."""
+"""Requests about routes and routing rules, IPv4 and IPv6 (no I/O). Formats: linux/rtnetlink.h, linux/fib_rules.h."""
 
 import socket
 import struct

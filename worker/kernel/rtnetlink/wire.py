@@ -1,4 +1,4 @@
-"""The common parts of rtnetlink requests: their shape, their flags, and value encoding (pure)."""
+"""The common parts of rtnetlink requests: their shape, their flags, and value encoding (no I/O)."""
 
 import socket
 import struct

@@ -1,4 +1,4 @@
-"""Encode and decode WireGuard's generic netlink messages (pure).
+"""Encode and decode WireGuard's generic netlink messages (no I/O).
 
 Formats: linux/genetlink.h, linux/wireguard.h.
 """

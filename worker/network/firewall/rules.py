@@ -1,4 +1,4 @@
-"""The nftables table that keeps other machines out of containers and from routing through this node (pure).
+"""The nftables table that keeps other machines out of containers and from routing through this node (no I/O).
 
 A drop in one table is final, so these rules hold whatever ufw, firewalld or Docker accept in theirs. The bridges of
 local networks are protected by their own table (local_bridges/rules.py).

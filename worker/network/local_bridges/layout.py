@@ -1,4 +1,4 @@
-"""The names, addresses and routes of a local network's bridge and of the links to it (pure).
+"""The names, addresses and routes of a local network's bridge and of the links to it (no I/O).
 
 The DNS server listens in the overlay namespace, which has one port on each bridge. Containers have a route and a
 permanent neighbour entry for 127.0.0.11 that lead to this port, so it needs no address of the network.

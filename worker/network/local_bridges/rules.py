@@ -1,4 +1,4 @@
-"""The nftables table for the bridges of local networks (pure): isolation, protection from outside, and masquerading.
+"""The nftables table for the bridges of local networks (no I/O): isolation, protection from outside, and masquerading.
 
 The chains are static and recognize the bridges by their device group; a network only adds set elements. With
 br_netfilter, frames that stay on one bridge pass these chains too, and must do so unchanged.

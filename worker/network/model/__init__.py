@@ -1,4 +1,4 @@
-"""The desired state of a node's network, as values. Everything here is pure.
+"""The desired state of a node's network, as values (pure).
 
 updates.py            an update from the managers
 views.py              the views of the networks and the mesh, and how updates change them

@@ -1,4 +1,4 @@
-"""The addresses, neighbours and routes of the two ends of a container's overlay veth pair (pure).
+"""The addresses, neighbours and routes of the two ends of a container's overlay veth pair (no I/O).
 
 Each end has the other as its only, permanent neighbour. There is no ARP, so no entry can be stale, and none counts
 towards the 1,024 neighbours that all namespaces of a host share.

@@ -1,4 +1,4 @@
-"""Describe the network links and ports of containers and tasks for clients (pure)."""
+"""Describe the network links and ports of containers and tasks for clients (no I/O)."""
 
 from msgspec.structs import replace
 

@@ -1,4 +1,4 @@
-"""Preflight checks: the region offers the sizes in these zones and within the quota, and the package fits. Pure.
+"""Preflight checks: the region offers the sizes in these zones and within the quota, and the package fits. No I/O.
 
 They use Azure's lists of resource SKUs and usages. Neither shows whether a zone has free capacity right now.
 """

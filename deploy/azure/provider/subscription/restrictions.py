@@ -1,4 +1,4 @@
-"""Interpret a subscription's offer, state and region policies. Pure; `capacity.py` covers sizes and quotas."""
+"""Interpret a subscription's offer, state and region policies. No I/O; `capacity.py` covers sizes and quotas."""
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Choose the sizes, zones and machine counts of a new cluster, so that it fits a subscription's region. Pure."""
+"""Choose the sizes, zones and machine counts of a new cluster, so that it fits a subscription's region. No I/O."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -1,4 +1,4 @@
-"""Warnings from the claims in the user's token for Azure. Pure. The claims are hints, and are not verified."""
+"""Warnings from the claims in the user's token for Azure. No I/O. The claims are hints, and are not verified."""
 
 import base64
 import ipaddress

@@ -1,4 +1,4 @@
-"""Alerts for the failures that the managers' loops have recorded (pure)."""
+"""Alerts for the failures that the managers' loops have recorded (no I/O)."""
 
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -1,4 +1,4 @@
-"""The predicates for the proxy, routes and their certificates (pure)."""
+"""The predicates for the proxy, routes and their certificates (no I/O)."""
 
 from collections.abc import Collection, Generator, Sequence
 from typing import Final

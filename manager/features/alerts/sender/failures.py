@@ -1,4 +1,4 @@
-"""Explain a failed delivery from an exception's type or a status code (pure).
+"""Explain a failed delivery from an exception's type or a status code (no I/O).
 
 The messages of exceptions and the responses of servers are never used, because they may quote the URL or a credential.
 """

@@ -1,4 +1,4 @@
-"""The jobs that the leader gives to a child process, and their outcomes.
+"""The jobs that the leader gives to a child process, and their outcomes (pure).
 
 Placing an order and completing it are separate jobs, and the order is stored in between. A new leader therefore
 completes its predecessor's order in the same way as its own. The challenge is posted with the order, because the CA

@@ -1,1 +1,1 @@
-"""Everything that is specific to HAProxy: its configuration and its container."""
+"""Everything that is specific to HAProxy: its configuration and its container (pure)."""

@@ -1,1 +1,1 @@
-"""What the volume state machine does differently for the driver `cluster`: epochs, standbys and pool reports."""
+"""What the volume state machine does differently for the driver `cluster`: epochs, standbys and pool reports (pure)."""
