@@ -7,6 +7,7 @@ VENV ?= .venv
 PYTHON ?= $$(for python in /usr/bin/python3 python3 python3.1{3,2,1}; do $$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
   2>/dev/null && echo $$python && break; done || echo python3)
 PY := $(VENV)/bin/python
+TOP_LEVEL_PACKAGES := $(shell sed -n 's/^PACKAGES = //p' proto/packages.py | tr -d '(",)')
 export PATH := $(abspath $(VENV))/bin:$(PATH)
 # Tests and labs start thousands of processes, and each would compile all it imports.
 unexport PYTHONDONTWRITEBYTECODE
@@ -19,7 +20,7 @@ $(foreach name,http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY,\
   $(if $(value $(name)),,$(if $(call from_sudo,$(name)),$(eval export $(name) := $$(call from_sudo,$(name))))))
 # What root has built belongs to the clone's owner, who can then run make without sudo.
 RETURN_FILES = [ -O . ] || [ $$(id -u) != 0 ] || chown -hR --from=0 --reference=. $$(ls -d .venv build *.egg-info \
-  .hypothesis .pytest_cache 2>/dev/null) proto common cli engine manager worker agent_runtime deploy tests
+  .hypothesis .pytest_cache 2>/dev/null) $(TOP_LEVEL_PACKAGES) tests
 endif
 
 # An ordinary user can run these: deploy/install-prerequisites.sh then names missing packages and continues.
@@ -29,7 +30,7 @@ dev docs-site package update-pins test-quick $(if $(filter 0,$(shell id -u)),,te
 build: $(VENV)/.ready  ## Install what a node needs into .venv
 	@deploy/turn-off-services.sh
 	@$(PY) proto/generate.py
-	@$(PY) -m compileall -q proto common cli engine manager worker agent_runtime deploy
+	@$(PY) -m compileall -q $(TOP_LEVEL_PACKAGES)
 
 .PHONY: help
 help:  ## List these targets
@@ -47,13 +48,13 @@ $(VENV)/pyvenv.cfg: FORCE
 
 # An ordinary user may have built without a compiler. Root installs one and builds again.
 REBUILD := $(if $(wildcard manager/_huge_pages.*.so),,$(if $(filter 0,$(shell id -u)),FORCE))
-$(VENV)/.ready: $(REBUILD) $(VENV)/pyvenv.cfg pyproject.toml setup.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
+$(VENV)/.ready: $(REBUILD) $(VENV)/pyvenv.cfg pyproject.toml setup.py proto/packages.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
   agent_runtime/kernel/_unlocked.c manager/raft/disk/_disk_writer.c manager/store/_untrack.c manager/_huge_pages.c
 	@deploy/install-prerequisites.sh
 	@$(PY) deploy/package/locked.py grpcio-tools > $(VENV)/node.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/node.lock
 	@$(PY) proto/generate.py
-	@mkdir -p build/tree/pyswarm && for package in proto common cli engine manager worker agent_runtime deploy; do ln -sfn ../../../$$package build/tree/pyswarm/$$package; done
+	@mkdir -p build/tree/pyswarm && for package in $(TOP_LEVEL_PACKAGES); do ln -sfn ../../../$$package build/tree/pyswarm/$$package; done
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
 
@@ -225,6 +226,7 @@ lint: dev  ## Run ruff, mypy and the import contracts
 	@mypy
 	@$(PY) tests/architecture/client_types.py
 	@lint-imports --no-cache
+	@$(PY) -m pytest -q tests/architecture/test_purity.py
 
 # Generated reference pages: commands and their flags, keys of stack files, fields of Docker's API.
 .PHONY: docs

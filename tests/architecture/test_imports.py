@@ -2,15 +2,12 @@
 
 import ast
 import sys
-import tomllib
 from collections import defaultdict
 from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
 from lib.source_checks.source import (
-    ROOT,
-    calls,
     chains_from,
     dotted,
     imports_of,
@@ -23,60 +20,12 @@ from lib.source_checks.source import (
 
 pytestmark = pytest.mark.long
 
-IMPURE = {
-    *("asyncio", "time", "random", "secrets", "uuid", "os", "socket", "subprocess", "threading", "grpc", "pysyncobj"),
-    *("multiprocessing", "concurrent", "tempfile", "shutil", "selectors", "signal"),
-}
-CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-PURE_PACKAGES = next(each["source_modules"] for each in CONTRACTS if each["name"] == "Decisions are pure")
-PURE_THEMSELVES = {"pyswarm.agent_runtime.container.lifecycle", "pyswarm.worker.supervisor.transitions"}
-"""They name records of modules that also read files, so only the contract on their own imports holds for them."""
-
-PURE_MODULES = (
-    "pyswarm.proto.errors",
-    "pyswarm.common.backoff",
-    "pyswarm.manager.store.changes",
-    "pyswarm.manager.store.kinds",
-    "pyswarm.manager.store.conflict",
-    "pyswarm.manager.store.tables",
-    "pyswarm.manager.store.transition",
-    "pyswarm.manager.store.snapshot",
-    "pyswarm.manager.store.apply",
-    "pyswarm.manager.store.snapshot_codec",
-)
-
 SHARED_FOR_ONE_PACKAGE = {"pyswarm.common.rpc.forward"}
 """Only the manager uses it, but it is released as a public module, which client programs may import."""
 
 
-def pure_modules() -> list[str]:
-    within = [m for m in modules() if any(m == p or m.startswith(p + ".") for p in PURE_PACKAGES)]
-    return sorted({*within, *PURE_MODULES} - PURE_THEMSELVES)
-
-
 def files_importing(*names: str) -> set[Path]:
     return {f for f in product_files() if any(top_level(m) in names or m in names for m, _ in imports_of(f))}
-
-
-@pytest.mark.parametrize("module", pure_modules())
-def test_pure_modules_import_no_clock_randomness_or_io(module: str) -> None:
-    reached = {
-        f"{' -> '.join(chain)} imports {name} (line {line})"
-        for chain, name, line in chains_from(module)
-        if top_level(name) in IMPURE
-    }
-    assert not reached
-
-
-@pytest.mark.parametrize("module", pure_modules())
-def test_pure_modules_do_not_read_the_time_or_open_files(module: str) -> None:
-    asked = [
-        f"{name}() in line {call.lineno}"
-        for name, call in calls(modules()[module])
-        if name in ("open", "input", "print")
-        or name.endswith((".now", ".utcnow", ".today", ".read_text", ".read_bytes", ".write_text", ".write_bytes"))
-    ]
-    assert not asked
 
 
 def test_pickle_is_imported_in_at_most_one_place() -> None:

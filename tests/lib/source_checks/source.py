@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
+from pyswarm.proto.packages import PACKAGES
+
 ROOT = Path(__file__).resolve().parents[3]
-PACKAGES = ("proto", "common", "cli", "engine", "manager", "worker", "agent_runtime", "deploy")
 
 
 @cache
@@ -60,11 +61,11 @@ def modules() -> dict[str, Path]:
 
 
 @cache
-def imports_of(file: Path) -> tuple[tuple[str, int], ...]:
+def imports_of(file: Path, *, type_checking: bool = False) -> tuple[tuple[str, int], ...]:
     """Return (module, line) for each module a file imports; `from x import y` counts as x.y where that is one."""
     package = module_of(file) if file.name == "__init__.py" else module_of(file).rpartition(".")[0]
     found: list[tuple[str, int]] = []
-    for node in _running_nodes(tree_of(file)):
+    for node in nodes_of(file) if type_checking else _running_nodes(tree_of(file)):
         if isinstance(node, ast.Import):
             found += [(alias.name, node.lineno) for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
