@@ -12,7 +12,7 @@ from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.table import Row
-from pyswarm.cli.view.volumes.local_volumes import volume_json, volume_rows
+from pyswarm.cli.view.volumes.local_volumes import volume_rows
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.proto.errors import NotFound
 
@@ -41,9 +41,11 @@ class VolumeLookup:
         self._local: dict[str, Mapping[str, Any]] | None = {} if self._only_cluster else None
 
     async def inspect(self, name: str) -> Mapping[str, Any]:
+        from pyswarm.common.docker_api.volume_json import volume_json
+
         if self._local is None:
             async with connect_runtime(self._settings) as runtime:
-                self._local = {volume.name: volume_json(volume) for volume in await runtime.volumes()}
+                self._local = {each.name: volume_json(each, for_cli=True) for each in await runtime.volume_details()}
         if name in self._local:
             return self._local[name]
         cluster = _cluster_lookup(self._settings, is_required=self._only_cluster)

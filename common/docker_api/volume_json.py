@@ -4,22 +4,26 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.docker_api.times import rfc3339
+from pyswarm.common.docker_api.times import rfc3339, rfc3339_micros
 from pyswarm.common.specs.volume_options import LOCAL
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 FILTERS: Final = ("dangling", "driver", "label", "name")
 
 
-def volume_json(volume: pb.Volume, sizes: Mapping[str, int] | None = None) -> dict[str, Any]:
-    """Include `UsageData` if `sizes` (by volume name) is given. A volume mounted from elsewhere has size -1."""
+def volume_json(volume: pb.Volume, sizes: Mapping[str, int] | None = None, *, for_cli: bool = False) -> dict[str, Any]:
+    """Include `UsageData` if `sizes` (by volume name) is given. A volume mounted from elsewhere has size -1.
+
+    Scripts that read `pyswarm volume inspect` expect microseconds, and empty objects where Docker has null.
+    """
+    to_the_second = rfc3339(int(volume.created_at)).replace(".000000000", "")
     result: dict[str, Any] = {
-        "CreatedAt": rfc3339(int(volume.created_at)).replace(".000000000", ""),
+        "CreatedAt": rfc3339_micros(volume.created_at) if for_cli else to_the_second,
         "Driver": volume.driver or LOCAL,
-        "Labels": dict(volume.labels) or None,
+        "Labels": dict(volume.labels) if volume.labels or for_cli else None,
         "Mountpoint": volume.directory,
         "Name": volume.name,
-        "Options": dict(volume.options) or None,
+        "Options": dict(volume.options) if volume.options or for_cli else None,
         "Scope": "local",
     }
     if sizes is not None:

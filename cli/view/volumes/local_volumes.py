@@ -1,12 +1,10 @@
-"""Rows for `volume ls`, and JSON for `volume inspect`."""
+"""Rows for `volume ls`."""
 
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from msgspec import Struct
 
 from pyswarm.cli.view.table import Row, column
-from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 VOLUME_COLUMNS = (column("DRIVER", "Driver"), column("VOLUME NAME", "Name"))
@@ -52,17 +50,4 @@ def volume_row(volume: StoredVolume) -> Row:
         "Scope": "local",
         "Mountpoint": volume.directory,
         "Labels": ",".join(f"{key}={value}" for key, value in sorted(volume.labels.items())),
-    }
-
-
-def volume_json(volume: StoredVolume) -> dict[str, Any]:
-    """Return what `volume inspect` prints, under Docker's names."""
-    return {
-        "CreatedAt": rfc3339_micros(volume.created_at),
-        "Driver": volume.driver or "local",
-        "Labels": dict(volume.labels),
-        "Mountpoint": volume.directory,
-        "Name": volume.name,
-        "Options": dict(volume.options),
-        "Scope": "local",
     }

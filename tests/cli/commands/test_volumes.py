@@ -74,6 +74,8 @@ def test_inspect_has_dockers_fields_and_reports_missing_volumes(pyswarm: Any, ru
     (found,) = json.loads(pyswarm.ok("volume", "inspect", "left"))
     assert (found["Name"], found["Mountpoint"], found["Labels"]) == ("left", "/v/left/_data", {"of": "db"})
     assert pyswarm.ok("volume", "inspect", "-f", "{{.Mountpoint}}", "left") == "/v/left/_data\n"
+    (plain,) = json.loads(pyswarm.ok("volume", "inspect", "app_data"))
+    assert (plain["CreatedAt"], plain["Labels"], plain["Options"]) == ("1970-01-01T00:15:00.000000Z", {}, {})
     assert "no such volume: nope" in pyswarm.fails("volume", "inspect", "nope")
 
 
