@@ -12,6 +12,7 @@ from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common.docker_api.networks import is_exact_match
 from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import NotFound, Unavailable
@@ -103,7 +104,7 @@ async def found_here(settings: Settings, name: str) -> tuple[Network | None, boo
     """Return the local network that `name` matches, and whether it matches the full name or id."""
     with suppress(NotFound):
         for network in (await made_here(settings, [name])).networks:
-            return network, name.casefold() in (network.id, network.spec.name.casefold())
+            return network, is_exact_match(network, name)
     return None, False
 
 

@@ -26,6 +26,11 @@ PREDEFINED: Final[Mapping[str, Network]] = {
 _VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 
 
+def is_exact_match(network: Network, name_or_id: str) -> bool:
+    """Whether `name_or_id` is the full name or id. Only then does a local network hide one of the cluster's."""
+    return name_or_id.casefold() in (network.id, network.spec.name.casefold())
+
+
 def matching_networks(networks: Iterable[Network], filters: Filters, *, used: Collection[str]) -> list[Network]:
     """Return the networks that match the filters. Raises InvalidArgument."""
     if unknown := set(filters.values("type")) - {"custom", "builtin"}:

@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.networks import PREDEFINED
+from pyswarm.common.docker_api.networks import PREDEFINED, is_exact_match
 from pyswarm.common.docker_api.shown_ids import built_in_id
 from pyswarm.common.log import get_logger
 from pyswarm.engine.node import Node
@@ -71,7 +71,7 @@ async def find_network(
     with suppress(NotFound):
         # Services can use the built-in networks, so clients also look for those with swarm scope.
         local, _ = await local_networks(node, text) if scope in ("", "local") or text in BUILT_IN else ([], set())
-    if local and text.casefold() in (local[0].id, local[0].spec.name.casefold()):
+    if local and is_exact_match(local[0], text):
         return local[0], NetworkViewUpdate()
     if text == INGRESS and node.record() is not None:
         return PREDEFINED[INGRESS], NetworkViewUpdate()
