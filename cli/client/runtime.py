@@ -218,7 +218,7 @@ async def report_event(settings: Settings, event: pb.ContainerEvent) -> None:
                 await runtime.add_event(event)
 
 
-def find_image(images: Sequence[pb.Image], name: str) -> StoredImage:
+def find_image(images: Sequence[pb.Image], name: str) -> pb.Image:
     """Return the image with this name, id or unique id prefix. Raises NotFound, InvalidArgument."""
     matches = image_list.images_matching(name, images)
     if len(matches) > 1:
@@ -228,7 +228,7 @@ def find_image(images: Sequence[pb.Image], name: str) -> StoredImage:
     if not matches:
         parse_reference(name)  # explains a malformed name
         raise NotFound(f"no such image: {name}", remedy="Run `pyswarm image ls` to list this node's images.")
-    return _image(matches[0])
+    return matches[0]
 
 
 def _image(message: pb.Image) -> StoredImage:

@@ -1,12 +1,12 @@
-"""Find images by name or id, and apply the filters of Docker's image list (pure).
+"""Describe images, find them by name or id, and apply the filters of Docker's image list (pure).
 
 Images are the runtime's messages, with their details.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from typing import Final
+from typing import Any, Final
 
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.time_bounds import until_filter
@@ -23,6 +23,30 @@ def names_of(image: pb.Image) -> tuple[list[str], list[str]]:
     references = [parse_reference(name) for name in (*image.references, *image.details.digests)]
     pinned = {ImageReference(ref.registry, ref.repository, "", ref.digest) for ref in references if ref.digest}
     return sorted(ref.familiar for ref in references if not ref.digest), sorted(ref.familiar for ref in pinned)
+
+
+def inspect_fields(image: pb.Image, config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields that `pyswarm image inspect` shares with Docker's API. `config` is the OCI configuration."""
+    tags, digests = names_of(image)
+    return {
+        "Id": image.id,
+        "RepoTags": tags,
+        "RepoDigests": digests,
+        "Architecture": image.platform.architecture,
+        "Os": image.platform.os or "linux",
+        "Author": str(config.get("author") or ""),
+        "RootFS": {"Type": "layers", "Layers": list((config.get("rootfs") or {}).get("diff_ids") or ())},
+    }
+
+
+def history_steps(config: Mapping[str, Any], sizes: Sequence[int] = ()) -> list[tuple[dict[str, Any], int]]:
+    """Return each build step with its size, newest first. `sizes` are those of the layers, lowest first.
+
+    An image whose builder kept no history has a step for each layer.
+    """
+    steps = [step for step in config.get("history") or () if isinstance(step, dict)]
+    steps, layers = steps or [{"created": config.get("created")} for _ in sizes], iter(sizes)
+    return [(step, 0 if step.get("empty_layer") else next(layers, 0)) for step in steps][::-1]
 
 
 def find_image(name: str, images: Collection[pb.Image]) -> pb.Image:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 
-from pyswarm.common.docker_api.image_list import names_of
+from pyswarm.common.docker_api.image_list import history_steps, inspect_fields, names_of
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.docker_api.times import NEVER, rfc3339
 from pyswarm.proto.errors import InvalidArgument, NotFound
@@ -82,46 +82,37 @@ def check_platform(name: str, config: Mapping[str, Any], requested: JsonObject) 
 
 
 def inspect_json(image: pb.Image, config: Mapping[str, Any], version: tuple[int, int]) -> Json:
-    tags, digests = names_of(image)
-    steps = _steps(config)
+    newest_comment = next((step.get("comment") for step, _ in history_steps(config)), "")
     variant = {"Variant": str(config["variant"])} if config.get("variant") else {}
     return {
-        "Id": image.id,
-        "RepoTags": tags,
-        "RepoDigests": digests,
+        **inspect_fields(image, config),
         "Parent": "",
-        "Comment": str(config.get("comment") or (steps[-1].get("comment") if steps else "") or ""),
+        "Comment": str(config.get("comment") or newest_comment or ""),
         "Created": str(config["created"]) if image.created_at else NEVER,
         "Container": str(config.get("container") or ""),
         "ContainerConfig": _settings(config.get("container_config")),
         "DockerVersion": str(config.get("docker_version") or ""),
-        "Author": str(config.get("author") or ""),
         "Config": _settings(config.get("config")),
-        "Architecture": image.platform.architecture,
         **variant,
-        "Os": image.platform.os or "linux",
         **_sizes(image, version),
         "GraphDriver": {"Data": {}, "Name": "overlay2"},
-        "RootFS": {"Type": "layers", "Layers": list((config.get("rootfs") or {}).get("diff_ids") or ())},
         "Metadata": {"LastTagTime": rfc3339(image.details.tagged_at)},
     }
 
 
 def history_json(image: pb.Image, config: Mapping[str, Any], sizes: Sequence[int]) -> list[Json]:
     """Return the history, newest first. Only the newest entry has an id. `sizes` starts with the base layer."""
-    layers = iter(sizes)
     rows: list[Json] = [
         {
             "Comment": str(step.get("comment") or ""),
             "Created": _seconds(step.get("created")),
             "CreatedBy": str(step.get("created_by") or ""),
             "Id": "<missing>",
-            "Size": 0 if step.get("empty_layer") else next(layers, 0),
+            "Size": size_bytes,
             "Tags": None,
         }
-        for step in _steps(config) or [{"created": config.get("created")} for _ in sizes]
+        for step, size_bytes in history_steps(config, sizes)
     ]
-    rows.reverse()
     return [{**row, "Id": image.id, "Tags": names_of(image)[0] or None} for row in rows[:1]] + rows[1:]
 
 
@@ -142,10 +133,6 @@ def _sizes(image: pb.Image, version: tuple[int, int]) -> Json:
 def _settings(config: object) -> Json:
     settings = config if isinstance(config, dict) else {}
     return {**_EMPTY_CONFIG, **{name: value for name, value in settings.items() if value}}
-
-
-def _steps(config: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    return [step for step in config.get("history") or () if isinstance(step, dict)]
 
 
 def _seconds(text: object) -> int:

@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import Any
 
 from pyswarm.cli.view.table import Row, column
+from pyswarm.common.docker_api.image_list import history_steps
 from pyswarm.common.values.human import ago, size
 
 COLUMNS = (
@@ -20,15 +21,9 @@ _WIDTH = 45
 def history_rows(
     image_id: str, config: Mapping[str, Any], sizes: Sequence[int], *, now: float, no_trunc: bool, human: bool
 ) -> list[Row]:
-    """Return a row for each step. Only the newest has an image id. `sizes` are the layer sizes, lowest first.
-
-    An image whose builder kept no history has a row for each layer.
-    """
-    steps = config.get("history") or [{"created": config.get("created")} for _ in sizes]
-    layers = iter(sizes)
+    """Return a row for each step. Only the newest has an image id. `sizes` are the layer sizes, lowest first."""
     rows: list[Row] = []
-    for step in steps:
-        size_bytes = 0 if step.get("empty_layer") else next(layers, 0)
+    for step, size_bytes in history_steps(config, sizes):
         created, timestamp = _parse_created(step.get("created"))
         command = str(step.get("created_by") or "").replace("\t", " ")
         if not no_trunc and len(command) > _WIDTH:
@@ -44,7 +39,6 @@ def history_rows(
                 "Comment": str(step.get("comment") or ""),
             }
         )
-    rows.reverse()
     newest = {"ID": image_id if no_trunc else image_id.removeprefix("sha256:")[:12]}
     return [{**row, **newest} for row in rows[:1]] + rows[1:]
 

@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from pyswarm.cli.view.table import Row, column
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.docker_api.image_list import matches_reference
+from pyswarm.common.docker_api.image_list import inspect_fields, matches_reference
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.values.human import ago, size
 from pyswarm.common.values.image_reference import parse_reference, without_digest
@@ -79,21 +79,15 @@ def filter_cluster_images(rows: Sequence[Row], filters: Filters) -> list[Row]:
     ]
 
 
-def image_json(image: StoredImage, config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the image in the format of `GET /images/NAME/json`. `config` is the image's OCI configuration."""
-    tags = [parse_reference(reference).familiar for reference in image.references if "@" not in reference]
-    repositories = dict.fromkeys(split_reference(parse_reference(name).familiar)[0] for name in image.references)
-    return {
-        "Id": image.id,
-        "RepoTags": tags,
-        "RepoDigests": [f"{repository}@{image.digest}" for repository in repositories if image.digest],
+def image_json(image: pb.Image, config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what `image inspect` prints. A repository without a registry digest is listed with the manifest's."""
+    fields = inspect_fields(image, config)
+    tagged, pinned = ({split_reference(name)[0] for name in fields[key]} for key in ("RepoTags", "RepoDigests"))
+    fields["RepoDigests"] += [f"{repository}@{image.digest}" for repository in sorted(tagged - pinned) if image.digest]
+    return fields | {
         "Created": rfc3339_micros(image.created_at),
-        "Architecture": image.architecture,
-        "Os": image.os,
         "Size": image.size_bytes,
-        "Author": config.get("author", ""),
         "Config": config.get("config") or {},
-        "RootFS": {"Type": "layers", "Layers": (config.get("rootfs") or {}).get("diff_ids") or []},
     }
 
 

@@ -17,3 +17,9 @@ def test_an_image_without_a_real_time_has_no_age(created: str, shown: str) -> No
     (listed,) = image_rows([image], now=10.0)
     (step,) = history_rows(image.id, {"created": created}, [0], now=10.0, no_trunc=False, human=True)
     assert (listed["CreatedSince"], step["CreatedSince"]) == (shown, shown)
+
+
+def test_history_skips_a_step_that_is_not_an_object() -> None:
+    config = {"history": [None, {"created_by": "ADD"}]}
+    (step,) = history_rows("sha256:a", config, [7], now=10.0, no_trunc=False, human=False)
+    assert (step["CreatedBy"], step["Size"]) == ("ADD", "7")

@@ -149,6 +149,14 @@ def test_inspect_has_dockers_fields(pyswarm: Any, runtime: FakeRuntime) -> None:
     assert "no such image: nope" in pyswarm.fails("image", "inspect", "nope")
 
 
+def test_inspect_shows_the_index_digest_of_a_multi_platform_image(pyswarm: Any, runtime: FakeRuntime) -> None:
+    pulled = f"registry:5000/web@sha256:{'1' * 64}"
+    names, details = ["registry:5000/copy:1", *WEB.references], pb.ImageDetails(digests=[pulled])
+    runtime.images = [pb.Image(id=WEB.id, digest=WEB.digest, references=names, details=details)]
+    (inspected,) = json.loads(pyswarm.ok("image", "inspect", WEB.id))
+    assert inspected["RepoDigests"] == [pulled, f"registry:5000/copy@{WEB.digest}"]
+
+
 def test_an_image_that_a_service_has_pulled_is_found_by_the_name_it_is_listed_with(
     pyswarm: Any, runtime: FakeRuntime
 ) -> None:
