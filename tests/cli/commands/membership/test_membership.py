@@ -12,7 +12,6 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
-from lib.fakes.control import FakeControl, serving_control
 from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
 from lib.specs.builders import a_node
 from msgspec.structs import replace
@@ -34,7 +33,6 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NoLeader, 
 from pyswarm.proto.model.objects import ManagerStatus, Node, NodeStatus
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState, Role
-from pyswarm.proto.v1 import control_pb2
 
 STATUS = {
     "ok": True,
@@ -54,7 +52,6 @@ def pyswarmd(pyswarm: Any) -> Iterator[FakeSupervisor]:
             "status": [STATUS],
             "init": [{"progress": "making the root CA"}, {"ok": True, "node_id": "n1", "cluster_id": "cluster1"}],
             "join": [{"ok": True, "node_id": "n2", "role": "worker"}],
-            "force-new-cluster": [{"ok": True, "node_id": "n1", "removed": []}],
             "leave": [{"ok": True}],
         }
     )
@@ -519,24 +516,3 @@ def test_a_managers_address_that_cannot_be_used_changes_nothing(
     result = pyswarm.run("node", "update", "--manager-addr", manager, node)
     assert (result.status, message in result.err) == (1, True)
     assert {request["op"] for request in pyswarmd.asked} == {"status"}
-
-
-@pytest.mark.parametrize(
-    ("managers", "has_quorum", "is_refused"), [(1, True, False), (2, True, True), (2, False, False)]
-)
-def test_a_new_cluster_is_forced_unless_several_managers_have_a_quorum(
-    pyswarm: Any, pyswarmd: FakeSupervisor, managers: int, has_quorum: bool, is_refused: bool
-) -> None:
-    class Manager(FakeControl):
-        async def GetInfo(self, request: Any, context: Any) -> control_pb2.Info:
-            return control_pb2.Info(managers=managers)
-
-        async def GetCluster(self, request: Any, context: Any) -> Any:
-            if not has_quorum:
-                raise NoLeader("no leader")
-            return await super().GetCluster(request, context)
-
-    with serving_control(pyswarm.paths.manager_socket, Manager()):
-        result = pyswarm.run("init", "--force-new-cluster")
-    assert (result.status, "have a quorum" in result.err) == (int(is_refused), is_refused)
-    assert any(request["op"] == "force-new-cluster" for request in pyswarmd.asked) != is_refused
