@@ -57,6 +57,13 @@ async def follow_unless_detached(
         await echo_acme_terms(client, routed)
     if goals and not detach:
         with continues_in_background():
-            echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=quiet), stack=stack))
-            if routed:
-                await echo_routes(client, routed, quiet=quiet)
+            await wait_for_goals(client, goals, quiet=quiet, stack=stack, routed=routed)
+
+
+async def wait_for_goals(
+    client: ControlClient, goals: Sequence[Goal], *, quiet: bool, stack: str = "", routed: Collection[str] = ()
+) -> None:
+    """Wait for the services and their routes. Cancellation passes through unchanged."""
+    echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=quiet), stack=stack))
+    if routed:
+        await echo_routes(client, routed, quiet=quiet)

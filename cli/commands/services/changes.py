@@ -84,7 +84,7 @@ def update_service(
 @pass_settings
 def scale(settings: Settings, detach: bool, scales: Sequence[str]) -> None:
     counts = parse_scale(scales)
-    changes = {name: _scale_to(count) for name, count in counts.items()}
+    changes = {name: scale_to(count) for name, count in counts.items()}
     run_and_follow(
         _update(
             settings, changes, lambda name: click.echo(f"{name} scaled to {counts[name]}"), detach=detach, quiet=False
@@ -102,7 +102,7 @@ def rollback(settings: Settings, detach: bool, quiet: bool, name: str) -> None:
     run_and_follow(_roll_back(settings, name, detach=detach, quiet=quiet), status_command=f"pyswarm service ps {name}")
 
 
-def _scale_to(count: int) -> Callable[[ServiceRow], ServiceSpec]:
+def scale_to(count: int) -> Callable[[ServiceRow], ServiceSpec]:
     return lambda row: scaled(row.service.spec, count)
 
 
@@ -122,7 +122,7 @@ async def _update(
         async def write(name: str) -> Goal:
             goal, has_changed_routes = await update_with_retry(
                 lambda: client.service_row(name),
-                lambda current: _write(
+                lambda current: submit_change(
                     settings, client, current, changes[name], resolve=resolve, with_logins=with_logins, detach=detach
                 ),
             )
@@ -139,7 +139,7 @@ async def _update(
     echo_each_failure(failures)
 
 
-async def _write(
+async def submit_change(
     settings: Settings,
     client: ControlClient,
     row: ServiceRow,

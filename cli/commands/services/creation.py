@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
 from pyswarm.cli.commands.services.image_pinning import pin_images
@@ -24,6 +24,7 @@ from pyswarm.common.clients.image_pinning import ALWAYS, NEVER
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.specs.constraint import preference_warnings
 from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec
 
 
@@ -55,13 +56,19 @@ async def _create(
     settings: Settings, spec: ServiceSpec, *, resolve: str, with_logins: bool, detach: bool, quiet: bool
 ) -> None:
     async with connect(settings) as client:
-        logins = await logins_to_send(settings, client, [spec]) if with_logins else {}
-        (spec,) = await pin_images(settings, client, [spec], when=resolve, logins=logins)
-        echo_warnings(await unmet_needs(client, [spec]))
-        service = await client.create_service(spec, logins=logins)
+        service = await submit_service(settings, client, spec, resolve=resolve, with_logins=with_logins)
         click.echo(service.id)
         routed = [spec.name] if spec.endpoint_spec.routes else []
         await follow_unless_detached(client, [Goal(service.id, spec.name)], detach=detach, quiet=quiet, routed=routed)
+
+
+async def submit_service(
+    settings: Settings, client: ControlClient, spec: ServiceSpec, *, resolve: str, with_logins: bool
+) -> Service:
+    logins = await logins_to_send(settings, client, [spec]) if with_logins else {}
+    (spec,) = await pin_images(settings, client, [spec], when=resolve, logins=logins)
+    echo_warnings(await unmet_needs(client, [spec]))
+    return await client.create_service(spec, logins=logins)
 
 
 def _generate_name(image: str) -> str:

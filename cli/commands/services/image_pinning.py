@@ -18,6 +18,7 @@ from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.image_offers import ResolvedImage
 from pyswarm.common.clients.image_pinning import ALWAYS, CHANGED, NEVER, ImagePinner
+from pyswarm.common.printable import escape_text
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.spec import ServiceSpec
@@ -32,7 +33,8 @@ class Echo(Protocol):
 
 
 def _echo(message: str, *, is_warning: bool) -> None:
-    echo_stderr(f"Warning: {message}" if is_warning else message)
+    # The message may quote a registry, and a program that uses `cli/api.py` has no escaping streams.
+    echo_stderr(escape_text(f"Warning: {message}" if is_warning else message))
 
 
 def resolve_image_option(command: Callable[..., Any]) -> Callable[..., Any]:

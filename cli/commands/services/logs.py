@@ -106,7 +106,7 @@ def run_until_end(print_lines: Callable[[], Awaitable[None]], options: LogOption
 async def _print(settings: Settings, name: str, style: LogStyle, options: LogOptions) -> None:
     async with connect(settings) as client:
         origins: dict[tuple[str, str], str] = {}
-        async for message, task_list in read_logs(client, *await _find(client, name), options):
+        async for message, task_list in read_logs(client, *await find_log_sources(client, name), options):
             if (source := (message.task_id, message.container)) not in origins:
                 origins[source] = origin_of(message.task_id, task_list, style, message.container)
             write_chunks(
@@ -159,7 +159,7 @@ def _report_rejected(tasks: TaskList) -> None:
         echo_stderr(f"rejected tasks have no logs: {escape_line(reason)}")
 
 
-async def _find(client: ControlClient, name: str) -> tuple[list[str], list[str], TaskList]:
+async def find_log_sources(client: ControlClient, name: str) -> tuple[list[str], list[str], TaskList]:
     """Return (service ids, task ids, their task list) for a service's or a task's name or id."""
     try:
         service = await client.service(name)

@@ -1,9 +1,11 @@
 """`pyswarm stack deploy` and `stack config`: the commands that read Compose files or manifests, apart from `plan`."""
 
+from collections.abc import Sequence
+
 import click
 from msgspec.structs import replace
 
-from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
@@ -36,6 +38,7 @@ from pyswarm.cli.output import echo_document
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.projects.takeover import detached_data
+from pyswarm.cli.records import StackChange
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.proto.model.objects import PROJECT_LABEL
 
@@ -110,31 +113,48 @@ async def _deploy(
     detach: bool,
     quiet: bool,
 ) -> None:
-    name = request.name
     async with connect(settings) as client:
-        rows = await client.services(stack=name)
-        parsed = await adapt_to_cluster(client, request, rows)
-        logins = await logins_to_send(settings, client, parsed.services) if with_logins else {}
-        services = await pin_stack_images(settings, client, parsed.services, rows, when=resolve, logins=logins)
-        services = without_implied_network_on_windows(services, parsed)
-        unmet = await unmet_needs(client, services)
-        echo_warnings(unmet)
-        from_up = [row.spec for row in rows if PROJECT_LABEL in row.spec.labels]
-        echo_warnings(
-            f"{line}, which `pyswarm up` has mounted; its data stays on the node"
-            for line in detached_data(services, from_up, removed=())
+        changes, goals, routed = await submit_stack(
+            settings, client, request, prune=prune, resolve=resolve, with_logins=with_logins, detach=detach
         )
-        ids = {row.service.spec.name: row.service.id for row in rows}
-        goals_by_name = {} if detach else {n: await prepare_goal(client, i, n) for n, i in ids.items()}
-        policy = await policy_of(client, request)
-        stack_deploy = deploy_of(request, services, networks=parsed.networks, rows=rows, policy=policy, prune=prune)
-        with explaining_refusals(request, policy):
-            result = await client.deploy_stack(replace(stack_deploy, logins=logins))
-        echo_warnings(warning for warning in result.warnings if warning not in unmet)
-        echo_changes(result.changes)
-        written = [c for c in result.changes if c.kind == "service" and c.action != "removed"]
-        goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in written]
-        if request.is_from_manifests:
-            goals = [replace(goal, tolerates_crashes=True) for goal in goals]
-        routed = {spec.name for spec in services if spec.endpoint_spec.routes}
-        await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=name, routed=routed)
+        echo_changes(changes)
+        await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=request.name, routed=routed)
+
+
+async def submit_stack(
+    settings: Settings,
+    client: ControlClient,
+    request: StackRequest,
+    *,
+    prune: bool,
+    resolve: str,
+    with_logins: bool,
+    detach: bool,
+) -> tuple[Sequence[StackChange], list[Goal], set[str]]:
+    """Write the stack. Return its changes, the goals to wait for, and the names of the services with routes."""
+    name = request.name
+    rows = await client.services(stack=name)
+    parsed = await adapt_to_cluster(client, request, rows)
+    logins = await logins_to_send(settings, client, parsed.services) if with_logins else {}
+    services = await pin_stack_images(settings, client, parsed.services, rows, when=resolve, logins=logins)
+    services = without_implied_network_on_windows(services, parsed)
+    unmet = await unmet_needs(client, services)
+    echo_warnings(unmet)
+    from_up = [row.spec for row in rows if PROJECT_LABEL in row.spec.labels]
+    echo_warnings(
+        f"{line}, which `pyswarm up` has mounted; its data stays on the node"
+        for line in detached_data(services, from_up, removed=())
+    )
+    ids = {row.service.spec.name: row.service.id for row in rows}
+    goals_by_name = {} if detach else {n: await prepare_goal(client, i, n) for n, i in ids.items()}
+    policy = await policy_of(client, request)
+    stack_deploy = deploy_of(request, services, networks=parsed.networks, rows=rows, policy=policy, prune=prune)
+    with explaining_refusals(request, policy):
+        result = await client.deploy_stack(replace(stack_deploy, logins=logins))
+    echo_warnings(warning for warning in result.warnings if warning not in unmet)
+    written = [c for c in result.changes if c.kind == "service" and c.action != "removed"]
+    goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in written]
+    if request.is_from_manifests:
+        goals = [replace(goal, tolerates_crashes=True) for goal in goals]
+    routed = {spec.name for spec in services if spec.endpoint_spec.routes}
+    return result.changes, goals, routed
