@@ -76,7 +76,10 @@ class FailoverChannel:
         async def call(request: Any, **options: Any) -> AsyncIterator[Any]:
             attempts, has_begun = _Attempts(method, self._context), False
             while True:
-                async with self._connection(attempts) as connection:
+                # Not `_connection`: at exit, asyncio may close that generator before this one, which then fails.
+                async with AsyncExitStack() as stack:
+                    connection = await self._acquire(attempts)
+                    stack.push_async_callback(self._release, connection)
                     self._watch_roots(connection)
                     stream = connection.channel.unary_stream(method, *codecs, **kwargs)(request, **options)
                     try:
@@ -106,9 +109,12 @@ class FailoverChannel:
 
     def stream_stream(self, method: str, *codecs: Any, **kwargs: Any) -> Callable[..., AsyncIterator[Any]]:
         async def call(requests: Any, **options: Any) -> AsyncIterator[Any]:
-            async with self._connection(_Attempts(method, self._context)) as connection:
+            connection = await self._acquire(_Attempts(method, self._context))
+            try:
                 async for response in connection.channel.stream_stream(method, *codecs, **kwargs)(requests, **options):
                     yield response
+            finally:
+                await self._release(connection)
 
         return call
 
@@ -147,6 +153,13 @@ class FailoverChannel:
         self, attempts: "_Attempts", early_read: EarlyRead | None = None
     ) -> AsyncIterator[Connection]:
         """Yield the current connection. An abandoned connection is closed after its last call."""
+        connection = await self._acquire(attempts, early_read)
+        try:
+            yield connection
+        finally:
+            await self._release(connection)
+
+    async def _acquire(self, attempts: "_Attempts", early_read: EarlyRead | None = None) -> Connection:
         earlier_error = self._connect_error
         with self._connector.sending_early(early_read):
             async with self._lock:
@@ -154,13 +167,13 @@ class FailoverChannel:
                     raise self._connect_error  # this call has waited for that attempt
                 connection = self._current = self._current or await self._connect(attempts)
         self._calls[connection] += 1
-        try:
-            yield connection
-        finally:
-            self._calls[connection] -= 1
-            if connection is not self._current and not self._calls[connection]:
-                del self._calls[connection]
-                await connection.close()
+        return connection
+
+    async def _release(self, connection: Connection) -> None:
+        self._calls[connection] -= 1
+        if connection is not self._current and not self._calls[connection]:
+            del self._calls[connection]
+            await connection.close()
 
     async def _connect(self, attempts: "_Attempts") -> Connection:
         try:

@@ -2,7 +2,8 @@
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Collection
+import sys
+from collections.abc import AsyncGenerator, AsyncIterator, Collection
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -22,6 +23,7 @@ from pyswarm.common.rpc.client import CONNECT_SECONDS
 from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.proto.errors import NoLeader, NotFound, OutcomeUnknown, Unreachable
 from pyswarm.proto.model.states import Role
+from pyswarm.proto.v1 import logs_pb2, logs_pb2_grpc
 
 
 class NodeConnector(Connector):
@@ -153,3 +155,19 @@ async def test_an_early_read_that_timed_out_during_the_login_is_sent_again() -> 
         await asyncio.sleep(0)
         assert await read.response(connection) == "response"
     assert sent == [connection, connection]
+
+
+async def test_an_abandoned_stream_closes_cleanly_when_the_program_ends(managers: TwoManagers) -> None:
+    """`asyncio.run` closes the remaining generators in any order, so also the innermost first."""
+    await nodes(managers.channel)
+    stream = logs_pb2_grpc.LogBrokerStub(managers.channel).ListenSubscriptions(logs_pb2.ListenSubscriptionsRequest())
+    generators: list[AsyncGenerator[object, None]] = []
+    hooks, task = sys.get_asyncgen_hooks(), asyncio.current_task()
+    sys.set_asyncgen_hooks(firstiter=lambda each: generators.append(each) if asyncio.current_task() is task else None)
+    try:
+        await anext(stream)
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
+    for generator in reversed(generators):
+        await generator.aclose()
+    assert await anext(stream, None) is None
