@@ -3,6 +3,7 @@
 Each layer imports only those below it. The contract is in `pyproject.toml`.
 
     launcher, main                              the entry point and the table of commands
+    api                                         the entry point for Python programs
     commands                                    one module for each command or group: flags in, output out
     dashboard, doctor, metrics, projects        features that are larger than a command
     kubernetes, progress                        manifests; waiting for the cluster with a progress display

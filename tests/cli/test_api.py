@@ -1,0 +1,86 @@
+"""The options and failures of the Python client. tests/e2e/test_python_guide.py follows its main paths."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from lib.fakes.live_manager import LiveManager, live_manager
+from lib.specs.builders import a_node, with_overlay
+
+from pyswarm.cli.api import Client, connect
+from pyswarm.proto.errors import InvalidArgument, Unavailable
+from pyswarm.proto.model.networks import NetworkSpec
+from pyswarm.proto.model.spec import SecretSpec
+from pyswarm.proto.model.states import RestartCondition
+
+pytestmark = pytest.mark.long
+
+IMAGE = f"localhost/web@sha256:{'0' * 64}"
+
+
+@pytest.fixture
+def manager(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[LiveManager]:
+    monkeypatch.setenv("PYSWARM_ROOT", str(pyswarm.paths.root))
+    with live_manager(pyswarm.paths.manager_socket) as live:
+        live.upgrade()
+        live.add(with_overlay(a_node("n1")))
+        yield live
+
+
+@pytest.fixture
+async def client(manager: LiveManager) -> AsyncIterator[Client]:
+    async with connect("default") as connected:
+        yield connected
+
+
+async def test_an_empty_context_name_selects_no_cluster(manager: LiveManager) -> None:
+    with pytest.raises(InvalidArgument, match="must not be empty"):
+        await connect("").__aenter__()
+
+
+async def test_a_stack_is_merged_scaled_and_pruned_without_waiting(
+    client: Client, manager: LiveManager, tmp_path: Path
+) -> None:
+    manager.stuck.add(IMAGE)
+    for name in "ab":
+        (tmp_path / name).write_text(f"services: {{{name}: {{image: '{IMAGE}'}}}}")
+    await client.deploy("s", tmp_path / "a", tmp_path / "b", wait=False)
+    await client.deploy("s", tmp_path / "a", wait=False)
+    await client.scale("s_b", 3, wait=False)
+    with pytest.raises(InvalidArgument):
+        await client.scale("s_b", -1)
+    assert {row.spec.name: row.desired for row in await client.services()} == {"s_a": 1, "s_b": 3}
+
+    await client.deploy("s", tmp_path / "a", prune=True, wait=False)
+    assert [row.spec.name for row in await client.services()] == ["s_a"]
+
+
+async def test_a_job_is_removed_when_its_wait_is_cancelled(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def watch(**_: object) -> AsyncIterator[None]:
+        timeout.reschedule(0)
+        await asyncio.Event().wait()
+        yield
+
+    monkeypatch.setattr(client, "watch", watch)
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(None) as timeout:
+            await client.run_job(IMAGE)
+    assert await client.services() == []
+
+
+async def test_a_job_remains_if_its_output_cannot_be_read(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client, "logs", Mock(side_effect=Unavailable("no leader")))
+    await client.create_secret(SecretSpec("key", data=b"x"))
+    await client.apply_stack("s", [], networks=[NetworkSpec(name="back", driver="overlay")], prune=False)
+    with pytest.raises(Unavailable) as failure:
+        await client.run_job(IMAGE, "true", entrypoint="sh -c", networks=["back"], secrets=["key"])
+
+    (row,) = await client.services()
+    assert f"service ps {row.spec.name}" in failure.value.remedy
+    assert row.spec.task_template.restart_policy.condition is RestartCondition.NONE
+    assert [use.network_name for use in row.spec.task_template.networks] == ["back"]
+    container = row.spec.task_template.container_spec
+    assert (container.command, container.args, container.secrets[0].secret_name) == (("sh", "-c"), ("true",), "key")
