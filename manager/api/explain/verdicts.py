@@ -71,6 +71,7 @@ SINGLE_NODE = "single-node volume"
 FEATURES = "features"
 """The display name of the agent version filter when upgrading the node would not help."""
 
+_ADVISED_GROUPS_MAX = 10
 _TOO_LITTLE = "too little "
 _RESERVE_NOTHING = {"CPUs": "--reserve-cpu 0", "memory": "--reserve-memory 0", "processes": "--reserve-pids 0"}
 
@@ -114,7 +115,8 @@ def remedies(snapshot: Snapshot, revision: Revision, groups: Sequence[NodeGroup]
     by_name = {node_reference(snapshot, node.id): node for node in snapshot.nodes()}
     # Lost nodes may never return, as after a restore, so the best of the others get their remedies too.
     up = [group for group in groups if not is_lost(by_name[group.nodes[0]])]
-    nearest = [group for ranked in (groups, up) for group in ranked if group.refusals == ranked[0].refusals]
+    rankings = (groups[:_ADVISED_GROUPS_MAX], up[:_ADVISED_GROUPS_MAX])
+    nearest = [group for ranked in rankings for group in ranked if group.refusals == ranked[0].refusals]
     advice = [
         _remedy(verdict, revision, by_name[group.nodes[0]], group.nodes[0])
         for group in nearest
