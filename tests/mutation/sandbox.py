@@ -11,6 +11,7 @@ import socket
 import stat
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.agent_runtime.kernel import numbers as n
@@ -33,7 +34,8 @@ def enter(repository: Path) -> None:
     syscalls.mount("none", "/", "", n.MS_REC | n.MS_PRIVATE)
     for mount in read_mountinfo():
         if os.path.exists(mount.mount_point):  # a later mount may hide it
-            syscalls.mount("none", mount.mount_point, "", _MS_REMOUNT | n.MS_BIND | n.MS_RDONLY | n.MS_NODEV)
+            with suppress(FileNotFoundError):  # another process has just removed it
+                syscalls.mount("none", mount.mount_point, "", _MS_REMOUNT | n.MS_BIND | n.MS_RDONLY | n.MS_NODEV)
     syscalls.mount("proc", "/proc", "proc", 0)
     syscalls.mount("/proc/sys", "/proc/sys", "", n.MS_BIND)
     syscalls.mount("none", "/proc/sys", "", _MS_REMOUNT | n.MS_BIND | n.MS_RDONLY)
