@@ -74,6 +74,7 @@ def test_after_a_flush_the_table_is_back_no_later_than_the_workers(
         service.fence()
         async with node.worker():
             web = await node.start("web")
+            await node.wait_for_ruleset_monitor()
             tables = dumps.tables()
             monkeypatch.setattr(PacketFilter, "run", observed)
             for damage in ("flush ruleset", f"delete table {CLOUD_TABLE}"):

@@ -16,6 +16,7 @@ from typing import Any
 from lib.network.firewall_probes import run_in
 from lib.network.machine import await_local_address
 from lib.network.mesh_machines import ip_batch, set_sysctl
+from lib.util.timeouts import eventually
 
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.proto.model.networks import NetworkSpec
@@ -116,6 +117,11 @@ class RoutedNode:
 
     async def periodic_check(self) -> None:
         await self.networks.host.resync()
+
+    async def wait_for_ruleset_monitor(self) -> None:
+        """The first container may start before the monitor does. Only the periodic check repairs an earlier flush."""
+        await eventually(lambda: any(task.get_name() == "monitor-ruleset" for task in asyncio.all_tasks()))
+        await asyncio.sleep(0)  # the task subscribes in its first step
 
     async def create_network(self, name: str, **spec: Any) -> None:
         await self.own.catalogue.create(NetworkSpec(name, **spec), ())

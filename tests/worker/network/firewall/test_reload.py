@@ -43,6 +43,7 @@ def test_a_flush_is_repaired_without_waiting_for_the_periodic_check(node: Routed
     async def scenario() -> None:
         async with node.worker():
             await node.start("web", ports=published(8080))
+            await node.wait_for_ruleset_monitor()
             tables = dumps.tables()
             for _ in range(2):
                 node.command("nft", "flush", "ruleset")
