@@ -119,7 +119,7 @@ def remedies(snapshot: Snapshot, revision: Revision, groups: Sequence[NodeGroup]
     nearest = [group for ranked in rankings for group in ranked if group.refusals == ranked[0].refusals]
     advice = [
         _remedy(verdict, revision, by_name[group.nodes[0]], group.nodes[0])
-        for group in nearest
+        for group in dict.fromkeys(nearest)
         for verdict in group.verdicts
         if verdict.refusal
     ]
