@@ -19,7 +19,7 @@ from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.states import TaskState, UpdateState
 
 NODE_GONE_SECONDS = 24 * 3600.0
 """A node that is down for this long is not expected back: its tasks are orphaned (SwarmKit dispatcher.go)."""
@@ -136,5 +136,9 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...
             # The rejection shows that the slot's outdated task must be restarted as it is (updates/prefetch.py).
             attempt = next((task for task in members if task.spec_version == service.spec_version), None)
             expired = [task for task in expired if task is not attempt or task.state is not TaskState.REJECTED]
+        if expired and service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+            # An update counts its failures from the history (updates/progress.py).
+            failure = next((t for t in members if t.spec_version == service.spec_version and t.state.is_failure), None)
+            expired = [task for task in expired if task is not failure]
         excess += expired
     return sorted(excess, key=lambda t: t.id)

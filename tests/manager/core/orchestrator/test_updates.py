@@ -176,6 +176,26 @@ def test_an_update_goes_on_past_a_failure_that_it_tolerates():
     assert updated(world) == [1, 2, 3, 4]
 
 
+@pytest.mark.parametrize(("ratio", "ends"), [(0.25, UpdateState.PAUSED), (0.5, UpdateState.COMPLETED)])
+def test_failures_add_up_in_a_cluster_that_keeps_no_task_history(ratio, ends):
+    update = replace(QUICK, max_failure_ratio=ratio, delay_seconds=3)
+    spec = web(4, update=update, restart=RestartPolicy(delay_seconds=1))
+    world = running_world(spec)
+    cluster = world.snapshot.cluster
+    world.apply([services.Update(replace(cluster, spec=replace(cluster.spec, task_history_retention_limit=0)))])
+    world.update(with_image(spec))
+
+    def new_tasks():
+        return {task.slot: task for task in world.fresh("web") if task.state is TaskState.RUNNING}
+
+    for slot in (1, 3):
+        until(world, lambda slot=slot: slot in new_tasks())
+        world.fail(new_tasks()[slot])
+    world.settle()
+    assert state(world) is ends
+    assert len(world.tasks("web")) == 4, "the failures are forgotten once the update has ended"
+
+
 def test_an_update_completes_when_its_tasks_exit_successfully_and_are_not_restarted():
     policy = RestartPolicy(condition=RestartCondition.ON_FAILURE)
     spec = web(2, restart=policy)
