@@ -4,17 +4,21 @@
 the same checks and print the same warnings on standard error. They print nothing on standard output.
 """
 
+import asyncio
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
 from pyswarm.cli.client import control, event_following
+from pyswarm.cli.client.requirements import unmet_needs
+from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
 from pyswarm.cli.commands.following import wait_for_goals
 from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.services.changes import scale_to, submit_change
-from pyswarm.cli.commands.services.creation import submit_service
+from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.services.logs import find_log_sources, read_logs
+from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.deploy import submit_stack
 from pyswarm.cli.commands.stacks.inputs import Inputs
 from pyswarm.cli.commands.stacks.request import read_request
@@ -27,8 +31,9 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.printable import escape_text
 from pyswarm.common.timeouts import repair_timeouts
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, OutcomeUnknown, SwarmError, Unavailable
 from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import RestartCondition
 from pyswarm.proto.v1.control_pb2 import ClusterEvent
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
@@ -36,6 +41,7 @@ from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
 __all__ = ["Client", "ClusterEvent", "LogMessage", "ServiceRow", "StackChange", "TaskList", "connect"]
 
 _FAILED_JOB_LINES: Final = 20
+_ROUTE_WAIT_SECONDS: Final = 60.0
 
 
 @asynccontextmanager
@@ -70,8 +76,16 @@ class Client(control.ControlClient):
             self._settings, self, request, prune=prune, resolve=ALWAYS, with_logins=False, detach=not wait
         )
         if wait and goals:
-            await wait_for_goals(self, goals, quiet=True, stack=stack, routed=routed)
+            await wait_for_goals(self, goals, quiet=True, stack=stack)
+        if wait and routed:  # the command only warns of an unserved route, which a program would not notice
+            overview = await wait_until_served(self, routed, timeout_seconds=_ROUTE_WAIT_SECONDS, quiet=True)
+            echo_overview(overview, quiet=True)
         return list(changes)
+
+    async def services(self, names: Sequence[str] = (), *, stack: str = "", one_offs: bool = False) -> list[ServiceRow]:
+        """Return the named services, those of a stack, or by default all."""
+        _require_strings(names, 'services(["shop_web"]) or services(stack="shop")')
+        return await super().services(names, stack=stack, one_offs=one_offs)
 
     async def scale(self, service: str, replicas: int, *, wait: bool = True) -> None:
         """Set a service's number of replicas, as `pyswarm service scale` does."""
@@ -117,6 +131,10 @@ class Client(control.ControlClient):
 
         The job is removed, also on cancellation. After Unavailable it remains, since its result is not known.
         """
+        _require_strings(args, 'run_job(image, "sleep", "5")')
+        _require_strings(list((env or {}).values()), 'env={"PORT": "80"}')
+        _require_strings(networks, 'networks=["shop_default"]')
+        _require_strings(secrets, 'secrets=["shop_key"]')
         flags = {
             "mode": "replicated-job",
             "restart_condition": RestartCondition.NONE,
@@ -128,17 +146,50 @@ class Client(control.ControlClient):
         }
         name = (f"{stack}_job-" if stack else "job-") + SYSTEM_ENTROPY.new_id()[:6]
         spec = new_spec(name=name, image=image, args=args, flags=flags, environment={})
-        job = await submit_service(self._settings, self, spec, resolve=ALWAYS, with_logins=False)
+        (spec,) = await pin_images(self._settings, self, [spec], when=ALWAYS, logins={})
+        echo_warnings(await unmet_needs(self, [spec]))
+        job_id = await self._create_job(spec)
         is_kept = False
         try:
-            return await self._wait_for_job(Goal(job.id, name))
+            return await self._wait_for_job(Goal(job_id, name))
+        except NotFound:
+            raise FailedPrecondition(
+                f"job {name} was removed before its result was read",
+                remedy="Pruning or removing a stack removes its jobs. Check what the job did before you run it again.",
+            ) from None
         except Unavailable as error:
             is_kept = True
             error.remedy = f"The job remains. Check `pyswarm service ps {name}` before you run it again."
             raise
         finally:
             if not is_kept:
-                await self.remove_service(job.id)
+                await self._remove_job(name)
+
+    async def _create_job(self, spec: ServiceSpec) -> str:
+        creation = asyncio.gather(self.create_service(spec))
+        try:
+            (job,) = await asyncio.shield(creation)
+        except asyncio.CancelledError:
+            # Cancelling the call would not undo the write, and a removal that is sent now could overtake it.
+            await asyncio.wait([creation])
+            if isinstance(creation.exception(), Unavailable | None):
+                await self._remove_job(spec.name)
+            raise
+        except OutcomeUnknown as error:
+            error.remedy = f"The job may be running. Check `pyswarm service ps {spec.name}` before you run it again."
+            raise
+        return job.id
+
+    async def _remove_job(self, name: str) -> None:
+        """A failure is only a warning: it must not replace the job's result, or a cancellation."""
+        try:
+            with suppress(NotFound):
+                try:
+                    await self.remove_service(name)
+                except OutcomeUnknown:  # the leader was lost, and a removal is safe to repeat
+                    await self.remove_service(name)
+        except SwarmError as error:
+            echo_warnings([f"failed to remove job {name}: {error.message}\nRun `pyswarm service rm {name}`."])
 
     async def _wait_for_job(self, goal: Goal) -> str:
         try:
@@ -154,3 +205,12 @@ class Client(control.ControlClient):
     async def _output(self, service_id: str, *, tail: int | None = None) -> str:
         lines = [line.data + b"\n" async for line in self.service_logs(service_id, tail=tail)]
         return b"".join(lines).decode(errors="replace")
+
+
+def _require_strings(values: Sequence[object], example: str) -> None:
+    """Type checkers accept a str as a sequence of strings. The message omits the values, which may be secret."""
+    if isinstance(values, str):
+        raise TypeError(f"expected a list, not str: write {example}")
+    for value in values:
+        if not isinstance(value, str):
+            raise TypeError(f"expected str, not {type(value).__name__}: write {example}")

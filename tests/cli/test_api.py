@@ -4,16 +4,19 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from lib.fakes.live_manager import LiveManager, live_manager
 from lib.specs.builders import a_node, with_overlay
 
 from pyswarm.cli.api import Client, connect
-from pyswarm.proto.errors import InvalidArgument, Unavailable
+from pyswarm.cli.client.routes import RoutesClient
+from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NoLeader, OutcomeUnknown, Unavailable
 from pyswarm.proto.model.networks import NetworkSpec
-from pyswarm.proto.model.spec import SecretSpec
+from pyswarm.proto.model.routes import Route
+from pyswarm.proto.model.spec import SecretSpec, ServiceSpec
 from pyswarm.proto.model.states import RestartCondition
 
 pytestmark = pytest.mark.long
@@ -84,3 +87,67 @@ async def test_a_job_remains_if_its_output_cannot_be_read(client: Client, monkey
     assert [use.network_name for use in row.spec.task_template.networks] == ["back"]
     container = row.spec.task_template.container_spec
     assert (container.command, container.args, container.secrets[0].secret_name) == (("sh", "-c"), ("true",), "key")
+
+
+async def test_a_job_is_removed_when_its_creation_is_cancelled(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def create_and_cancel(spec: ServiceSpec, **_: object) -> object:
+        service = await Client.create_service(client, spec)
+        timeout.reschedule(0)
+        await client.nodes()  # delays the response
+        return service
+
+    monkeypatch.setattr(client, "create_service", create_and_cancel)
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(None) as timeout:
+            await client.run_job(IMAGE)
+    assert await client.services() == []
+
+
+async def test_an_unconfirmed_job_is_named(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client, "create_service", AsyncMock(side_effect=OutcomeUnknown("lost")))
+    with pytest.raises(OutcomeUnknown, match="service ps job-"):
+        await client.run_job(IMAGE)
+
+
+async def test_a_failed_removal_is_repeated_and_does_not_hide_the_output(
+    client: Client, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(client, "_wait_for_job", AsyncMock(return_value="done"))
+    monkeypatch.setattr(client, "remove_service", AsyncMock(side_effect=[OutcomeUnknown("lost"), NoLeader("none")]))
+    assert await client.run_job(IMAGE) == "done"
+    (row,) = await client.services()
+    assert f"failed to remove job {row.spec.name}: none" in capsys.readouterr().err
+
+
+async def test_a_job_fails_if_its_stack_is_removed(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def watch(**_: object) -> AsyncIterator[object]:
+        yield await client.remove_stack("s")
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(client, "watch", watch)
+    with pytest.raises(FailedPrecondition, match=r"job s_job-\w+ was removed before"):
+        await client.run_job(IMAGE, stack="s")
+
+
+async def test_a_wrong_type_is_refused_with_an_example(client: Client) -> None:
+    for option, value in {"networks": "back", "secrets": "key", "env": {"UNSET": None}}.items():
+        with pytest.raises(TypeError, match=f"write {option}="):
+            await client.run_job(IMAGE, **{option: value})
+    with pytest.raises(TypeError, match="not list: write run_job"):
+        await client.run_job(IMAGE, ["echo", "hello"])
+    with pytest.raises(TypeError, match="stack="):
+        await client.services("shop")
+    assert await client.services() == []
+
+
+async def test_a_deploy_fails_if_its_route_is_not_served(
+    client: Client, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    overview = RouteOverview((RouteReport(Route("shop.test"), "", "s_a", is_pending=True),), proxy_problem="no image")
+    monkeypatch.setattr(RoutesClient, "routes", AsyncMock(return_value=overview))
+    monkeypatch.setattr("pyswarm.cli.api.submit_stack", AsyncMock(return_value=([], [], {"s_a"})))
+    monkeypatch.setattr("pyswarm.cli.api._ROUTE_WAIT_SECONDS", 0)
+    (tmp_path / "a").write_text(f"services: {{a: {{image: '{IMAGE}'}}}}")
+    await client.deploy("s", tmp_path / "a", wait=False)
+    with pytest.raises(FailedPrecondition, match=r"does not serve .*shop\.test.*no image"):
+        await client.deploy("s", tmp_path / "a")
