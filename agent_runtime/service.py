@@ -162,10 +162,12 @@ class RuntimeService(rpc.RuntimeServicer):
 
     async def RemoveImage(self, request: pb.RemoveImageRequest, context: Any) -> pb.RemoveImageResponse:
         images = await self._images.detailed(request.reference, with_sizes=True) if request.reference else []
+        reference, in_use = request.reference, self._inventory.uses_image
         try:
-            untagged, deleted = await self._images.remove(
-                request.reference, force=request.force, in_use=self._inventory.uses_image
-            )
+            if request.HasField("expected"):
+                untagged, deleted = await self._images.remove_unchanged(reference, request.expected.references, in_use)
+            else:
+                untagged, deleted = await self._images.remove(reference, force=request.force, in_use=in_use)
         except ImageInUse as error:
             records = [entry.record for entry in self._inventory if images[0].id in entry.record.created.image_ids]
             raise used_by(request.reference, {record.id: record.config for record in records}) from error

@@ -37,6 +37,7 @@ from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
     InvalidReference,
+    NotFound,
     Reason,
     ResourceExhausted,
 )
@@ -363,11 +364,7 @@ class ImageStore:
         """
         digest, matched = self._catalogue.find(self._catalogue.pinned(reference) or reference)
         image = self._catalogue.info(digest).summary
-        # One image may have two manifests, for example one from a registry and one from an archive.
-        manifests = [
-            other for other in self._references.digests() if self._catalogue.info(other).summary.id == image.id
-        ]
-        names = sorted(name for other in manifests for name in self._references.names(other))
+        manifests, names = self._manifests_and_names(image.id)
         if names and not matched and (pulled := self._catalogue.pulled_as(reference)):
             origins = self._references.origins
             origins.keep_only(digest, (name for name in origins.of(digest).digests if name != pulled[1]))
@@ -393,6 +390,31 @@ class ImageStore:
             return names, []
         await self._forget(manifests)
         return names, [image.id]
+
+    async def remove_unchanged(
+        self, image_id: str, expected_names: Collection[str], in_use: Callable[[str], bool]
+    ) -> tuple[list[str], list[str]]:
+        """Atomically delete an image with all its names. Return (untagged names, deleted ids).
+
+        Raises NotFound, and FailedPrecondition if it has other names than the caller saw or a container uses it.
+        """
+        manifests, names = self._manifests_and_names(image_id)
+        if not manifests:
+            raise NotFound(f"no such image on this node: {image_id}", remedy="Give the image's full ID.")
+        if names != sorted(expected_names):
+            raise FailedPrecondition(
+                f"image {image_id} was not removed: it has just been tagged or untagged",
+                remedy="Check its names with `pyswarm image ls`, and try again.",
+            )
+        if in_use(image_id):
+            raise ImageInUse(f"image {image_id} is used by a container", remedy="Remove the container first.")
+        await self._forget(manifests)
+        return names, [image_id]
+
+    def _manifests_and_names(self, image_id: str) -> tuple[list[str], list[str]]:
+        """One image may have two manifests, for example one from a registry and one from an archive."""
+        manifests = [d for d in self._references.digests() if self._catalogue.info(d).summary.id == image_id]
+        return manifests, sorted(name for digest in manifests for name in self._references.names(digest))
 
     async def remove_all(self, ids: Collection[str]) -> None:
         """Delete images that no container uses, with all their names. Raises ResourceExhausted."""

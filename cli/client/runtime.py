@@ -130,7 +130,9 @@ class RuntimeClient:
 
     async def remove_and_measure(self, reference: str, *, force: bool) -> pb.RemoveImageResponse:
         """Like `remove`, but the result also has the bytes that were freed."""
-        request = pb.RemoveImageRequest(reference=reference, force=force)
+        return await self.send_removal(pb.RemoveImageRequest(reference=reference, force=force))
+
+    async def send_removal(self, request: pb.RemoveImageRequest) -> pb.RemoveImageResponse:
         return await self._stub.RemoveImage(request, timeout=CALL_TIMEOUT_SECONDS)
 
     async def collect_garbage(self) -> pb.CollectGarbageResponse:

@@ -87,6 +87,15 @@ def select_images(
     ]
 
 
+def image_removal_request(image: pb.Image) -> pb.RemoveImageRequest:
+    """Build a request to delete a listed image. The runtime refuses it if the image has been retagged or is in use."""
+    return pb.RemoveImageRequest(
+        reference=image.id,
+        expected=pb.RemoveImageRequest.Names(references=image.references),
+        force=len(image.references) > 1,  # for an older runtime, which ignores `expected`
+    )
+
+
 def select_volumes(
     volumes: Iterable[pb.Volume], filters: Filters, *, service_data: Mapping[str, str], now: float
 ) -> VolumeSelection:

@@ -8,6 +8,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api import image_list
 from pyswarm.common.docker_api.prune import (
     IMAGE_FILTERS,
+    image_removal_request,
     prune_event,
     select_images,
 )
@@ -98,14 +99,8 @@ async def remove(request: Request) -> Response:
     check_removal(request.name, image, [c for c in containers if c.image_id == image.id], force=force)
     rpc_request = pb.RemoveImageRequest(reference=request.name, force=force)
     if not force and len(image.references) > 1 and not image_list.is_image_name(image, request.name):
-        await _untag_all_but_one(node, image)
+        rpc_request = image_removal_request(image)
     return json_response(removal_json(image, await node.runtime.RemoveImage(rpc_request, timeout=FOREVER_SECONDS)))
-
-
-async def _untag_all_but_one(node: Node, image: pb.Image) -> None:
-    """Remove an image's extra names. Otherwise its removal would need `force`, which also untags images in use."""
-    for name in image.references[1:]:
-        await node.runtime.RemoveImage(pb.RemoveImageRequest(reference=name), timeout=FOREVER_SECONDS)
 
 
 @routes.on("POST", "/images/prune")
@@ -116,9 +111,8 @@ async def prune(request: Request) -> Response:
     kept = read_kept_images(node.paths.kept_images_file)
     removals, reclaimed = [], 0
     for image in select_images(images, filters, used_ids=used, kept=kept, now=SYSTEM_CLOCK.now()):
-        with suppress(NotFound, FailedPrecondition):  # removed meanwhile, or a container now uses it
-            await _untag_all_but_one(node, image)
-            removed = await node.runtime.RemoveImage(pb.RemoveImageRequest(reference=image.id), timeout=FOREVER_SECONDS)
+        with suppress(NotFound, FailedPrecondition):  # removed or retagged meanwhile, or now in use
+            removed = await node.runtime.RemoveImage(image_removal_request(image), timeout=FOREVER_SECONDS)
             removals += removal_json(image, removed)
             reclaimed += removed.freed_bytes
     await node.runtime.TellEvent(prune_event("image", reclaimed))

@@ -16,13 +16,14 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.prune import (
     IMAGE_FILTERS,
+    image_removal_request,
     prune_event,
     select_images,
 )
 from pyswarm.common.node.kept_images import read_kept_images
 from pyswarm.common.rules.disk_totals import cache_totals
 from pyswarm.common.values.human import size
-from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
 
 
 @click.command(cls=Command, help="Remove unused images.")
@@ -52,9 +53,9 @@ async def remove_images(settings: Settings, filters: Filters, *, everything: boo
         filters = filters.with_value("dangling", "false" if everything else "true")
         for image in select_images(images, filters, used_ids=used_ids, kept=held_images, now=SYSTEM_CLOCK.now()):
             try:
-                # Removing an id with several names needs force. Without force, a container created meanwhile still
-                # protects the image.
-                removed = await runtime.remove_and_measure(image.id, force=len(image.references) > 1)
+                removed = await runtime.send_removal(image_removal_request(image))
+            except (NotFound, FailedPrecondition):  # removed or retagged meanwhile, or now in use
+                continue
             except SwarmError as error:
                 failures.append(error)
                 continue

@@ -308,9 +308,7 @@ def test_image_prune_lists_what_it_deleted_and_what_the_cache_still_holds(
     pyswarm: Any, monkeypatch, cached_bytes
 ) -> None:
     connection = MagicMock()
-    connection.__aenter__.return_value.remove_and_measure.return_value = Mock(
-        untagged=[], deleted=["i1"], freed_bytes=1
-    )
+    connection.__aenter__.return_value.send_removal.return_value = Mock(untagged=[], deleted=["i1"], freed_bytes=1)
     results = {"connect_containers": connection, "connect_runtime": connection, "select_images": [pb.Image(id="i1")]}
     for name, result in (results | {"cache_totals": Mock(reclaimable_bytes=cached_bytes)}).items():
         monkeypatch.setattr(image_prune, name, Mock(return_value=result))
