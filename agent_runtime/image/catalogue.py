@@ -15,11 +15,10 @@ from pyswarm.agent_runtime.image.layers.layer_store import LayerStore
 from pyswarm.agent_runtime.image.manifest import Descriptor, Manifest, read_json, read_manifest
 from pyswarm.agent_runtime.image.references import References
 from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.common.rules.image_lookup import match_images
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import InvalidArgument, InvalidReference, NotFound, Reason
 from pyswarm.proto.v1 import runtime_pb2 as pb
-
-_MIN_ID_PREFIX = 4
 
 
 class LocalImage(Struct, frozen=True):
@@ -37,6 +36,8 @@ class LocalImage(Struct, frozen=True):
 
 
 class Catalogue:
+    """An `ImageIndex` whose keys are manifest digests."""
+
     def __init__(self, directory: Path, content: ContentStore, layers: LayerStore) -> None:
         self.empty_layer = directory / "no-layers"
         """The lower directory for an image without layers: overlayfs requires one."""
@@ -110,57 +111,39 @@ class Catalogue:
         return self._sizes
 
     def look_up(self, query: str) -> str:
-        """Return the manifest digest of the image to run or show for a name or id. Raises NotFound, InvalidArgument.
-
-        A tag that only tasks have pulled is stored as TAG@DIGEST, once for each version. The bare tag resolves to the
-        most recently pulled one.
-        """
-        try:
-            return self.find(query)[0]
-        except NotFound:
-            digests = list(filter(None, map(self.references.get, self._pinned_names(query))))
-            if not digests:
-                raise
-        return max(digests, key=lambda digest: self.references.origins.of(digest).tagged_at)
+        """Return the manifest digest of the image with this name or id. Raises NotFound, InvalidArgument."""
+        return self.find(query)[0]
 
     def find(self, query: str) -> tuple[str, str]:
-        """Return the manifest digest and the reference that matched; the reference is "" for an id or an id prefix."""
-        prefix = query.removeprefix("sha256:")
-        may_be_id = len(prefix) >= _MIN_ID_PREFIX and all(c in "0123456789abcdef" for c in prefix)
-        # As in Docker, a name such as `cafe` wins over an id that begins with it.
-        if may_be_id and (query.startswith("sha256:") or not self._is_name(query)):
-            # If an image has two manifests, prefer the registry's: it keeps its digest when pushed elsewhere.
-            names = self.references.by_digest()
-            ranked = sorted(names, key=lambda digest: (bool(names[digest]), self.info(digest).is_compressed, digest))
-            ids = {self.info(digest).summary.id: digest for digest in ranked}
-            matching = [image_id for image_id in ids if image_id.removeprefix("sha256:").startswith(prefix)]
-            if len(matching) == 1:
-                return ids[matching[0]], ""
-            if matching:
-                raise InvalidArgument(
-                    f"{query} is ambiguous: it matches {len(matching)} image IDs",
-                    remedy="Use a longer prefix of the ID.",
-                )
-        try:
-            reference = str(parse_reference(query))
-            digest = self.references.get(reference)
-        except InvalidReference:
-            digest = None
-        if digest is None and (pulled := self.pulled_as(query)):
-            return pulled[0], ""
-        if digest is None:
+        """Return the manifest digest, and the stored name if `query` is one. Raises NotFound, InvalidArgument."""
+        matches = match_images(query, self)
+        if len(matches) > 1:
+            raise InvalidArgument(
+                f"{query} is ambiguous: it matches {len(matches)} image IDs", remedy="Use a longer prefix of the ID."
+            )
+        if not matches:
             raise NotFound(
                 f"no such image on this node: {query}",
                 remedy=f"Pull it: `pyswarm image pull {query}`.",
                 reason=Reason.IMAGE_NOT_FOUND,
             )
-        return digest, reference
+        return matches[0]
 
-    def _is_name(self, query: str) -> bool:
-        try:
-            return self.references.get(str(parse_reference(query))) is not None or bool(self._pinned_names(query))
-        except InvalidReference:
-            return False
+    def key_of_name(self, name: str) -> str | None:
+        return self.references.get(name)
+
+    def key_of_repo_digest(self, name: str) -> str | None:
+        return self.references.origins.find(name)
+
+    def pinned_versions(self, tag: str) -> dict[str, float]:
+        digests = filter(None, map(self.references.get, self.references.pinned(tag)))
+        return {digest: self.references.origins.of(digest).tagged_at for digest in digests}
+
+    def keys_by_id(self) -> dict[str, str]:
+        # If an image has two manifests, prefer the registry's: it keeps its digest when pushed elsewhere.
+        names = self.references.by_digest()
+        ranked = sorted(names, key=lambda digest: (bool(names[digest]), self.info(digest).is_compressed, digest))
+        return {self.info(digest).summary.id: digest for digest in ranked}
 
     def pulled_as(self, query: str) -> tuple[str, str] | None:
         """Return (manifest digest, REPOSITORY@DIGEST) for a name with a digest, if a tag of that image was pulled."""

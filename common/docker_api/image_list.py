@@ -56,15 +56,31 @@ def find_image(name: str, images: Collection[pb.Image]) -> pb.Image:
 
 
 def images_matching(name: str, images: Collection[pb.Image]) -> list[pb.Image]:
-    """Return the image with this name, or else all whose id begins with it. The runtime's catalogue has the same order.
+    """Return the image with this name, or else all whose id begins with it, however short. Only for showing images."""
+    from pyswarm.common.rules.image_lookup import match_images  # not needed to start a plain `ps`
 
-    A tag that only tasks have pulled is stored as TAG@DIGEST, and stands for the most recently pulled version.
-    """
-    if (reference := _as_reference(name)) is not None:
-        named = [image for image in images if _has_reference(image, reference)]
-        if candidates := named or [image for image in images if _has_pinned_tag(image, reference)]:
-            return [max(candidates, key=lambda image: image.details.tagged_at)]
-    return [image for image in images if _has_id_prefix(image, name)]
+    by_id = {image.id: image for image in images}
+    return [by_id[match.key] for match in match_images(name, _ListedImages(images), allow_short_id=True)]
+
+
+class _ListedImages:
+    """An `ImageIndex` whose keys are image ids."""
+
+    def __init__(self, images: Collection[pb.Image]) -> None:
+        self._images = images
+
+    def key_of_name(self, name: str) -> str | None:
+        return next((image.id for image in self._images if name in image.references), None)
+
+    def key_of_repo_digest(self, name: str) -> str | None:
+        return next((image.id for image in self._images if name in image.details.digests), None)
+
+    def pinned_versions(self, tag: str) -> dict[str, float]:
+        pinned = (image for image in self._images if any(name.startswith(f"{tag}@") for name in image.references))
+        return {image.id: image.details.tagged_at for image in pinned}
+
+    def keys_by_id(self) -> dict[str, str]:
+        return {image.id: image.id for image in self._images}
 
 
 def has_name_or_id(image: pb.Image, name: str) -> bool:
@@ -87,10 +103,6 @@ def _as_reference(name: str) -> ImageReference | None:
 
 def _has_reference(image: pb.Image, reference: ImageReference) -> bool:
     return str(reference) in image.references or f"{reference.name}@{reference.digest}" in image.details.digests
-
-
-def _has_pinned_tag(image: pb.Image, reference: ImageReference) -> bool:
-    return any(name.startswith(f"{reference}@") for name in image.references)
 
 
 def _has_id_prefix(image: pb.Image, name: str) -> bool:

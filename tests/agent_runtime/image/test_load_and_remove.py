@@ -434,3 +434,15 @@ async def test_a_name_wins_over_an_id_that_begins_with_it_here_and_in_clients(st
         assert (await store.resolve(query)).id == find_image(query, images).id == expected.id
     await store.remove(name, force=False, in_use=lambda _: False)
     assert [image.id for image in await store.images()] == [ONE.id]
+
+
+async def test_a_short_hexadecimal_name_shows_an_image_but_never_runs_or_removes_it(store: ImageStore) -> None:
+    await load(store, ("one:1", ONE))
+    digits, images = ONE.id.removeprefix("sha256:"), await store.detailed("", with_sizes=False)
+    for name in (digits[:1], digits[:3]):
+        assert find_image(name, images).id == ONE.id
+        with pytest.raises(NotFound):
+            await store.resolve(name)
+        with pytest.raises(NotFound):
+            await store.remove(name, force=True, in_use=unused)
+    assert (await store.resolve(digits[:4])).id == ONE.id
