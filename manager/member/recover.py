@@ -5,7 +5,7 @@
 A one-shot command that pyswarmd runs for `pyswarm init --force-new-cluster`, with the manager stopped
 (docs/guides/operating-managers.md). The cluster id, certificate authority, services, tasks and workers are preserved;
 the other managers are removed and their certificates refused. The previous state is kept as a backup until the next
-recovery.
+recovery that removes a manager.
 """
 
 import shutil
@@ -36,6 +36,9 @@ from pyswarm.proto.paths import NodePaths
 
 REPLACED_DIRECTORY = "raft.replaced"
 """The directory to which the previous state is moved."""
+
+LATEST_REPLACED_DIRECTORY = "raft.replaced.latest"
+"""Used instead by a repeated recovery, which must not overwrite the state from before the first one."""
 
 STAGING_DIRECTORY = "raft.new"
 """The directory in which the new state is written."""
@@ -70,7 +73,7 @@ def recover(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     removed = make_only_manager(store, member, index=index, clock=clock, entropy=entropy)
     replace_state(directory, lambda new: write_initial_state(
         new, sealer=sealer, member=member, machine=store, index=index, term=term + 1, entropy=entropy
-    ))  # fmt: skip
+    ), keep_backup=not removed)  # fmt: skip
     result = {"node_id": member.node_id, "raft_id": member.raft_id, "advertise_addr": address}
     return {**result, "removed": removed, "stranded": stranded_volumes(store.view, paths, member.node_id)}
 
@@ -92,8 +95,11 @@ def write_entry(store: Store, changes: tuple[Change, ...], *, index: int, entrop
         raise Internal(f"failed to rewrite the cluster state: {outcome}")
 
 
-def replace_state(directory: Path, write: Any) -> None:
-    """Call `write` with a staging directory, then swap that in for `directory`, which is kept as a backup."""
+def replace_state(directory: Path, write: Any, *, keep_backup: bool = False) -> None:
+    """Call `write` with a staging directory, then swap that in for `directory`, which is kept as a backup.
+
+    With `keep_backup`, an existing `REPLACED_DIRECTORY` is not overwritten.
+    """
     staging, replaced = directory.with_name(STAGING_DIRECTORY), directory.with_name(REPLACED_DIRECTORY)
     shutil.rmtree(staging, ignore_errors=True)
     try:
@@ -102,15 +108,20 @@ def replace_state(directory: Path, write: Any) -> None:
         shutil.rmtree(staging, ignore_errors=True)
         raise
     if path_exists(directory):
-        shutil.rmtree(replaced, ignore_errors=True)
-        directory.rename(replaced)
+        latest = directory.with_name(LATEST_REPLACED_DIRECTORY)
+        if path_exists(latest):
+            shutil.rmtree(latest)  # `undo_interrupted_replace` would mistake it for the current state
+        if not keep_backup:
+            shutil.rmtree(replaced, ignore_errors=True)
+        directory.rename(latest if path_exists(replaced) else replaced)
     staging.rename(directory)
     sync_directory(directory.parent)
 
 
 def undo_interrupted_replace(directory: Path) -> None:
     """Restore the old state after a crash between the two renames of `replace_state`."""
-    replaced = directory.with_name(REPLACED_DIRECTORY)
+    latest = directory.with_name(LATEST_REPLACED_DIRECTORY)
+    replaced = latest if path_exists(latest) else directory.with_name(REPLACED_DIRECTORY)
     # Without a staging directory, the backup is from an earlier replacement and the current state has been lost.
     if not path_exists(directory) and path_exists(replaced) and path_exists(directory.with_name(STAGING_DIRECTORY)):
         replaced.rename(directory)

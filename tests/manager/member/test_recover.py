@@ -8,7 +8,7 @@ from lib.managers.backups import CLOCK, a_backup
 from lib.util.entropy import SeededEntropy
 
 from pyswarm.common.pki.unlock_key import parse_unlock_key
-from pyswarm.manager.member.recover import recover
+from pyswarm.manager.member.recover import recover, replace_state, undo_interrupted_replace
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.raft.disk.recovery import replay_state
 from pyswarm.manager.sealing.keys import open_sealer
@@ -18,10 +18,10 @@ from pyswarm.proto.errors import VersionTooOld
 from pyswarm.proto.paths import NodePaths
 
 
-def stored(paths: NodePaths, unlock_key: str) -> Store:
+def stored(paths: NodePaths, unlock_key: str, directory: str = "raft") -> Store:
     store = Store()
     sealer = open_sealer(paths.manager / "sealing", unlock_keys=[parse_unlock_key(unlock_key)])
-    replay_state(paths.manager / "raft", sealer=sealer, machine=store)
+    replay_state(paths.manager / directory, sealer=sealer, machine=store)
     return store
 
 
@@ -68,3 +68,29 @@ async def test_pools_and_data_path_port_outlast_a_restore_and_a_forced_new_clust
     assert settled() == (("172.30.0.0/16",), 24, 7789, FORMAT)
     force_new_cluster(paths, made["node_id"], unlock_key)
     assert settled() == (("172.30.0.0/16",), 24, 7789, FORMAT)
+
+
+async def test_a_repeated_recovery_keeps_the_state_that_the_first_one_saved(tmp_path: Path):
+    options, unlock_key = await a_backup(tmp_path)
+    paths = NodePaths(tmp_path / "second")
+    node_id = restore(paths, options, CLOCK, SeededEntropy(3))["node_id"]
+    versions = []
+    for _ in range(3):
+        versions.append(stored(paths, unlock_key).view.version)
+        force_new_cluster(paths, node_id, unlock_key)
+    assert stored(paths, unlock_key, "raft.replaced").view.version == versions[0]
+    assert stored(paths, unlock_key, "raft.replaced.latest").view.version == versions[2]
+
+
+@pytest.mark.parametrize(("keep_backup", "backups"), [(True, ["raft.replaced"]), (False, [])])
+def test_an_interrupted_replacement_restores_the_current_state_and_no_older_one(
+    tmp_path: Path, keep_backup: bool, backups: list[str]
+):
+    directory = tmp_path / "raft"
+    for state in ("raft/current", "raft.replaced/first", "raft.replaced.latest/second"):
+        (tmp_path / state).mkdir(parents=True)
+    replace_state(directory, Path.mkdir, keep_backup=keep_backup)
+    directory.rename(tmp_path / "raft.new")  # as before the last rename
+    undo_interrupted_replace(directory)
+    assert [path.name for path in directory.iterdir()] == ["current"]
+    assert [path.name for path in tmp_path.glob("raft.replaced*")] == backups
