@@ -10,7 +10,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pyswarm.common.docker_api.networks import PREDEFINED, is_exact_match
+from pyswarm.common.clients.network_lookup import local_or_cluster
+from pyswarm.common.docker_api.networks import PREDEFINED
 from pyswarm.common.docker_api.shown_ids import built_in_id
 from pyswarm.common.log import get_logger
 from pyswarm.engine.node import Node
@@ -71,8 +72,13 @@ async def find_network(
     with suppress(NotFound):
         # Services can use the built-in networks, so clients also look for those with swarm scope.
         local, _ = await local_networks(node, text) if scope in ("", "local") or text in BUILT_IN else ([], set())
-    if local and is_exact_match(local[0], text):
-        return local[0], NetworkViewUpdate()
+    match = await local_or_cluster(
+        text, local[0] if local else None, lambda: _find_in_cluster(node, text, scope=scope, with_view=with_view)
+    )
+    return (match, NetworkViewUpdate()) if isinstance(match, Network) else match
+
+
+async def _find_in_cluster(node: Node, text: str, *, scope: str, with_view: bool) -> tuple[Network, NetworkViewUpdate]:
     if text == INGRESS and node.record() is not None:
         return PREDEFINED[INGRESS], NetworkViewUpdate()
     with suppress(NotFound):
@@ -81,9 +87,7 @@ async def find_network(
             network = from_message(response.networks[0], Network)
             if scope != "local" or network.spec.config_only:
                 return network, from_message(response.views[0], NetworkViewUpdate) if with_view else NetworkViewUpdate()
-    if not local:
-        raise NotFound(f"network {text} not found", remedy="")
-    return local[0], NetworkViewUpdate()
+    raise NotFound(f"network {text} not found", remedy="")
 
 
 async def _list_from_managers(node: Node, request: pb.ListNetworksRequest, *, required: bool) -> Any:

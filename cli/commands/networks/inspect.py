@@ -20,9 +20,10 @@ from pyswarm.cli.commands.shared import (
 )
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.networks import Json, membership_json, memberships_json
+from pyswarm.common.clients.network_lookup import local_or_cluster
 from pyswarm.common.docker_api.networks import PREDEFINED, containers_in_view, containers_on, network_json
 from pyswarm.common.values.standalone_ids import is_standalone_id
-from pyswarm.proto.errors import NotFound, SwarmError
+from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.network_views import Endpoint, NetworkViewUpdate
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, HOST
 from pyswarm.proto.model.objects import Network
@@ -46,16 +47,14 @@ def inspect(settings: Settings, format_: str, verbose: bool, names: Sequence[str
 
 async def inspect_network(settings: Settings, name: str, *, verbose: bool = False) -> Json:
     """Return the network with this name, id or unique id prefix. Raises NotFound."""
-    local, is_exact = await found_here(settings, name)
+    local, _ = await found_here(settings, name)
     if local is None and name in BUILT_IN:
         return await _built_in(settings, name)
-    if not is_exact:
-        try:
-            return await _cluster_network(settings, name, verbose=verbose)
-        except NotFound:
-            if local is None:
-                raise
-    assert local is not None, "an exact match implies a network"
+    match = await local_or_cluster(name, local, lambda: _cluster_network(settings, name, verbose=verbose))
+    return await _local_network(settings, match) if isinstance(match, Network) else match
+
+
+async def _local_network(settings: Settings, local: Network) -> Json:
     async with connect_local_networks(settings) as worker:
         records = await worker.records()
     live = {container.id: container.name for container in await live_containers(settings)}

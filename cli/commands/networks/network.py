@@ -30,6 +30,7 @@ from pyswarm.cli.lazy_group import Lazy
 from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.networks import NETWORK_COLUMNS, TEMPLATE_COLUMNS, filter_networks, network_row
+from pyswarm.common.clients.network_lookup import local_or_cluster
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.networks import LIST_FILTERS, PREDEFINED
@@ -174,19 +175,17 @@ def remove(settings: Settings, force: bool, names: Sequence[str]) -> None:
 
 
 async def _remove(settings: Settings, name: str) -> None:
-    """Remove a network. An id prefix selects a local network only if no cluster network has that name."""
-    local, is_exact = await found_here(settings, name)
-    if not is_exact and is_in_a_cluster(settings):
-        try:
-            async with connect_networks(settings) as client:
-                return await client.remove(name)
-        except (NotFound, NotAManager):
-            if local is None:
-                raise
-    if local is None:
-        raise no_such_network(name)
-    async with connect_local_networks(settings) as worker:
-        return await worker.remove(local.id)
+    async def remove_from_cluster() -> None:
+        if not is_in_a_cluster(settings):
+            raise no_such_network(name)
+        async with connect_networks(settings) as client:
+            await client.remove(name)
+
+    local, _ = await found_here(settings, name)
+    match = await local_or_cluster(name, local, remove_from_cluster, not_found=(NotFound, NotAManager))
+    if match is not None:
+        async with connect_local_networks(settings) as worker:
+            await worker.remove(match.id)
 
 
 def _check_removable(name: str) -> None:
