@@ -25,6 +25,9 @@ def main() -> None:
         if isinstance(request.code, int):
             statuses.append(request.code)
         raise
+    except KeyboardInterrupt:  # during the imports, or while an interrupted command exits
+        statuses.append(130)
+        sys.exit(130)
     except Exception as error:
         root = os.path.dirname(os.path.dirname(__file__))
         if _is_unbuilt_clone(root):
@@ -33,6 +36,14 @@ def main() -> None:
                 "Run `make build` there. On a node, `pyswarm doctor` then says whether its daemons need a restart."
             )
         raise
+    finally:
+        sys.unraisablehook = _report_unless_interrupted
+
+
+def _report_unless_interrupted(unraisable: "sys.UnraisableHookArgs") -> None:
+    """Print no traceback for Ctrl-C while Python waits for threads or runs exit handlers."""
+    if unraisable.exc_type is not KeyboardInterrupt:
+        sys.__unraisablehook__(unraisable)
 
 
 def _is_unbuilt_clone(root: str) -> bool:

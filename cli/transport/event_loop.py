@@ -31,7 +31,12 @@ def run_on_event_loop(command: Coroutine[Any, Any, T], *, cleanup_seconds: float
     handles_signals = bool(_TERMINATION_SIGNALS) and threading.current_thread() is threading.main_thread()
     try:
         with asyncio.Runner(loop_factory=_WindowsEventLoop if sys.platform == "win32" else None) as runner:
-            return runner.run(_interruptible(command, cleanup_seconds) if handles_signals else command)
+            try:
+                return runner.run(_interruptible(command, cleanup_seconds) if handles_signals else command)
+            except KeyboardInterrupt:
+                # A second Ctrl-C aborts the cleanup, and asyncio would log a traceback for each task that then fails.
+                runner.get_loop().set_exception_handler(lambda _loop, _context: None)
+                raise
     except ExceptionGroup as group:
         # Report the failure itself, not the TaskGroup around it.
         raise first_error(group) from group

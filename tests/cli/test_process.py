@@ -147,3 +147,50 @@ def test_a_shell_completes_commands(pyswarm: Any) -> None:
 
 def test_the_version_is_shown_without_a_manager(pyswarm: Any) -> None:
     assert " version " in pyswarm.ok("--version")
+
+
+INTERRUPTED_TWICE = """
+import asyncio, atexit, signal, threading
+from pyswarm.cli import launcher, main
+from pyswarm.cli.client.run import run
+
+def interrupt():
+    signal.raise_signal(signal.SIGINT)
+
+async def fail_when_cancelled():
+    try:
+        await asyncio.Event().wait()
+    finally:
+        raise OSError
+
+async def wait():
+    loop = asyncio.get_running_loop()
+    interrupt()
+    try:
+        await asyncio.Event().wait()
+    finally:
+        try:
+            {second}
+        finally:
+            print("cleaned up", flush=True)
+
+main.cli.command("twice")(lambda: run(wait()))
+launcher.main()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "second",
+    [
+        pytest.param("loop.call_soon(interrupt); await fail_when_cancelled()", id="in the loop"),
+        pytest.param("main.flush_or_discard_output = interrupt", id="in the last flush"),
+        pytest.param("threading._register_atexit(interrupt)", id="while threads end"),
+        pytest.param("atexit.register(interrupt)", id="in an exit handler"),
+    ],
+)
+def test_a_second_sigint_causes_no_traceback(pyswarm: Any, second: str) -> None:
+    line = [sys.executable, "-c", INTERRUPTED_TWICE.format(second=second), "--root", pyswarm.paths.root, "twice"]
+    done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.stdout, done.stderr.strip()) == ("cleaned up\n", ""), done.stderr
+    assert done.returncode == 130
