@@ -24,8 +24,10 @@ from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.membership import how_to_unlock, initialized, only_manager, stranded_volumes_text
 from pyswarm.common.clients.ca_status import external_ca_warnings
+from pyswarm.common.clients.recovery import QUORUM_TIMEOUT_SECONDS, recovery_refusal
 from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS
 from pyswarm.common.node.addresses import listen_address, machine_addresses, with_port
 from pyswarm.common.node.advertising import advertise_options, is_assigned
@@ -38,9 +40,7 @@ from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import Availability
 from pyswarm.proto.ports import API_PORT
-
-QUORUM_TIMEOUT_SECONDS = 5.0
-"""How long to wait for a response that proves that the managers still have a quorum."""
+from pyswarm.proto.v1 import control_pb2
 
 _POSITIVE = click.IntRange(min=1)
 
@@ -303,13 +303,11 @@ async def _apply_after_recovery(
 
 
 async def _check_quorum_is_lost(settings: Settings) -> None:
-    """Raise FailedPrecondition if the managers still have a quorum, because then nothing needs to be recovered."""
     try:
         async with asyncio.timeout(QUORUM_TIMEOUT_SECONDS), connect(Settings(settings.paths)) as client:
-            await client.cluster(with_tokens=False)
+            control = service_stub(client.channel, control_pb2, "Control")
+            refusal = await recovery_refusal(control, program="pyswarm", allow_sole_manager=False)
     except (SwarmError, TimeoutError):
         return
-    raise FailedPrecondition(
-        "the managers have a quorum: no new cluster is needed",
-        remedy="Remove lost managers with `pyswarm node demote` and `pyswarm node rm --force`.",
-    )
+    if refusal:
+        raise refusal

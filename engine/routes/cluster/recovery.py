@@ -5,8 +5,10 @@ needs a quorum. As in dockerd, the new settings are written once this manager is
 """
 
 import asyncio
+from contextlib import suppress
 from typing import Any, Final
 
+from pyswarm.common.clients.recovery import recovery_refusal
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.docker_api.field_tables import from_json
 from pyswarm.common.docker_api.json_object import JsonObject
@@ -24,14 +26,13 @@ from pyswarm.engine.node import Node
 from pyswarm.engine.routes.cluster.addresses import parse_addresses
 from pyswarm.engine.routes.cluster.managers import list_nodes, manager
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from pyswarm.proto.errors import InvalidArgument, SwarmError, Unavailable
 from pyswarm.proto.model import objects
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
 log = get_logger(__name__)
 
-_QUORUM_SECONDS: Final = 5.0
 _WITHOUT_TOKENS: Final = pb.GetClusterRequest(omit_join_tokens=True)
 _DEFAULT_LISTEN_ADDRESSES: Final = ("", "0.0.0.0", "0.0.0.0:2377")
 """What Docker's CLI and docker-py send when the user has given none."""
@@ -41,11 +42,10 @@ async def force_new_cluster(node: Node, record: NodeRecord, body: RecordingObjec
     """Return the node's id. Settings and addresses that the request omits keep their current values."""
     check_recovery(body)
     addresses = await asyncio.to_thread(_addresses, body, record)
-    if await _has_quorum_with_others(node):
-        raise FailedPrecondition(
-            "the managers have a quorum: no new cluster is needed",
-            remedy="Remove lost managers with `docker node demote` and `docker node rm --force`.",
-        )
+    with suppress(Unavailable):  # the quorum is lost
+        async with manager(node) as control:
+            if refusal := await recovery_refusal(control, program="docker", allow_sole_manager=True):  # as in dockerd
+                raise refusal
     reply = await node.call_supervisor("force-new-cluster", timeout_seconds=timeout_seconds, **addresses)
     try:
         await _apply_settings(node, reply["node_id"], body)
@@ -70,16 +70,6 @@ def _addresses(body: RecordingObject, record: NodeRecord) -> dict[str, Any]:
     if not body.text("AdvertiseAddr"):
         advertised = {"advertise_addr": ""}
     return {**advertised, **data_path_address(body.text("DataPathAddr"), addresses)}
-
-
-async def _has_quorum_with_others(node: Node) -> bool:
-    try:
-        async with manager(node) as control:
-            info = await control.GetInfo(pb.GetInfoRequest())
-            await control.GetCluster(_WITHOUT_TOKENS, timeout=_QUORUM_SECONDS)
-    except Unavailable:
-        return False
-    return info.managers > 1
 
 
 async def _apply_settings(node: Node, node_id: str, body: RecordingObject) -> None:
