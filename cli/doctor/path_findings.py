@@ -202,7 +202,13 @@ def _encryption_findings(response: CheckPathsResponse) -> Iterator[Finding]:
     if peers := [
         peer for peer in response.peers if is_public(peer.data_address) or is_public(peer.caller_data_address)
     ]:
-        verb = "crosses" if response.has_unencrypted_traffic else "would cross"
+        if response.has_unencrypted_traffic:
+            message = f"containers' traffic to and from {_names(peers)} crosses public addresses unencrypted"
+        else:
+            message = (
+                "the cluster has no unencrypted overlay network, `http` route or service port in the routing mesh; "
+                f"if you add one, its traffic to and from {_names(peers)} would cross public addresses unencrypted"
+            )
         if lacking := [end for end in (own, *peers) if not end.can_encrypt]:
             alternative = f"Encrypted networks need the kernel's WireGuard, which is missing on {_names(lacking)}."
         else:
@@ -210,7 +216,7 @@ def _encryption_findings(response: CheckPathsResponse) -> Iterator[Finding]:
         yield Finding(
             "encryption",
             "warning" if response.has_unencrypted_traffic else "note",
-            f"containers' traffic to and from {_names(peers)} {verb} public addresses unencrypted",
+            message,
             f"To encrypt all of it, {_USE_VPN}. {alternative}",
         )
 

@@ -36,6 +36,7 @@ from pyswarm.common.node.advertising import advertise_options
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.node.manager_ports import split_port_flags
 from pyswarm.common.pki.join_token import parse_join_token, root_digest
+from pyswarm.common.printable import escape_message
 from pyswarm.common.rpc.tls import ROOT_CA, read_certificates
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.states import Availability
@@ -127,8 +128,14 @@ async def path_warnings(settings: Settings, managers: Sequence[str]) -> list[str
     if sys.platform != "win32" and os.geteuid() != 0:
         echo_stderr("To check the ports between this node and the others, run `pyswarm doctor` as root.")
         return []
-    findings = path_findings(await probe_paths(settings.paths, managers))
-    return [f"{finding.message}.\n{finding.remedy}" for finding in findings if finding.level != "ok"]
+    warnings = []
+    for finding in path_findings(await probe_paths(settings.paths, managers)):
+        text = f"{finding.message}.\n{finding.remedy}"
+        if (finding.check, finding.level) == ("encryption", "note"):
+            echo_stderr(f"Note: {escape_message(text)}")
+        elif finding.level != "ok":
+            warnings.append(text)
+    return warnings
 
 
 def _address_warnings(advertised: str, managers: Sequence[str]) -> list[str]:

@@ -12,6 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
+from lib.fakes.control import FakeControl, serving_control
 from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
 from lib.specs.builders import a_node
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.commands.membership import init as init_command
 from pyswarm.cli.commands.membership import join as join_command
+from pyswarm.cli.doctor.facts import PathFacts
 from pyswarm.common.node.addresses import (
     InterfaceAddress,
     advertise_address,
@@ -33,6 +35,7 @@ from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NoLeader, 
 from pyswarm.proto.model.objects import ManagerStatus, Node, NodeStatus
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState, Role
+from pyswarm.proto.v1 import control_pb2, path_checks_pb2
 
 STATUS = {
     "ok": True,
@@ -52,6 +55,7 @@ def pyswarmd(pyswarm: Any) -> Iterator[FakeSupervisor]:
             "status": [STATUS],
             "init": [{"progress": "making the root CA"}, {"ok": True, "node_id": "n1", "cluster_id": "cluster1"}],
             "join": [{"ok": True, "node_id": "n2", "role": "worker"}],
+            "force-new-cluster": [{"ok": True, "node_id": "n1", "removed": []}],
             "leave": [{"ok": True}],
         }
     )
@@ -516,3 +520,40 @@ def test_a_managers_address_that_cannot_be_used_changes_nothing(
     result = pyswarm.run("node", "update", "--manager-addr", manager, node)
     assert (result.status, message in result.err) == (1, True)
     assert {request["op"] for request in pyswarmd.asked} == {"status"}
+
+
+@pytest.mark.parametrize(
+    ("managers", "has_quorum", "is_refused"), [(1, True, True), (2, True, True), (2, False, False)]
+)
+def test_a_new_cluster_is_forced_only_without_a_quorum(
+    pyswarm: Any, pyswarmd: FakeSupervisor, managers: int, has_quorum: bool, is_refused: bool
+) -> None:
+    class Manager(FakeControl):
+        async def GetInfo(self, request: Any, context: Any) -> control_pb2.Info:
+            return control_pb2.Info(managers=managers)
+
+        async def GetCluster(self, request: Any, context: Any) -> Any:
+            if not has_quorum:
+                raise NoLeader("no leader")
+            return await super().GetCluster(request, context)
+
+    with serving_control(pyswarm.paths.manager_socket, Manager()):
+        result = pyswarm.run("init", "--force-new-cluster")
+    assert (result.status, "have a quorum" in result.err) == (int(is_refused), is_refused)
+    assert any(request["op"] == "force-new-cluster" for request in pyswarmd.asked) != is_refused
+
+
+@pytest.mark.parametrize("is_unencrypted", [True, False])
+def test_join_warns_about_public_addresses_only_if_traffic_is_unencrypted(
+    pyswarm: Any, pyswarmd: FakeSupervisor, monkeypatch: pytest.MonkeyPatch, is_unencrypted: bool
+) -> None:
+    async def probe_paths(*_: object) -> PathFacts:
+        own, peer = (path_checks_pb2.PathEnd(name=f"n{n}", data_address=f"192.88.99.{n}") for n in (1, 2))
+        response = path_checks_pb2.CheckPathsResponse(own=own, peers=[peer], has_unencrypted_traffic=is_unencrypted)
+        return PathFacts(response, frozenset())
+
+    monkeypatch.setattr(join_command, "probe_paths", probe_paths)
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    result = pyswarm.run("join", "--token", "SWMTKN-1-d-worker", "127.0.0.1:2377")
+    assert (result.status, "warning" in result.err.lower()) == (0, is_unencrypted)
+    assert ("Note: the cluster has no unencrypted" in result.err) != is_unencrypted
