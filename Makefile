@@ -47,9 +47,9 @@ $(VENV)/pyvenv.cfg: FORCE
 .PHONY: FORCE
 
 # An ordinary user may have built without a compiler. Root installs one and builds again.
-REBUILD := $(if $(wildcard manager/_huge_pages.*.so),,$(if $(filter 0,$(shell id -u)),FORCE))
+REBUILD := $(if $(wildcard manager/store/_untrack.*.so),,$(if $(filter 0,$(shell id -u)),FORCE))
 $(VENV)/.ready: $(REBUILD) $(VENV)/pyvenv.cfg pyproject.toml setup.py proto/packages.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
-  agent_runtime/kernel/_unlocked.c manager/raft/disk/_disk_writer.c manager/store/_untrack.c manager/_huge_pages.c
+  agent_runtime/kernel/_unlocked.c manager/raft/disk/_disk_writer.c manager/store/_untrack.c
 	@deploy/install-prerequisites.sh
 	@$(PY) deploy/package/locked.py grpcio-tools > $(VENV)/node.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/node.lock

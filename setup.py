@@ -79,13 +79,6 @@ UNTRACK = Extension(
     extra_compile_args=["-O2", "-Wall", "-Wextra", "-Werror"],
     optional=True,
 )
-# Optional as well: without it, a manager's objects lie in small pages.
-HUGE_PAGES = Extension(
-    "pyswarm.manager._huge_pages",
-    sources=["manager/_huge_pages.c"],
-    extra_compile_args=["-O2", "-Wall", "-Wextra", "-Werror"],
-    optional=True,
-)
 
 INIT_SOURCE = "agent_runtime/kernel/_init.c"
 FREESTANDING = [
@@ -122,7 +115,7 @@ class BuildWithInit(build_ext):
 
 setup(
     version=GENERATOR["version"](),
-    ext_modules=[] if IS_PURE else [EXECUTOR, UNLOCKED, DISK_WRITER, UNTRACK, HUGE_PAGES],
+    ext_modules=[] if IS_PURE else [EXECUTOR, UNLOCKED, DISK_WRITER, UNTRACK],
     packages=list(packages()),
     package_dir=packages(),
     include_package_data=False,

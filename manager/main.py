@@ -31,7 +31,6 @@ from pyswarm.common.rpc.fast_loop import GrpcUvloop
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.manager.config import load_config
 from pyswarm.manager.member.state_lock import lock_state
-from pyswarm.manager.memory import use_huge_pages
 from pyswarm.manager.store.gc_tuning import set_up_collector
 from pyswarm.proto.errors import Locked, SwarmError
 from pyswarm.proto.paths import NodePaths
@@ -83,7 +82,6 @@ def run(work: Coroutine[Any, Any, None]) -> None:
     """
     faulthandler.enable()
     threading.excepthook = _exit_on_thread_crash
-    use_huge_pages()
     set_up_collector()
     sys.setswitchinterval(SWITCH_SECONDS)
     repair_timeouts()

@@ -38,7 +38,6 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.leader.scheduler_loop import SchedulerLoop
-from pyswarm.manager.memory import use_huge_pages
 from pyswarm.manager.store.changes import Change, Create
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.gc_tuning import set_up_collector
@@ -167,7 +166,6 @@ def main() -> None:
     chosen = options.parse_args()
     if chosen.one:
         _, nodes, tasks, is_constrained = json.loads(chosen.one)
-        use_huge_pages()  # as a manager does
         seconds, spent = asyncio.run(_run(nodes, tasks, is_constrained))
         print(json.dumps([seconds, spent, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024]))
         return

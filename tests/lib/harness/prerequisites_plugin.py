@@ -30,7 +30,7 @@ IS_CI = bool(os.environ.get("CI"))
 ARE_PROGRAMS_OPTIONAL = os.environ.get("PREREQUISITES") == "optional"
 
 needs_c_extensions = pytest.mark.skipif(
-    ARE_PROGRAMS_OPTIONAL and not find_spec("pyswarm.manager._huge_pages"), reason=NOT_INSTALLED + "gcc, python3-dev"
+    ARE_PROGRAMS_OPTIONAL and not find_spec("pyswarm.manager.store._untrack"), reason=NOT_INSTALLED + "gcc, python3-dev"
 )
 
 _missing_programs: list[str] = []

@@ -149,11 +149,4 @@ REGISTER = (
             _GC + "test_young_objects_are_collected_periodically_even_without_net_allocation",
         ),
     ),
-    Dependency(
-        "manager/_huge_pages.c",
-        (),
-        "It recognizes the interpreter's arenas by their size of 1 MiB, to place them in huge pages.",
-        "Requests of any other size go to the interpreter's own allocator.",
-        ("manager/test_memory.py::test_objects_are_allocated_in_huge_pages_and_freed_memory_is_returned",),
-    ),
 )
