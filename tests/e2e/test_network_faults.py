@@ -46,6 +46,8 @@ def app() -> Iterator[ConnectivityProbe]:
         lab.host("m1").run("pyswarm", "stack", "deploy", "-d", "-c", "-", "app", input=APP)
         for service in ("app_web", "app_db"):
             made.until_running(service, 1)
+        web = made.one_of("app_web")
+        made.cluster.until(lambda: made.pages(web, "db") == ["db"], "w1 to learn that the task on w2 runs")
         yield made
 
 
@@ -91,7 +93,6 @@ def test_a_container_that_shadows_a_service_port_is_reported_until_it_is_gone(ap
 
 def test_nodes_cut_off_from_the_managers_keep_serving_across_a_worker_restart(app: ConnectivityProbe):
     web = app.one_of("app_web")
-    app.cluster.until(lambda: app.pages(web, "db") == ["db"], "w1 to learn that the task on w2 runs")
     with dropping(app.lab.host("m1"), "tcp dport 2377"):
         app.lab.host("m1").run("kill", "-STOP", str(daemon_pid(app.lab.host("m1"), "pyswarm-manager")))
         for name in ("w1", "w2"):

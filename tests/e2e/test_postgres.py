@@ -36,8 +36,14 @@ class Database:
         return self.run("service", "create", "-d", "--name", "db", *publish, *QUICKLY, *options, self.image)
 
     def node(self) -> str:
-        self.cluster.until(lambda: len(self.cluster.running("db")) == 1, "the database to run")
-        return self.cluster.running("db")[0].host
+        hosts = []
+
+        def runs_once() -> bool:
+            hosts[:] = [replica.host for replica in self.cluster.running("db")]
+            return len(hosts) == 1
+
+        self.cluster.until(runs_once, "the database to run")
+        return hosts[0]
 
     def wait_until_shown(self, text: str) -> None:
         self.cluster.until(

@@ -114,6 +114,8 @@ def test_every_shown_name_works_in_every_command(hosts: Hosts, service: str) -> 
     names = {hosts.output(line.replace("SERVICE", service)).split()[0] for line in SHOWN}
     names.add(hosts.output(f"docker container inspect --format {{{{.Name}}}} {task_id[:12]}"))
     names |= {"agent.m1"} if service == "agent" else set()
+    events = "docker events --since 1h --until 0s -f type=container"  # Docker's client rounds down to a whole second
+    hosts.lab.wait_until(lambda: task_id in hosts.output(events), "the task's events", timeout_seconds=TIMEOUT_SECONDS)
     failures = []
     for name in sorted(names):
         for command in COMMANDS:
