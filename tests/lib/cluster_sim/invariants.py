@@ -30,7 +30,7 @@ MOVE_SECONDS = 60.0
 """A node may be active again before what left it, the new one first, is gone."""
 
 OVERTAKEN_SECONDS = 1.0
-"""A node may have changed between a placement and its commit."""
+"""A node or service may have changed between a decision and its commit."""
 
 
 class InvariantBroken(AssertionError):
@@ -55,6 +55,8 @@ class InvariantChecker:
         """By node: when its last change of state was committed."""
         self._recovered_at: dict[str, float] = {}
         """By task: when it stopped waiting for its node to recover."""
+        self._slot_added_at: dict[tuple[str, int], float] = {}
+        """By service and slot: when the scale-up that added it was committed."""
         self.has_slow_commits = False
         """A commit may take longer than `OVERTAKEN_SECONDS`, so a placement is judged by when it was decided."""
         self.is_crowded = False
@@ -73,6 +75,9 @@ class InvariantChecker:
                 continue
             if isinstance(subject, Node) and isinstance(old, Node) and subject.status.state is not old.status.state:
                 self._state_committed_at[subject.id] = now
+            if isinstance(subject, Service) and isinstance(old, Service):
+                added = range(_replicas(old) + 1, _replicas(subject) + 1)
+                self._slot_added_at.update({(subject.id, slot): now for slot in added})
             if isinstance(subject, Service):
                 self._service_written(subject)
             elif isinstance(subject, Task):
@@ -99,7 +104,7 @@ class InvariantChecker:
         if old is not None and old.is_live and old.state is TaskState.RUNNING and not new.is_wanted:
             self._check_fetched_first(new, snapshot, now)
         if old is not None and old.desired_state < TaskState.REMOVE <= new.desired_state and not old.is_prefetching:
-            self._check_stable_slot_removed(new, snapshot)
+            self._check_stable_slot_removed(new, snapshot, now)
         if new.state is TaskState.ASSIGNED and (old is None or old.state < TaskState.ASSIGNED):
             self.placements += 1
             self._unreplaced.pop(_slot_id(new), None)
@@ -171,12 +176,13 @@ class InvariantChecker:
         if service.spec.stable_slots is StableSlots.ORDERED and not is_in_order:
             raise InvariantBroken(f"slot {task.slot} of {service.spec.name} starts before the one below it has run")
 
-    def _check_stable_slot_removed(self, task: Task, snapshot: Snapshot) -> None:
+    def _check_stable_slot_removed(self, task: Task, snapshot: Snapshot, now: float) -> None:
         """A stable slot within the replica count is never removed, and ordered slots stop one at a time."""
         service = snapshot.service(task.service_id)
         if service is None or not service.spec.stable_slots or service.spec.mode.replicated is None:
             return
-        if task.slot <= service.spec.mode.replicated.replicas:
+        is_overtaken = self._slot_added_at.get((service.id, task.slot), 0.0) > now - OVERTAKEN_SECONDS
+        if task.slot <= _replicas(service) and not is_overtaken:
             raise InvariantBroken(f"slot {task.slot} of {service.spec.name} was removed, and is wanted")
         tasks = snapshot.tasks_of_service(service.id)
         kept = slots_of(service, tasks)
@@ -351,3 +357,7 @@ def _is_drained(node: Node | None, now: float) -> bool:
     if node is None:
         return False
     return node.spec.availability is Availability.DRAIN or node.availability_since > now - MOVE_SECONDS
+
+
+def _replicas(service: Service) -> int:
+    return service.spec.mode.replicated.replicas if service.spec.mode.replicated else 0
