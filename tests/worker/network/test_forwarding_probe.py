@@ -55,7 +55,7 @@ def test_the_report_agrees_with_real_connections_and_ends_with_the_remedy(
     machine: Machine, outside: Path, tmp_path: Path, firewall: str, passes: tuple[bool, bool], remedy: str
 ):
     if "legacy" in firewall and not Path("/proc/net/ip_tables_names").exists():
-        pytest.skip("the kernel has not loaded ip_tables")
+        pytest.skip("the kernel lacks ip_tables, or has not loaded it")
 
     async def scenario() -> None:
         network = NodeNetwork(state_file=tmp_path / "network.json", namespaces_directory=tmp_path / "netns")
