@@ -43,7 +43,9 @@ async def test_each_lifecycle_step_has_dockers_status(engine: EngineClient) -> N
         ("pause", 409), ("start", 409), ("unpause", 204), ("kill?signal=X", 400), ("restart?t=0", 204),
         ("rename?name=web", 400), ("rename?name=www", 204), ("start", 404),
     ]  # fmt: skip
-    assert [(step, (await engine.ask("POST", f"/containers/web/{step}")).status) for step, _ in steps] == steps
+    for step, status in steps:
+        response = await engine.ask("POST", f"/containers/web/{step}")
+        assert response.status == status, (step, response.body)
     assert "You cannot remove a running container" in (await engine.ask("DELETE", "/containers/www")).message
     assert (await engine.ask("POST", f"/containers/{made[:12]}/kill")).status == 204
     inspected = await inspect(engine, "www")
