@@ -9,7 +9,15 @@ from lib.source_checks.source import dotted, modules, tree_of
 
 _DOCUMENTED = {"_asdict", "_field_defaults", "_fields", "_make", "_replace", "_exit", "_value_"}
 """The methods of named tuples, and `os._exit`."""
-_ASSIGNABLE = {"sys.argv", "sys.stdin", "sys.stdout", "sys.stderr", "sys.excepthook", "threading.excepthook"}
+_ASSIGNABLE = {
+    "sys.argv",
+    "sys.stdin",
+    "sys.stdout",
+    "sys.stderr",
+    "sys.excepthook",
+    "sys.unraisablehook",
+    "threading.excepthook",
+}
 _PRIVATE_MODULE_PATH = re.compile(r"(?!pyswarm\.)[a-z][\w.]*\.(?:_[a-z]\w*|internal)\.[\w.]+")
 
 
