@@ -11,7 +11,9 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from pyswarm.common.rules.host_folders import lacked_folder
+from pyswarm.common.rules.task_waits import current_update_config
 from pyswarm.manager.core.orchestrator.slots import age_key, slot_key
+from pyswarm.manager.core.orchestrator.updates.progress import failed_while_monitored
 from pyswarm.manager.core.tasks.conditions import counts_as_attempt, is_node_fault
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.transitions import with_desired_state
@@ -137,8 +139,15 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...
             attempt = next((task for task in members if task.spec_version == service.spec_version), None)
             expired = [task for task in expired if task is not attempt or task.state is not TaskState.REJECTED]
         if expired and service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
-            # An update counts its failures from the history (updates/progress.py).
-            failure = next((t for t in members if t.spec_version == service.spec_version and t.state.is_failure), None)
-            expired = [task for task in expired if task is not failure]
+            needed = _failures_needed_by_update(service, members)
+            expired = [task for task in expired if task.id not in needed]
         excess += expired
     return sorted(excess, key=lambda t: t.id)
+
+
+def _failures_needed_by_update(service: Service, newest_first: list[Task]) -> set[str]:
+    """Return the IDs of a slot's last failure, and of the last one that counts towards the update's failure ratio."""
+    config = current_update_config(service)
+    failures = [task for task in newest_first if task.spec_version == service.spec_version and task.state.is_failure]
+    counted = [task for task in failures if failed_while_monitored(service, task, config)]
+    return {task.id for task in failures[:1] + counted[:1]}

@@ -135,15 +135,23 @@ def _awaits_next_task(service: Service, slot: Slot, *, retries: bool) -> bool:
 def _broken_task(service: Service, slot: Slot, config: UpdateConfig, now: float) -> Task | None:
     """Return the task that makes the slot count as broken; each slot counts once."""
     for task in slot.tasks:
-        if task.spec_version != service.spec_version or is_node_fault(task) or was_stopped_for_volume(task):
-            continue
-        if task.state.is_failure and task.created_at >= service.update_status.started_at:
-            ran = task.status.timestamp - task.status.running_at if task.status.running_at else 0.0
-            if ran <= config.monitor_seconds:
-                return task
-        elif task.is_live and is_overdue(service, task, config, now):
+        if failed_while_monitored(service, task, config):
+            return task
+        if task.is_live and _counts_for_update(service, task) and is_overdue(service, task, config, now):
             return task
     return None
+
+
+def failed_while_monitored(service: Service, task: Task, config: UpdateConfig) -> bool:
+    """Whether a new task of the current update failed within the monitor time of its start."""
+    if not task.state.is_failure or task.created_at < service.update_status.started_at:
+        return False
+    ran = task.status.timestamp - task.status.running_at if task.status.running_at else 0.0
+    return ran <= config.monitor_seconds and _counts_for_update(service, task)
+
+
+def _counts_for_update(service: Service, task: Task) -> bool:
+    return task.spec_version == service.spec_version and not is_node_fault(task) and not was_stopped_for_volume(task)
 
 
 def _ended_beside_old_task(service: Service, slot: Slot, config: UpdateConfig, now: float) -> Task | None:

@@ -177,8 +177,9 @@ def test_an_update_goes_on_past_a_failure_that_it_tolerates():
 
 
 @pytest.mark.parametrize(("ratio", "ends"), [(0.25, UpdateState.PAUSED), (0.5, UpdateState.COMPLETED)])
-def test_failures_add_up_in_a_cluster_that_keeps_no_task_history(ratio, ends):
-    update = replace(QUICK, max_failure_ratio=ratio, delay_seconds=3)
+@pytest.mark.parametrize("fails_again_later", [False, True])
+def test_failures_add_up_in_a_cluster_that_keeps_no_task_history(ratio, ends, fails_again_later):
+    update = replace(QUICK, max_failure_ratio=ratio, delay_seconds=10)
     spec = web(4, update=update, restart=RestartPolicy(delay_seconds=1))
     world = running_world(spec)
     cluster = world.snapshot.cluster
@@ -188,9 +189,13 @@ def test_failures_add_up_in_a_cluster_that_keeps_no_task_history(ratio, ends):
     def new_tasks():
         return {task.slot: task for task in world.fresh("web") if task.state is TaskState.RUNNING}
 
-    for slot in (1, 3):
-        until(world, lambda slot=slot: slot in new_tasks())
-        world.fail(new_tasks()[slot])
+    until(world, lambda: 1 in new_tasks())
+    world.fail(new_tasks()[1])
+    until(world, lambda: 3 in new_tasks())
+    if fails_again_later:
+        world.fail(new_tasks()[1])
+    until(world, lambda: 4 in new_tasks())
+    world.fail(new_tasks()[4])
     world.settle()
     assert state(world) is ends
     assert len(world.tasks("web")) == 4, "the failures are forgotten once the update has ended"
