@@ -22,7 +22,6 @@ REPLICAS: Final = "{replicas}"
 """The placeholder for the number that the user types, in the command line shown for `scale`."""
 
 _CHANGES_MAX: Final = 100
-_IN_PROGRESS: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 _PAUSED: Final = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 
 
@@ -106,7 +105,7 @@ def service_actions(view: ClusterView, service: Service) -> list[Action]:
         actions.append(action("scale", denied_reason or autoscaled, spec.mode.replicated.replicas))
     actions.append(action("restart", denied_reason))
     actions.append(action("rollback", restriction or ("" if service.previous_spec else "There is no previous spec.")))
-    if state in _IN_PROGRESS or state in _PAUSED:
+    if state.is_in_progress or state in _PAUSED:
         actions.append(action("resume" if state in _PAUSED else "pause", restriction))
     return actions
 

@@ -170,7 +170,7 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
         return _failed(progress, failure, _remedy(goal.name) + advice)
     if (unplaced := _unplaced_reason(observation)) is not None:
         return _wait_for_a_node(progress, unplaced, timers, now, goal)
-    is_updating = update in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+    is_updating = update.is_in_progress
     is_waiting_for_update = is_updating and not _has_passed_its_checks(service, observation, goal)
     is_settled = progress.done >= observation.desired and not is_waiting_for_update
     if not is_settled and _was_already_paused(service, observation, slots):

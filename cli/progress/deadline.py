@@ -28,7 +28,7 @@ from pyswarm.common.rules.task_waits import (
     waits_for_volume_operation,
 )
 from pyswarm.proto.model.objects import Service, Task
-from pyswarm.proto.model.states import FailureAction, RestartCondition, TaskState, UpdateState
+from pyswarm.proto.model.states import FailureAction, RestartCondition, TaskState
 
 SHOW_AFTER_SECONDS: Final = 2.0
 """A task that stays in one state for less than this is not shown as waiting."""
@@ -174,7 +174,7 @@ def _retries_forever(service: Service) -> bool:
 
 
 def _is_updating(service: Service) -> bool:
-    return service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+    return service.update_status.state.is_in_progress
 
 
 def _due_times(

@@ -18,13 +18,12 @@ from pyswarm.common.rules.slot_health import PAUSED_UPDATES, STABLE_SECONDS, Slo
 from pyswarm.common.rules.task_waits import task_error, wait_reason
 from pyswarm.proto.model.health import FAILURE_WINDOW_SECONDS, FAILURES_MAX, HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import JobStatus, Service, Task
-from pyswarm.proto.model.states import JobState, TaskState, UpdateState
+from pyswarm.proto.model.states import JobState, TaskState
 
 _TASKS_PER_STEP: Final = 2_000
 _SLOTS_PER_STEP: Final = 100
 """Each takes about a millisecond."""
 
-_ACTIVE_UPDATES: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 _AGE: Final = attrgetter("attempt", "created_at", "id")
 """Clients get no `attempt`, and order a slot's tasks by their creation times."""
 
@@ -175,7 +174,7 @@ def _service_health(service: Service, facts: Assessment, desired: int, ports: Po
         health = ServiceHealth(HealthState.STARTING, HealthReason.STARTING, message, since=service.updated_at)
     else:
         health = _complete_health(service, facts, serving)
-    is_updating = service.update_status.state in _ACTIVE_UPDATES
+    is_updating = service.update_status.state.is_in_progress
     if is_updating and health.reason in (HealthReason.STARTING, HealthReason.READY):
         health = replace(health, reason=HealthReason.UPDATING, message=f"it is being updated, and {health.message}")
     completed = sum(slot.reason is HealthReason.EXITED for slot in facts.slots)

@@ -91,7 +91,7 @@ def is_retrying(service: Service) -> bool:
 
 def update_wait_reason(service: Service, tasks: Sequence[Task]) -> str:
     """Return what a rolling update is waiting for besides its new tasks, or ""."""
-    if service.update_status.state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+    if not service.update_status.state.is_in_progress:
         return ""
     if update_reason(service.update_status).code in (ReasonCode.UPDATE_BLOCKED, ReasonCode.UPDATE_RETRYING):
         return service.update_status.message

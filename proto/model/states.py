@@ -90,6 +90,11 @@ class UpdateState(IntEnum):
     ROLLBACK_PAUSED = 5
     ROLLBACK_COMPLETED = 6
 
+    @property
+    def is_in_progress(self) -> bool:
+        """Whether an update or rollback has started, and is neither paused nor completed."""
+        return self in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+
 
 class JobState(IntEnum):
     UNSET = 0

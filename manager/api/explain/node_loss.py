@@ -36,7 +36,7 @@ from pyswarm.proto.model.node_loss import NodeLoss, Outcome, QuorumImpact, Servi
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import NodeSpec
-from pyswarm.proto.model.states import Availability, NodeState, RestartCondition, Role, TaskState, UpdateState
+from pyswarm.proto.model.states import Availability, NodeState, RestartCondition, Role, TaskState
 
 REMEDIES_MAX: Final = 3
 VERDICTS_MAX: Final = 3_000
@@ -111,7 +111,7 @@ def _unsettled(snapshot: Snapshot, *, excluded: Collection[str]) -> list[Service
         for service in snapshot.services()
         if service.id not in excluded and not service.is_stopped
         if service.id in ids
-        or service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+        or service.update_status.state.is_in_progress
         or ((service.id, service.spec_version) not in versions and not service.spec.mode.is_job)
     ]
 

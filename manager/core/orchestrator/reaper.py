@@ -21,7 +21,7 @@ from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec
-from pyswarm.proto.model.states import TaskState, UpdateState
+from pyswarm.proto.model.states import TaskState
 
 NODE_GONE_SECONDS = 24 * 3600.0
 """A node that is down for this long is not expected back: its tasks are orphaned (SwarmKit dispatcher.go)."""
@@ -138,7 +138,7 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: tuple[Task, ...
             # The rejection shows that the slot's outdated task must be restarted as it is (updates/prefetch.py).
             attempt = next((task for task in members if task.spec_version == service.spec_version), None)
             expired = [task for task in expired if task is not attempt or task.state is not TaskState.REJECTED]
-        if expired and service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+        if expired and service.update_status.state.is_in_progress:
             needed = _failures_needed_by_update(service, members)
             expired = [task for task in expired if task.id not in needed]
         excess += expired

@@ -97,7 +97,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Prefetch, Scale, Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
-from pyswarm.proto.model.states import TaskState, UpdateState
+from pyswarm.proto.model.states import TaskState
 
 STOP_WAIT_SECONDS = 60.0
 """How long a replacement waits for its predecessor on a live node to stop (SwarmKit restart.go)."""
@@ -531,7 +531,7 @@ class _Pass:
         )
         reasons = [waiting[slot.key] for slot in step.replace if slot.key in waiting]
         status = step.service.update_status
-        if status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+        if status.state.is_in_progress:
             if reasons:
                 status = with_reason(status, ReasonCode.UPDATE_BLOCKED.of(cause=reasons[0]))
             elif update_reason(status).code == ReasonCode.UPDATE_BLOCKED:

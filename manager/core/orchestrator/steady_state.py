@@ -16,7 +16,7 @@ from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.core.volumes.locations import follows_volumes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task
-from pyswarm.proto.model.states import TaskState, UpdateState
+from pyswarm.proto.model.states import TaskState
 
 _PENDING: Final = TaskState.PENDING
 _RUNNING: Final = TaskState.RUNNING
@@ -85,5 +85,5 @@ def _needs_full_reconcile(service: Service) -> bool:
         or bool(preferred_host_paths(spec) or protected_folders(spec))
         or service.hold is not None
         or service.is_stopped
-        or service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+        or service.update_status.state.is_in_progress
     )

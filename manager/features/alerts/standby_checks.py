@@ -19,7 +19,7 @@ from pyswarm.manager.features.volumes.node_loss import failed_takeovers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.model.objects import Task
-from pyswarm.proto.model.states import TaskState, UpdateState
+from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import ManagedVolume
 
 log = get_logger(__name__)
@@ -110,4 +110,4 @@ def _is_steady(snapshot: Snapshot, users: Iterable[VolumeUser]) -> bool:
 
 def _is_updating(snapshot: Snapshot, tasks: Iterable[Task]) -> bool:
     services = filter(None, map(snapshot.service, {task.service_id for task in tasks}))
-    return any(each.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED) for each in services)
+    return any(each.update_status.state.is_in_progress for each in services)

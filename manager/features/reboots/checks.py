@@ -24,7 +24,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import HealthReason, HealthState
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.reboots import RebootOperation
-from pyswarm.proto.model.states import Availability, NodeState, Role, TaskState, UpdateState
+from pyswarm.proto.model.states import Availability, NodeState, Role, TaskState
 from pyswarm.proto.model.volumes import ManagedVolume
 
 STANDBY_TRANSFER_SECONDS: Final = 30.0
@@ -147,7 +147,7 @@ def cluster_obstacles(
     excused_ids = frozenset(operation.degraded_service_ids)
     services = [s for s in snapshot.services() if not s.spec.mode.is_job and s.id not in excused_ids]
     for service in services:
-        if service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+        if service.update_status.state.is_in_progress:
             yield service_obstacle(service, "is being updated")
         elif _is_starting(assessment := assessor.assess(service)) or any(map(_is_stuck, assessment.slots)):
             yield service_obstacle(service, "has tasks that are not running")

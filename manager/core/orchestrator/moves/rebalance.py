@@ -33,7 +33,7 @@ from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Move, Revision, Service, Task
-from pyswarm.proto.model.states import PlacementStrategy, TaskState, UpdateState
+from pyswarm.proto.model.states import PlacementStrategy, TaskState
 
 SETTLED_SECONDS = 10.0
 """A node that became ready this recently may go down again, so automatic rebalancing waits."""
@@ -82,7 +82,7 @@ def can_be_rebalanced(service: Service) -> bool:
         service.spec.mode.replicated is not None
         and service.spec.task_template.placement.strategy is not PlacementStrategy.BINPACK
         and not keeps_data(service.spec.task_template)
-        and service.update_status.state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+        and not service.update_status.state.is_in_progress
     )
 
 

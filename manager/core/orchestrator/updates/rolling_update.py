@@ -86,7 +86,7 @@ def decide_update(
             why = ReasonCode.TASKS_VIOLATE_SPEC.of(violations="; ".join((*violations, how_to_enforce(service))))
         done = _with_status(service, UpdateState.COMPLETED, now, why)
         return UpdateStep(done, why="every task fits the new spec")
-    if not dirty and state not in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED):
+    if not dirty and not state.is_in_progress:
         return UpdateStep(service)
     if state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
         return UpdateStep(service)

@@ -144,7 +144,7 @@ def _replica_alerts(
     snapshot: Snapshot, service: Service, assessment: Assessment, is_failing: bool, now: float
 ) -> Findings:
     health = assessment.health
-    is_updating = service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
+    is_updating = service.update_status.state.is_in_progress
     tasks = chain(assessment.steady, (task for slot in assessment.slots for task in slot.live))
     is_progressing = is_updating and any(now - task.status.running_at < PROGRESS_SECONDS for task in tasks)
     caused_by = alert_key("PyswarmTasksFailing", service.id) if is_failing else route_down_key(service.id)
