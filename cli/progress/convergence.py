@@ -164,9 +164,9 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     if update is UpdateState.ROLLBACK_COMPLETED:
         message = _last_failure(service, observation, goal)
     if failure := _update_failure(update, message, goal):
-        return _failed(progress, failure, _update_remedy(service, observation, goal))
+        return _failed(progress, failure, _update_remedy(service, observation, goal) + _undo_advice(service, goal))
     if len(slots) <= observation.desired and (failure := _task_failure(service, observation, facts, goal)):
-        advice = f" {rollback_advice(goal.name)}" if update is UpdateState.COMPLETED else ""
+        advice = f" {rollback_advice(goal.name)}" if update is UpdateState.COMPLETED else _undo_advice(service, goal)
         return _failed(progress, failure, _remedy(goal.name) + advice)
     if (unplaced := _unplaced_reason(observation)) is not None:
         return _wait_for_a_node(progress, unplaced, timers, now, goal)
@@ -441,6 +441,13 @@ def _update_remedy(service: Service, observation: Observation, goal: Goal) -> st
 def rollback_advice(service_name: str) -> str:
     """Return the sentence that ends the remedy for a paused update. A caller that undoes the update must remove it."""
     return f"To return to the previous version: `pyswarm service rollback {service_name}`."
+
+
+def _undo_advice(service: Service, goal: Goal) -> str:
+    """Return the end of the remedy for a failed rollback, if the version that it replaced is known to have worked."""
+    if goal.is_rollback and goal.watch.was_listening and service.previous_spec is not None:
+        return f" To undo the rollback: `pyswarm service rollback {goal.name}`."
+    return ""
 
 
 def _lost_port(service: Service, observation: Observation, goal: Goal) -> PortProblem | None:

@@ -210,7 +210,9 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
                 else remedies(snapshot, revision, groups)
             )
     if is_retrying(service) or status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
-        advice.append(f"Fix it and update again, or go back: `pyswarm service rollback {service.spec.name}`.")
+        # An automatic rollback leaves no previous spec.
+        rollback = f", or go back: `pyswarm service rollback {service.spec.name}`" if service.previous_spec else ""
+        advice.append(f"Fix it and update again{rollback}.")
     if failed and health.missing:
         advice += host_path_remedies(snapshot, service, failed)
     if is_retrying(service) or (failed and health.missing) or health.state == HealthState.CRASH_LOOP:

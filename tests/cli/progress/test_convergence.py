@@ -19,6 +19,7 @@ from pyswarm.cli.progress.convergence import (
     evaluate,
 )
 from pyswarm.cli.progress.follow import observations_of
+from pyswarm.cli.progress.watch import Watch
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.proto.model.objects import ContainerStatus, Hold, JobStatus, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import GlobalJob, ReplicatedJob, RestartPolicy
@@ -246,6 +247,21 @@ def test_the_outcome_follows_the_update_status(state: UpdateState, is_rollback: 
     web = replace(a_service("web"), update_status=UpdateStatus(state, started_at=50))
     verdict = evaluate_at(web, *running(1), desired=1, goal=Goal("web", "web", is_rollback=is_rollback))
     assert verdict.progress.outcome is outcome
+
+
+@pytest.mark.parametrize(
+    "state", [UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_COMPLETED]
+)
+@pytest.mark.parametrize(
+    ("is_manual", "was_listening", "offers_undo"), [(True, True, True), (True, False, False), (False, True, False)]
+)
+def test_a_failed_rollback_offers_the_working_version_that_it_replaced(state, is_manual, was_listening, offers_undo):
+    previous = a_service_spec("web") if is_manual else None
+    web = replace(a_service("web"), previous_spec=previous, update_status=UpdateStatus(state, started_at=50))
+    goal = Goal("web", "web", is_rollback=True, watch=Watch(was_listening=was_listening))
+    progress = evaluate_at(web, *failed(1, 3), goal=goal).progress
+    assert progress.outcome is Convergence.FAILED
+    assert progress.remedy.endswith(" To undo the rollback: `pyswarm service rollback web`.") == offers_undo
 
 
 def test_the_status_of_an_earlier_update_is_ignored() -> None:

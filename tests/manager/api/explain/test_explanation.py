@@ -183,7 +183,17 @@ def test_a_service_counts_what_waits_and_what_failed_by_reason():
     paused = replace(web, update_status=replace(web.update_status, state=UpdateState.PAUSED, message="two failed"))
     explanation = explain(Snapshot.of(paused, a_revision(paused), version=1), "web", [])
     assert "update paused: two failed" in explanation.facts
-    assert "pyswarm service rollback web" in explanation.remedies[0]
+
+
+@pytest.mark.parametrize("has_previous_spec", [True, False])
+@pytest.mark.parametrize("state", [UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED])
+def test_a_rollback_is_advised_only_if_there_is_a_version_to_return_to(state, has_previous_spec):
+    web = cluster().service("web")
+    status = replace(web.update_status, state=state)
+    paused = replace(web, update_status=status, previous_spec=web.spec if has_previous_spec else None)
+    remedy = explain(Snapshot.of(paused, a_revision(paused), version=1), "web", []).remedies[0]
+    assert remedy.startswith("Fix it and update again")
+    assert ("pyswarm service rollback web" in remedy) == has_previous_spec
 
 
 def test_a_node_lists_the_waiting_tasks_that_it_refuses():
