@@ -43,8 +43,15 @@ def _empty_bounded_caches() -> None:
     sys._clear_type_cache()
 
 
+def shrink_spec_cache() -> None:
+    """The leader's cache of encoded specs would take most of a run to fill. With a lower limit it stops growing."""
+    if messages := sys.modules.get("pyswarm.manager.core.dispatcher.serving.messages"):
+        messages.SPEC_CACHE_SIZE = 16
+
+
 def _report() -> dict[str, object]:
     _empty_bounded_caches()
+    shrink_spec_cache()
     if "pyswarm.manager.store.gc_tuning" in sys.modules:
         sys.modules["gc"].collect()
     gauges = {"Python blocks": sys.getallocatedblocks(), "heap": _trim_heap()}
