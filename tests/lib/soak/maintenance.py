@@ -15,6 +15,9 @@ _TARGET, _VOLUME, _SECRET = "offsite", "diary", "password"
 _REPOSITORIES = {":cluster": "cluster", _VOLUME: "volume"}
 _BACKUPS_MAX = 10 + 7 + 4 + 6
 """The cluster keeps its last 10 backups and 7 daily, 4 weekly and 6 monthly ones, and a volume fewer."""
+_BACKUP_POLL_SECONDS = 5.0
+_COMPLETE_BACKUP_SECONDS = 600.0
+"""The rest of one upload, the five minutes before the leader tries again, and another upload."""
 _ROTATION_CYCLES = 4
 _ROOT_ROTATION_CYCLES = 16
 """Longer than a certificate lasts, so that certificates are also renewed because of their age."""
@@ -81,13 +84,32 @@ class Backups:
         if not cycle.is_every(2):
             return
         for repository, name in _REPOSITORIES.items():
-            ids = set(cluster.admin("volume", "target", "browse", "-q", _TARGET, repository).split())
+            ids = self._wait_for_backup(cluster, repository)
             new, expired = ids - self._ids[repository], self._ids[repository] - ids
             self._ids[repository] = ids
             cycle.journal.count(Counter({f"{name} backups": len(new), f"expired {name} backups": len(expired)}))
-            assert new, f"no {name} backup was made in two cycles"
             # Backups of the last 48 hours stay too.
             assert len(ids - new) <= _BACKUPS_MAX, f"{len(ids)} {name} backups are kept"
+        if cycle.number + 2 > cluster.profile.cycles:
+            self._wait_for_complete_backup(cluster)
+
+    def _wait_for_backup(self, cluster: SoakCluster, repository: str) -> set[str]:
+        """Return the ids of all backups once one is new. Uploading the images can take longer than two short cycles."""
+
+        def list_ids() -> set[str]:
+            return set(cluster.admin("volume", "target", "browse", "-q", _TARGET, repository).split())
+
+        cluster.until(lambda: bool(list_ids() - self._ids[repository]), f"a new backup of {repository}", 90)
+        return list_ids()
+
+    def _wait_for_complete_backup(self, cluster: SoakCluster) -> None:
+        """The deploys outrun the uploads, so most backups lack the newest images. In a pause, the leader catches up."""
+
+        def is_complete() -> bool:
+            time.sleep(_BACKUP_POLL_SECONDS)
+            return not cluster.admin("volume", "target", "ls", "--format={{.Error}}").strip()
+
+        cluster.until(is_complete, "a backup with all images", _COMPLETE_BACKUP_SECONDS)
 
 
 class Streams:
