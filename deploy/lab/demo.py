@@ -3,10 +3,10 @@
 import json
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import pyswarm.deploy.lab.images as images
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.values.system_packages import install_advice
 from pyswarm.deploy.lab.lab import Lab, Report, records
 from pyswarm.deploy.lab.machine import CommandFailed
@@ -66,7 +66,7 @@ def deploy_web(lab: Lab, port: int) -> None:
 def fetch(lab: Lab, address: str, *, port: int = PORT, path: str = "/", timeout_seconds: float = 5.0) -> str:
     """Fetch a page through a published port from outside every host and container. Raises RuntimeError."""
     url = f"http://{address}:{port}{path}"
-    result = _run_on_switch(lab, sys.executable, "-c", _FETCH, url, str(timeout_seconds))
+    result = _run_on_switch(lab, *python_command("-c", _FETCH, url, str(timeout_seconds)))
     if result.returncode != 0:
         raise RuntimeError(f"{url} did not answer: {result.stderr.strip().splitlines()[-1]}")
     return result.stdout

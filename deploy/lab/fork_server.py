@@ -13,11 +13,11 @@ import select
 import signal
 import socket
 import subprocess
-import sys
 import threading
 from collections.abc import Mapping, Sequence
 
 from pyswarm.common import libc
+from pyswarm.common.interpreter import python_command
 
 NUMBER_BYTES = 4
 
@@ -64,7 +64,7 @@ class ForkServer:
                 self._socket, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
                 with child_end:
                     self._process = subprocess.Popen(
-                        [sys.executable, "-m", f"{__name__}_main", str(child_end.fileno())],
+                        python_command("-m", f"{__name__}_main", str(child_end.fileno())),
                         pass_fds=[child_end.fileno()],
                         stdin=subprocess.DEVNULL,
                         # Ctrl-C in a terminal is meant for the caller that waits for a command.

@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.values.system_packages import install_advice
 
 UNPACKED = Path("/var/cache/pyswarm-unpacked")
@@ -228,7 +229,7 @@ def _digest(data: bytes) -> str:
 
 def command(*arguments: str) -> list[str]:
     """Return the command line that runs this module with `arguments`."""
-    return [sys.executable, "-m", "pyswarm.deploy.lab.images", *arguments]
+    return python_command("-m", "pyswarm.deploy.lab.images", *arguments)
 
 
 def main() -> None:

@@ -36,7 +36,7 @@ def _spawn_supervisor(root: Path) -> subprocess.Popen[bytes]:
     log.parent.mkdir(parents=True, exist_ok=True)
     with log.open("ab") as output:
         return subprocess.Popen(
-            [sys.executable, "-m", "pyswarm.worker.node", "--root", str(root)],
+            [sys.executable, "-P", "-m", "pyswarm.worker.node", "--root", str(root)],
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -46,7 +46,7 @@ def _spawn_supervisor(root: Path) -> subprocess.Popen[bytes]:
 
 def _shut_down(root: Path, supervisor: subprocess.Popen[bytes]) -> None:
     """Stop the containers and then pyswarmd, as the systemd units do."""
-    runtime = [sys.executable, "-m", "pyswarm.agent_runtime.main", "--root", str(root)]
+    runtime = [sys.executable, "-P", "-m", "pyswarm.agent_runtime.main", "--root", str(root)]
     with suppress(subprocess.TimeoutExpired):
         subprocess.run([*runtime, "--end-containers", "60"], timeout=90, check=False)
     supervisor.terminate()

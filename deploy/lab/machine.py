@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import IO
 
 from pyswarm.cli.contexts.labs import lab_command
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.node.offline import OFFLINE_VARIABLE
 from pyswarm.deploy.lab import init
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree
@@ -92,7 +93,7 @@ class LabHost:
             [
                 "unshare", "--fork", "--pid", "--mount", "--net", "--uts", "--ipc", "--mount-proc",
                 "--propagation", "private", "--kill-child",
-                sys.executable, init.__file__, self.lease.hostname, str(self.state), str(self.state / "etc/hosts"),
+                *python_command(init.__file__), self.lease.hostname, str(self.state), str(self.state / "etc/hosts"),
                 *([str(self.uplink_files.etc)] if self.uplink_files.load() else []),
             ],
             stdin=subprocess.DEVNULL,
@@ -118,7 +119,7 @@ class LabHost:
 
     def _start_reboot_watcher(self, init_output: IO[bytes]) -> None:
         """Start a shell that runs `reboot.py` if init requests a reboot, and otherwise exits with the host."""
-        reboot = [sys.executable, "-m", "pyswarm.deploy.lab.reboot", str(self.state.parents[1]), self.name]
+        reboot = python_command("-m", "pyswarm.deploy.lab.reboot", str(self.state.parents[1]), self.name)
         reboot += [f"{name}={value}" for name, value in self.extra_environment.items()]
         with (self.state / "var/log/pyswarm/init.log").open("ab") as log:
             subprocess.Popen(

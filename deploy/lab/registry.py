@@ -2,10 +2,10 @@
 
 import shutil
 import subprocess
-import sys
 import time
 from pathlib import Path
 
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.values.system_packages import install_advice
 from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure
 from pyswarm.deploy.lab.switch import Switch
@@ -55,5 +55,5 @@ def start_registry(directory: Path, switch: Switch, address: str = "0.0.0.0") ->
 
 def _is_listening(switch: Switch) -> bool:
     probe = f"import socket; socket.create_connection(('127.0.0.1', {REGISTRY_PORT}), 1)"
-    command = switch.command(sys.executable, "-S", "-c", probe)
+    command = switch.command(*python_command("-S", "-c", probe))
     return subprocess.run(command, capture_output=True, check=False).returncode == 0

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from pyswarm.cli.contexts import store
 from pyswarm.cli.contexts.credentials import parse_credentials
 from pyswarm.cli.settings import current_context
+from pyswarm.common.interpreter import python_command
 from pyswarm.deploy.lab.uplink.record import Owner
 
 
@@ -40,7 +41,7 @@ class ContextState(msgspec.Struct, frozen=True):
 def apply_as(owner: Owner, request: ContextRequest) -> ContextState:
     """Raises OSError."""
     result = subprocess.run(
-        [sys.executable, "-m", __name__],
+        python_command("-m", __name__),
         input=msgspec.json.encode(request),
         capture_output=True,
         check=False,

@@ -7,7 +7,6 @@ import shutil
 import signal
 import ssl
 import subprocess
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -17,6 +16,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.contexts.labs import STATUS_SOCKET, lab_command
 from pyswarm.cli.transport.channel import accepts_connections
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.node.offline import OFFLINE_VARIABLE
 from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.deploy.lab.lab import Lab, Report, records
@@ -83,7 +83,7 @@ def start_network(lab: Lab) -> None:
     files.save(record)
     with files.log.open("wb") as log:
         process = subprocess.Popen(
-            [sys.executable, "-m", f"{__package__}.daemon", lab.directory.resolve()],
+            python_command("-m", f"{__package__}.daemon", lab.directory.resolve()),
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,
