@@ -39,8 +39,13 @@ class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
                 "a user who is limited to stacks may not see the disk usage of whole nodes",
                 remedy="`pyswarm volume ls --nodes` shows the sizes of your stacks' volumes.",
             )
+
+        # Never the request itself: the agent also reads these bytes as a NodeStorageQuery, which can remove volumes.
+        query = pb.GetNodeStorageRequest(
+            totals=request.totals, volume_sizes=request.volume_sizes, kept_files=request.kept_files
+        )
         try:
-            answer = await self._query_node(request.node_id, request.SerializeToString())
+            answer = await self._query_node(request.node_id, query.SerializeToString())
         except SwarmError as error:  # the agent's message may name other stacks' objects
             if (masked := rights.mask(error.message)) != error.message:
                 error.message, error.remedy, error.args = masked, "Ask an admin.", (masked,)
