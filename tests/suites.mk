@@ -62,13 +62,13 @@ screenshot: long-prerequisites
 ROUNDS ?= 1000
 .PHONY: nemesis
 nemesis: test-prerequisites
-	@$(PY) tests/e2e/nemesis.py --rounds $(ROUNDS) --managers $(MANAGERS) $(if $(filter-out 0,$(SEED)),--seed $(SEED)) $(OPTIONS)
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/nemesis.py --rounds $(ROUNDS) --managers $(MANAGERS) $(if $(filter-out 0,$(SEED)),--seed $(SEED)) $(OPTIONS)
 
 # Half-broken nodes on a lab: each must be repaired or reported within 30 s. The short form has one fault of each kind
 # but clocks, which tests/e2e/test_clones_and_clocks.py covers.
 .PHONY: nemesis-gray nemesis-gray-short
 nemesis-gray: test-prerequisites
-	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/nemesis.py --gray --rounds 17 $(OPTIONS)
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/run_with_cleanup.py $(PY) tests/e2e/nemesis.py --gray --rounds 17 $(OPTIONS)
 
 nemesis-gray-short:
 	@$(MAKE) nemesis-gray OPTIONS='--rounds 6 --kinds stop-runtime,disk-full,sysctl-forwarding,link-bridge,route-overlay,clone'
@@ -157,7 +157,7 @@ test-platforms-short: long-prerequisites
 SUITES ?= crun runc podman docker
 .PHONY: test-peers
 test-peers: test-prerequisites
-	@set -e; for suite in $(SUITES); do $(PY) tests/peers/$${suite}_suite.py $(OPTIONS); done
+	@set -e; for suite in $(SUITES); do $(PY) tests/run_with_cleanup.py $(PY) tests/peers/$${suite}_suite.py $(OPTIONS); done
 
 # Builds compared with dockerd's, images to and from docker, podman and skopeo, SIGKILL at each step. `make test-long`
 # runs a sample. DOCKERFILES=FOLDER also compares our parser with BuildKit's on those files.
@@ -165,13 +165,13 @@ test-peers: test-prerequisites
 test-images: test-prerequisites
 	@ALL_IMAGES=1 $(PYTEST) -q tests/peers/images tests/agent_runtime/image/test_killed_image_store.py \
 	  tests/agent_runtime/builder/test_killed_builds.py $(OPTIONS)
-	@$(if $(DOCKERFILES),$(PY) tests/peers/images/dockerfiles.py $(DOCKERFILES))
+	@$(if $(DOCKERFILES),$(PY) tests/run_with_cleanup.py $(PY) tests/peers/images/dockerfiles.py $(DOCKERFILES))
 
 # Docker's real clients against our engine, compared with dockerd's recorded answers. OPTIONS=--short is CI's part.
 .PHONY: test-clients
 test-clients: test-prerequisites
 	@command -v npm > /dev/null || deploy/install-prerequisites.sh npm
-	@$(PY) tests/peers/docker_api/run.py $(OPTIONS)
+	@$(PY) tests/run_with_cleanup.py $(PY) tests/peers/docker_api/run.py $(OPTIONS)
 
 # The plans of `up` for the public projects of tests/peers/compose_projects.tsv, against Compose. Needs micromamba.
 .PHONY: test-compose-projects

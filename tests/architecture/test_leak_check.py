@@ -9,6 +9,7 @@ import pytest
 import run_with_cleanup
 from lib.harness import leaks
 from lib.harness.ownership import Claims
+from lib.util.private_mounts import private_mounts
 
 TESTS = Path(__file__).parents[1]
 
@@ -70,6 +71,17 @@ def test_of_two_runs_side_by_side_only_the_one_that_leaks_fails(tmp_path: Path) 
 def test_reports_what_no_run_has_claimed() -> None:
     before = leaks.census()
     assert leaks.leaks(before, {**before, "link": frozenset({"unclaimed0"})}) == ["link: unclaimed0"]
+
+
+@pytest.mark.kernel
+@pytest.mark.parametrize(("harm", "kind"), [("umount", "lost mount"), ("mount -t tmpfs cover", "mount")])
+def test_reports_a_careless_sandbox_that_would_change_the_mounts_of_a_booted_machine(tmp_path, harm, kind):
+    with private_mounts():
+        subprocess.run(["mount", "-t", "tmpfs", "disk", tmp_path], check=True)
+        before = leaks.census()
+        subprocess.run(["unshare", "--mount", "--propagation=unchanged", *harm.split(), tmp_path], check=True)
+        [report] = leaks.leaks(before, {**before, "mount": leaks.mounts()})
+    assert report.startswith(f"{kind}: {tmp_path} ")
 
 
 @pytest.mark.kernel

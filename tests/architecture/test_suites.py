@@ -42,6 +42,17 @@ def test_every_test_target_is_in_ci_or_in_a_suite():
     assert targets - listed - in_ci - _NOT_SUITES == set()
 
 
+def test_every_script_that_may_mount_runs_in_a_mount_namespace_of_its_own():
+    recipes = (ROOT / "Makefile").read_text() + (ROOT / "tests/suites.mk").read_text()
+    unwrapped = set(re.findall(r"(?<!run_with_cleanup\.py )\$\(PY\) tests/(\S+)\.py", recipes))
+    isolate_themselves = {"run_with_cleanup", "run_suites", "run_on_cgroup2", "e2e/soak", "mutation/run"}
+    start_no_daemon = {
+        "sim/run", "sim/run_cluster", "sim/mutations", "coverage_report", "architecture/client_types",
+        "peers/docker_api/fields", "lib/kubernetes/manifest_tools", "lib/volumes/backup_stores",
+    }  # fmt: skip
+    assert unwrapped == isolate_themselves | start_no_daemon
+
+
 def test_every_benchmark_is_a_suite():
     scripts = {file.stem for file in (ROOT / "tests/bench").glob("*.py") if '"__main__"' in file.read_text()}
     expected = {"bench-" + script.replace("_", "-") for script in scripts - _BENCHMARK_PARTS}

@@ -2,7 +2,7 @@
 
 A census of processes, mounts, cgroups, network namespaces and links, nft tables, sockets and loop devices is taken
 before and after: whatever is new afterwards is a leak, unless it is someone else's (`ownership.py`). A resource whose
-owner cannot be told is reported by every run that it appeared in.
+owner cannot be told is reported by every run that it appeared in. A mount that has disappeared is reported too.
 """
 
 import os
@@ -49,7 +49,10 @@ def census() -> Census:
 
 
 def leaks(before: Census, after: Census) -> list[str]:
-    """Return a line for each thing that is there after, was not before, and is not someone else's."""
+    """Return a line for each thing that is there after, was not before, and is not someone else's.
+
+    Also return one for each mount that is gone.
+    """
     new = {kind: after[kind] - before[kind] for kind in before}
     unowned = [(kind, name) for kind in ("cgroup", "link", "nft table", "loop device") for name in new[kind]]
     if unowned:
@@ -60,6 +63,10 @@ def leaks(before: Census, after: Census) -> list[str]:
             may_be_hosts = kind == "loop device" and is_in_container()
             if not own.cover(name) and (may_be_hosts or name.split()[0] in in_use or others.cover(name)):
                 new[kind] -= {name}
+
+    # When the machine removes a mount point, as Docker does, the kernel unmounts it in every namespace.
+    unmounted = before["mount"] - after["mount"]
+    new["lost mount"] = frozenset(mount for mount in unmounted if os.path.isdir(mount.rpartition(" #")[0]))
     return [f"{kind}: {thing}" for kind in new for thing in sorted(new[kind])]
 
 
@@ -68,7 +75,9 @@ def is_in_container() -> bool:
 
 
 def mounts() -> frozenset[str]:
-    return frozenset(line.split()[4] for line in _lines("/proc/self/mountinfo"))
+    """Return each mount point with the mount's ID, which tells it from a mount that covers it."""
+    rows = [line.split() for line in _lines("/proc/self/mountinfo")]
+    return frozenset(f"{row[4]} #{row[0]}" for row in rows)
 
 
 def mount_table(*own: Path) -> list[MountInfo]:

@@ -66,12 +66,17 @@ def start_run() -> None:
 
 
 def isolate_mounts() -> None:
-    """Enter a mount namespace whose mounts no other run sees, and which the kernel removes with its last process."""
+    """Enter a mount namespace whose mounts no other run sees, and which the kernel removes with its last process.
+
+    Its mounts are shared, as under systemd, so a program that would change such a machine's mounts changes these.
+    """
     try:
         syscalls.unshare(numbers.CLONE_NEWNS)
     except PermissionError:
         return  # root without CAP_SYS_ADMIN, as in a container, cannot mount anything either
+    # Private first, or they would remain the peers of the machine's mounts.
     syscalls.mount("none", "/", "", numbers.MS_REC | numbers.MS_PRIVATE)
+    syscalls.mount("none", "/", "", numbers.MS_REC | numbers.MS_SHARED)
 
 
 def claim(run: int, thing: int | Path) -> None:

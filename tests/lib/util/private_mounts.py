@@ -4,6 +4,8 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from lib.harness.ownership import isolate_mounts
+
 from pyswarm.agent_runtime.kernel import numbers, syscalls
 
 _CLONE_FS = 0x200
@@ -14,8 +16,7 @@ def private_mounts() -> Iterator[None]:
     """Give this thread, and the threads and processes that it starts, a mount namespace of their own."""
     outside = os.open("/proc/thread-self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
     directory = os.getcwd()
-    syscalls.unshare(numbers.CLONE_NEWNS)
-    syscalls.mount("none", "/", "", numbers.MS_REC | numbers.MS_PRIVATE)
+    isolate_mounts()
     try:
         yield
     finally:
