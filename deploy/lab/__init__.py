@@ -6,5 +6,5 @@ tests use; `uplink` connects a lab with the machine; `cli.py` and `lifecycle.py`
 
 A host is a pid, mount, network, uts and ipc namespace whose first process is `init.py`; killing that process simulates
 a power cut. The machine's own network is not touched: hosts and registry share a bridge in a separate network
-namespace.
+namespace. Nor are its mounts: `process.py` starts each daemon in a mount namespace of its own.
 """

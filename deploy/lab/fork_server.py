@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 
 from pyswarm.common import libc
 from pyswarm.common.interpreter import python_command
+from pyswarm.deploy.lab.process import start_daemon
 
 NUMBER_BYTES = 4
 
@@ -63,13 +64,8 @@ class ForkServer:
             if self._socket is None:
                 self._socket, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
                 with child_end:
-                    self._process = subprocess.Popen(
-                        python_command("-m", f"{__name__}_main", str(child_end.fileno())),
-                        pass_fds=[child_end.fileno()],
-                        stdin=subprocess.DEVNULL,
-                        # Ctrl-C in a terminal is meant for the caller that waits for a command.
-                        start_new_session=True,
-                    )
+                    command = python_command("-m", f"{__name__}_main", str(child_end.fileno()))
+                    self._process = start_daemon(command, pass_fds=[child_end.fileno()])
             return self._socket
 
 

@@ -16,7 +16,7 @@ from pyswarm.common.node.offline import OFFLINE_VARIABLE
 from pyswarm.deploy.lab import init
 from pyswarm.deploy.lab.cgroups import remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree
 from pyswarm.deploy.lab.fork_server import ForkServer
-from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, only_child
+from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, only_child, start_daemon
 from pyswarm.deploy.lab.switch import Lease, Switch
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH, REBOOT_CONFIG, HostPlan, LabPlan, cgroup_parent, config_toml
 from pyswarm.deploy.lab.uplink import machine_settings
@@ -88,19 +88,16 @@ class LabHost:
     def power_on(self) -> None:
         """Boot a host that is down, with the files that its disk has."""
         set_lab_cpu_weight()
-        # Start a new session, so that closing the terminal of `lab up` does not stop the host.
-        process = subprocess.Popen(
+        process = start_daemon(
             [
                 "unshare", "--fork", "--pid", "--mount", "--net", "--uts", "--ipc", "--mount-proc",
-                "--propagation", "private", "--kill-child",
+                "--propagation", "shared", "--kill-child",  # shared within the host, as under systemd
                 *python_command(init.__file__), self.lease.hostname, str(self.state), str(self.state / "etc/hosts"),
                 *([str(self.uplink_files.etc)] if self.uplink_files.load() else []),
             ],
-            stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=(self.state / "var/log/pyswarm/init.log").open("ab"),
             env=self.environment(),
-            start_new_session=True,
         )  # fmt: skip
         assert process.stdout is not None
         with killed_on_failure(process):
@@ -122,14 +119,8 @@ class LabHost:
         reboot = python_command("-m", "pyswarm.deploy.lab.reboot", str(self.state.parents[1]), self.name)
         reboot += [f"{name}={value}" for name, value in self.extra_environment.items()]
         with (self.state / "var/log/pyswarm/init.log").open("ab") as log:
-            subprocess.Popen(
-                ["sh", "-c", 'read request && cat && exec "$@"', "sh", *reboot],
-                stdin=init_output,
-                stdout=log,
-                stderr=log,
-                cwd="/",
-                start_new_session=True,
-            )
+            watcher = ["sh", "-c", 'read request && cat && exec "$@"', "sh", *reboot]
+            start_daemon(watcher, stdin=init_output, stdout=log, stderr=log)
 
     def _write_disk(self) -> None:
         for directory in ("etc/pyswarm", "var/lib/pyswarm", "var/log/pyswarm", "run/pyswarm"):

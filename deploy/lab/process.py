@@ -1,16 +1,51 @@
-"""Handles for a lab's processes. They hold the pid and the start time, so that a reused pid is detected."""
+"""Start a lab's processes outside the machine's mount namespace, and keep handles for them.
+
+A handle holds the pid and the start time, so that a reused pid is detected.
+"""
 
 import os
 import select
 import signal
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import IO
 
 from pyswarm.common import libc
 from pyswarm.common.procfs import live_start_ticks
+
+
+def start_daemon(
+    command: Sequence[str],
+    *,
+    stdin: IO[bytes] | int = subprocess.DEVNULL,
+    stdout: IO[bytes] | int | None = None,
+    stderr: IO[bytes] | int | None = None,
+    env: Mapping[str, str] | None = None,
+    pass_fds: Sequence[int] = (),
+) -> "subprocess.Popen[bytes]":
+    """Start a background process of a lab. Neither Ctrl-C nor closing the caller's terminal stops it."""
+    return subprocess.Popen(
+        with_own_mounts(command),
+        stdin=stdin,
+        stdout=stdout,
+        stderr=stderr,
+        env=env,
+        pass_fds=pass_fds,
+        cwd="/",
+        start_new_session=True,
+    )
+
+
+def with_own_mounts(command: Sequence[str]) -> list[str]:
+    """Return a command line that runs `command`, under the same pid, where it cannot change the machine's mounts.
+
+    systemd makes mounts shared, so even what a program unmounts in a namespace of its own is unmounted on the machine.
+    Slave mounts pass changes only inwards. Private ones would also keep a disk busy that the user has unmounted.
+    """
+    return ["unshare", "--mount", "--propagation=slave", "--", *command]
 
 
 @dataclass(frozen=True)
@@ -35,6 +70,10 @@ class ProcessHandle:
     @property
     def network_namespace(self) -> Path:
         return Path(f"/proc/{self.pid}/ns/net")
+
+    def network_command(self, *arguments: str) -> list[str]:
+        """Return the command line that runs `arguments` in this process's network namespace."""
+        return with_own_mounts(["nsenter", "--target", str(self.pid), "--net", "--", *arguments])
 
     def send(self, number: signal.Signals) -> bool:
         """Send a signal, and return whether the process still existed."""

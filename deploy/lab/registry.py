@@ -7,7 +7,7 @@ from pathlib import Path
 
 from pyswarm.common.interpreter import python_command
 from pyswarm.common.values.system_packages import install_advice
-from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure
+from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, start_daemon
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import REGISTRY_PORT
 
@@ -37,13 +37,7 @@ def start_registry(directory: Path, switch: Switch, address: str = "0.0.0.0") ->
     config.write_text(_CONFIG.format(storage=storage, address=address, port=REGISTRY_PORT))
     log = directory / "registry.log"
     with log.open("ab") as output:
-        process = subprocess.Popen(
-            switch.command(binary, "serve", str(config)),
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=output,
-            start_new_session=True,
-        )
+        process = start_daemon(switch.command(binary, "serve", str(config)), stdout=output, stderr=output)
     with killed_on_failure(process):
         deadline = time.monotonic() + _READY_SECONDS
         while not _is_listening(switch):

@@ -6,7 +6,7 @@ The namespace is held by one process (`sleep infinity`), so killing that process
 import subprocess
 from dataclasses import dataclass
 
-from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, only_child
+from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, only_child, start_daemon
 from pyswarm.deploy.lab.topology import GATEWAY, PREFIX_LENGTH
 
 BRIDGE = "br0"
@@ -35,12 +35,10 @@ class Switch:
         """Create the namespace and the bridge; does nothing when they exist."""
         if self.is_running:
             return
-        parent = subprocess.Popen(
+        parent = start_daemon(
             ["unshare", "--net", "--fork", "--kill-child", "sh", "-c", "echo ready; exec sleep infinity >/dev/null"],
-            stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
-            start_new_session=True,
         )
         assert parent.stdout is not None
         try:
@@ -69,7 +67,7 @@ class Switch:
         """Return the command line that runs `arguments` in the switch's namespace, outside all hosts."""
         if self.process is None or not self.process.is_running:
             raise RuntimeError("the lab's network is down; `pyswarm lab up` starts it again")
-        return ["nsenter", "--target", str(self.process.pid), "--net", "--", *arguments]
+        return self.process.network_command(*arguments)
 
     def ip(self, *arguments: str) -> None:
         subprocess.run(self.command("ip", *arguments), check=True, capture_output=True, text=True)
@@ -81,7 +79,7 @@ class Switch:
         subprocess.run(self.command("ip", "link", "delete", _port(host)), check=False, capture_output=True)
         self.ip("link", "add", _port(host), "type", "veth", "peer", "name", "eth0", "netns", str(pid))
         self.ip("link", "set", _port(host), "master", lease.bridge, "up")
-        inside = ["nsenter", "--target", str(pid), "--net", "--", "ip"]
+        inside = ProcessHandle.of(pid).network_command("ip")
         for arguments in (
             ["address", "add", lease.address, "dev", "eth0"],
             ["link", "set", "eth0", "up"],

@@ -1,6 +1,7 @@
 """Coding conventions: docstrings everywhere, no swallowed exceptions, bounded queues, and an owner for every task."""
 
 import ast
+import re
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -24,6 +25,15 @@ def test_every_package_has_a_docstring(file: Path) -> None:
 
 def test_every_module_has_a_docstring() -> None:
     assert [str(f) for f in MODULES if not ast.get_docstring(tree_of(f))] == []
+
+
+def test_a_lab_starts_its_daemons_in_one_place() -> None:
+    """`start_daemon` keeps them out of the machine's mount namespace. The other two start a process inside a host."""
+    lab_files = [file for file in MODULES if file.is_relative_to("deploy/lab")]
+    starters = [
+        file.name for file in lab_files for name, _ in calls(file) if re.search("Popen|create_subprocess", name)
+    ]
+    assert sorted(starters) == ["init.py", "machine.py", "process.py"]
 
 
 def _swallowing(file: Path) -> Iterator[int]:

@@ -6,7 +6,6 @@ import re
 import shutil
 import signal
 import ssl
-import subprocess
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -20,7 +19,7 @@ from pyswarm.common.interpreter import python_command
 from pyswarm.common.node.offline import OFFLINE_VARIABLE
 from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.deploy.lab.lab import Lab, Report, records
-from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure
+from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, start_daemon
 from pyswarm.deploy.lab.uplink import machine_settings
 from pyswarm.deploy.lab.uplink.context import ContextRequest, ContextState, apply_as
 from pyswarm.deploy.lab.uplink.outbound import missing_for_outbound
@@ -82,14 +81,8 @@ def start_network(lab: Lab) -> None:
     record = replace(record, api_port=_free_api_port(record.api_port))
     files.save(record)
     with files.log.open("wb") as log:
-        process = subprocess.Popen(
-            python_command("-m", f"{__package__}.daemon", lab.directory.resolve()),
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            cwd="/",
-            start_new_session=True,
-        )
+        command = python_command("-m", f"{__package__}.daemon", lab.directory.resolve())
+        process = start_daemon(command, stdout=log, stderr=log)
 
     def is_ready() -> bool:
         if process.poll() is not None:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from pyswarm.deploy.lab.process import ProcessHandle
+from pyswarm.deploy.lab.process import ProcessHandle, start_daemon
 from pyswarm.deploy.lab.topology import GATEWAY, LAB_RANGE
 from pyswarm.worker.kernel import namespaces, nft
 
@@ -65,7 +65,7 @@ def outbound_network(switch: ProcessHandle) -> Iterator["subprocess.Popen[bytes]
     ]  # fmt: skip
     ready, ready_writer = os.pipe()
     command += [f"--ready-fd={ready_writer}", str(switch.pid), _TAP]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, pass_fds=[ready_writer]) as slirp:
+    with start_daemon(command, stdin=subprocess.PIPE, pass_fds=[ready_writer]) as slirp:
         os.close(ready_writer)
         if not (select.select([ready], [], [], _READY_SECONDS)[0] and os.read(ready, 1)):
             slirp.kill()
