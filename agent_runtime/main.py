@@ -32,6 +32,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.free_memory import trim_heap_when_idle
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
+from pyswarm.common.interpreter import unset_daemon_variables
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.node_config.schema import NodeSettings
@@ -52,6 +53,7 @@ _SERVER_STOP_GRACE_SECONDS = 1.0
 
 
 def main() -> None:
+    unset_daemon_variables()
     shutdown_help = "for host shutdown: stop the node's tasks and containers gracefully within SECONDS, then exit"
     options = {"--end-containers": {"metavar": "SECONDS", "type": float, "help": shutdown_help}}
     arguments = read_arguments("pyswarm-runtime", "Images and containers of one node.", options)

@@ -4,11 +4,34 @@
 standard library's and run with the privileges of our process.
 """
 
+import os
 import sys
-from os import PathLike, fspath
+from typing import Final
+
+DAEMON_VARIABLES: Final = {"PYTHONSAFEPATH": "1"}
+"""The equivalent of -P, for `daemon_command`."""
 
 
-def python_command(*arguments: str | PathLike[str]) -> list[str]:
-    """Return the command line that runs this interpreter with `arguments`."""
-    # Not -I, which also ignores PYTHONPATH: that is how the daemons find their pinned code.
-    return [sys.executable, "-P", *map(fspath, arguments)]
+def python_command(*arguments: str | os.PathLike[str], needs_pythonpath: bool = False) -> list[str]:
+    """Return the command line that runs this interpreter with `arguments`.
+
+    If this process ignores PYTHONPATH, as a package's commands do, so does the new one: the user's value may include
+    the working directory. A caller that has set the variable itself passes `needs_pythonpath`.
+    """
+    ignores_environment = sys.flags.ignore_environment and not needs_pythonpath
+    options = ["-E", "-P"] if ignores_environment else ["-P"]
+    return [sys.executable, *options, *(os.fspath(argument) for argument in arguments)]
+
+
+def daemon_command(*arguments: str) -> list[str]:
+    """Return the command line of a daemon of pyswarmd. Its environment must include `DAEMON_VARIABLES`.
+
+    It has no -P, because the pyswarmd of every release finds a daemon without a pid file by its exact arguments.
+    """
+    return [sys.executable, *arguments]
+
+
+def unset_daemon_variables() -> None:
+    """Keep them from the operator's programs, such as a credential helper, which may import from their own folder."""
+    for name in DAEMON_VARIABLES:
+        os.environ.pop(name, None)

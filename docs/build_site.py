@@ -60,7 +60,7 @@ def main() -> None:
     config = BUILD / "mkdocs.yml"
     name = f"pyswarm {site_version()}"
     config.write_text(f"{(DOCS / 'site/mkdocs.yml').read_text()}site_name: {name}\nnav: {json.dumps(navigation)}\n")
-    command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict", "--config-file", str(config)]
+    command = [sys.executable, "-P", "-m", "zensical", "build", "--clean", "--strict", "--config-file", str(config)]
     if subprocess.run(command, check=False).returncode:
         sys.exit("Error: the site has the problems above. Correct them in docs/, not in the copies in build/site.")
     print(f"The site is at {(BUILD / 'html/index.html').as_uri()}")

@@ -5,7 +5,6 @@ the caller's task, and with the caller's process.
 """
 
 import asyncio
-import sys
 from asyncio.subprocess import PIPE
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -13,6 +12,8 @@ from pathlib import Path
 from typing import Any, Final
 
 import msgspec
+
+from pyswarm.common.interpreter import python_command
 
 _EXIT_SECONDS: Final = 2.0
 
@@ -26,7 +27,7 @@ class ChildJobFailed(Exception):
 
 
 def module_command(module: str) -> tuple[str, ...]:
-    return ("setpriv", "--pdeathsig", "KILL", "--", sys.executable, "-P", "-m", module)
+    return ("setpriv", "--pdeathsig", "KILL", "--", *python_command("-m", module))
 
 
 async def run_child_job(

@@ -24,6 +24,7 @@ import uvloop
 from pyswarm.common import log as logging
 from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
+from pyswarm.common.interpreter import unset_daemon_variables
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS, parse_unlock_key
 from pyswarm.common.rpc import core_log
@@ -48,6 +49,7 @@ thread; with Python's default of 5 ms, one such wait took as long as ten writes.
 
 
 def main() -> None:
+    unset_daemon_variables()
     options = {"--unlock-keys-on-stdin": {"action": "store_true", "help": "read unlock keys, one per line, until EOF"}}
     arguments = read_arguments("pyswarm-manager", "the manager daemon; pyswarmd starts it on managers", options)
     # Unless it was preloaded, gRPC must not be imported before this call.

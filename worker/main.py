@@ -21,6 +21,7 @@ from pyswarm.common.daemon.free_memory import trim_heap_when_idle
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
 from pyswarm.common.exception_groups import first_error
+from pyswarm.common.interpreter import unset_daemon_variables
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.node_config.schema import NodeSettings
@@ -141,6 +142,7 @@ async def _run(paths: NodePaths, settings: NodeSettings) -> None:
 
 
 def main() -> None:
+    unset_daemon_variables()
     arguments = read_arguments("pyswarm-worker", "the worker daemon; pyswarmd starts it on every node")
     core_log.capture_if_tracing()
     paths = NodePaths.from_environment(arguments.root)

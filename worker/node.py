@@ -20,6 +20,7 @@ import signal
 
 from pyswarm.common import log as logging
 from pyswarm.common.daemon.arguments import read_arguments
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.node import lock_file
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
@@ -102,7 +103,8 @@ def main() -> None:
     if arguments.validate:
         # Parsing the settings needs more imports than the supervisor may load.
         root = ["--root", arguments.root] if arguments.root else []
-        os.execv(sys.executable, [sys.executable, "-m", "pyswarm.common.node.settings_file", *root])
+        command = python_command("-m", "pyswarm.common.node.settings_file", *root)
+        os.execv(command[0], command)
     logging.configure(component="pyswarmd")
     paths = NodePaths.from_environment(arguments.root)
     try:

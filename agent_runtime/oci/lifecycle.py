@@ -3,7 +3,6 @@
 import os
 import select
 import signal
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -20,6 +19,7 @@ from pyswarm.agent_runtime.oci.launch import explain_report
 from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, PAUSED, RUNNING, STOPPED, oci_state, status_of
 from pyswarm.common import libc
+from pyswarm.common.interpreter import python_command
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 
 _EXIT_TIMEOUT_SECONDS = 10.0
@@ -71,7 +71,8 @@ def _wrap_in_exec(root: StateRoot, container: Container, process: Process, hook:
     file = root.directory(container.id) / name
     file.write_bytes(msgspec.json.encode(hook_process))
     args = ("--root", str(root.path), "exec", "--process", str(file), container.id)
-    return Hook(sys.executable, (sys.executable, "-m", "pyswarm.agent_runtime.oci.main", *args), (), hook.timeout)
+    command = python_command("-m", "pyswarm.agent_runtime.oci.main", *args)
+    return Hook(command[0], tuple(command), (), hook.timeout)
 
 
 def kill(root: StateRoot, container: Container, number: int, *, all_processes: bool) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from pyswarm.cli.client.local_only import require_local_node
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.node.lock_file import is_locked
 from pyswarm.common.retry import poll
 from pyswarm.common.sudo import sudo_remedy
@@ -83,7 +84,7 @@ def _start_in_background(settings: Settings) -> "subprocess.Popen[bytes]":
     settings.paths.logs.mkdir(parents=True, exist_ok=True)
     with (settings.paths.logs / "pyswarmd.log").open("ab") as log:
         return subprocess.Popen(
-            [sys.executable, "-m", "pyswarm.worker.node", "--root", str(settings.paths.root)],
+            python_command("-m", "pyswarm.worker.node", "--root", str(settings.paths.root)),
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=log,

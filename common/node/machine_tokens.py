@@ -4,7 +4,6 @@ A short-lived process fetches each token (deploy/registry_token), so that no dae
 """
 
 import asyncio
-import sys
 from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -13,6 +12,7 @@ from typing import Final
 import msgspec
 
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.credential_helper import run_helper
 from pyswarm.common.values.cloud_registries import parse_cloud_registry
@@ -45,7 +45,7 @@ class TokenFailure(msgspec.Struct, frozen=True, tag="failure"):
 
 def fetch_token(host: str, client_id: str) -> RegistryToken | TokenFailure:
     """Run the helper process. Blocks: call it in a thread."""
-    status, output = run_helper([sys.executable, "-P", "-m", _HELPER_MODULE, host, client_id])
+    status, output = run_helper(python_command("-m", _HELPER_MODULE, host, client_id))
     try:
         result: RegistryToken | TokenFailure = msgspec.json.decode(output, type=RegistryToken | TokenFailure)
     except msgspec.DecodeError:

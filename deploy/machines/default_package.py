@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
+from pyswarm.common.interpreter import python_command
 from pyswarm.deploy.machines import records
 from pyswarm.deploy.machines.artefacts import artefact_of, stored_copy
 from pyswarm.deploy.machines.interface import Artefact, DeployError, Report
@@ -47,7 +48,7 @@ class DefaultPackage:
         report(f"building the package for {wanted.architecture}; the first build takes several minutes")
         with tempfile.TemporaryDirectory(prefix="pyswarm-deploy-") as out:
             try:
-                run(sys.executable, "-P", "-m", "pyswarm.deploy.package", "--arch", wanted.architecture, "--out", out)
+                run(*python_command("-m", "pyswarm.deploy.package"), "--arch", wanted.architecture, "--out", out)
             except BuildFailed as error:
                 raise DeployError(
                     str(error).strip(), remedy="Nothing was created. Fix that and try again, or pass --package."

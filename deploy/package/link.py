@@ -1,6 +1,6 @@
 """Install this virtual environment, created from a clone or with pip, as the machine's node.
 
-    VENV/bin/python -m pyswarm.deploy.package.link
+    VENV/bin/python -P -m pyswarm.deploy.package.link
 
 It installs the commands and the units, as a package would, and the checks from `python_guard.py`. Run it again after
 each upgrade of pyswarm. That restarts the daemons; containers keep running.
@@ -16,6 +16,7 @@ import sys
 import sysconfig
 from pathlib import Path
 
+from pyswarm.common.interpreter import python_command
 from pyswarm.deploy.package.python_guard import write_guard, write_launcher
 from pyswarm.deploy.package.shell_scripts import HOME, SCRIPTS, script
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
@@ -44,7 +45,7 @@ def link(venv: Path) -> int:
 
 def _check(venv: Path) -> None:
     if os.geteuid() != 0:
-        command = shlex.join(("sudo", sys.executable, "-m", "pyswarm.deploy.package.link"))
+        command = shlex.join(("sudo", *python_command("-m", "pyswarm.deploy.package.link")))
         raise FailedPrecondition("installing a node needs root", remedy=f"Run it again with sudo: `{command}`.")
     if (HOME / "share").exists():
         raise FailedPrecondition(
@@ -54,7 +55,7 @@ def _check(venv: Path) -> None:
     if sys.prefix == sys.base_prefix or not (venv / "bin/pyswarmd").exists():
         raise FailedPrecondition(
             f"{venv} is not a virtual environment with pyswarm's commands",
-            remedy="Create one with `python3 -m venv`, install pyswarm with its pip, and run this with its python.",
+            remedy="Create one with `python3 -I -m venv`, install pyswarm with its pip, and run this with its python.",
         )
     if not _PLAIN_PATH.fullmatch(str(venv)):
         raise FailedPrecondition(

@@ -15,6 +15,7 @@ from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.daemon.supervisor_client import notify_supervisor
 from pyswarm.common.exception_groups import first_error
+from pyswarm.common.interpreter import unset_daemon_variables
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
@@ -54,6 +55,7 @@ async def _run(paths: NodePaths) -> None:
 
 
 def main() -> None:
+    unset_daemon_variables()
     arguments = read_arguments("pyswarm-agent", "the agent of a node that uses Docker Engine; pyswarmd starts it")
     repair_timeouts()
     try:

@@ -11,13 +11,13 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from select import PIPE_BUF
 from typing import TypeVar
 
+from pyswarm.common.interpreter import DAEMON_VARIABLES, daemon_command
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS
 from pyswarm.proto.paths import NodePaths
@@ -73,7 +73,8 @@ _NO_FORK_HANDLERS = {"GRPC_ENABLE_FORK_SUPPORT": "0"}
 
 
 def daemon_environment() -> dict[str, str]:
-    return {**_MALLOC_THRESHOLDS, **_LOW_MEMORY, **os.environ, **_NO_FORK_HANDLERS, "PYTHONUNBUFFERED": "1"}
+    required = {**_NO_FORK_HANDLERS, **DAEMON_VARIABLES, "PYTHONUNBUFFERED": "1"}
+    return {**_MALLOC_THRESHOLDS, **_LOW_MEMORY, **os.environ, **required}
 
 
 class Daemon:
@@ -311,7 +312,7 @@ class Daemon:
             if preforked is not None and preforked.activate(arguments, stdin=stdin, output=output.fileno()):
                 return self._record_child(preforked.process.pid)
             child = subprocess.Popen(
-                [sys.executable, *arguments],
+                daemon_command(*arguments),
                 stdin=stdin,
                 stdout=output,
                 stderr=output,

@@ -7,10 +7,10 @@ then replaces it, so an upgrade loses no query.
 import asyncio
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.paths import NodePaths
@@ -103,7 +103,7 @@ class DnsDaemon(Daemon):
             sockets.close()
 
     async def _create_sockets(self) -> DnsSockets:
-        command = [sys.executable, "-m", "pyswarm.worker.dns.listen", str(self._paths.root)]
+        command = python_command("-m", "pyswarm.worker.dns.listen", str(self._paths.root), needs_pythonpath=True)
         parent_end, child_end = socket.socketpair()
         with parent_end, child_end:
             parent_end.setblocking(False)

@@ -10,7 +10,6 @@ import fcntl
 import json
 import os
 import socket
-import sys
 from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
@@ -19,6 +18,7 @@ from pyswarm.common import libc
 from pyswarm.common.daemon import engine_sockets
 from pyswarm.common.daemon.engine_sockets import HANDOVER, TCP, UNIX, EngineSettings
 from pyswarm.common.daemon.socket_access import copy_group_access
+from pyswarm.common.interpreter import daemon_command
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
@@ -214,7 +214,6 @@ class EngineDaemon(Daemon):
         variables = {
             "LISTEN_FDS": str(len(self._sockets)),
             "LISTEN_FDNAMES": ":".join(self._sockets),
-            "PYTHONSAFEPATH": "1",  # it starts in pyswarmd's working directory, whatever that is
             # The server only proxies bytes, so it retains less memory than others. asyncio's 256 KiB reads still fit.
             "MALLOC_MMAP_THRESHOLD_": str(320 << 10),
             "MALLOC_TRIM_THRESHOLD_": str(1 << 20),
@@ -227,6 +226,6 @@ class EngineDaemon(Daemon):
                 copy = fcntl.fcntl(sock, fcntl.F_DUPFD_CLOEXEC, engine_sockets.FIRST_DESCRIPTOR + len(self._sockets))
                 stack.callback(os.close, copy)
                 actions.append((os.POSIX_SPAWN_DUP2, copy, number))
-            command = [sys.executable, *self._arguments]
-            pid = libc.spawn_in_new_session(sys.executable, command, environment, file_actions=actions)
+            command = daemon_command(*self._arguments)
+            pid = libc.spawn_in_new_session(command[0], command, environment, file_actions=actions)
         return self._record_child(pid)

@@ -2,10 +2,10 @@
 
 import asyncio
 import json
-import sys
 from collections.abc import Mapping
 from typing import Any, Protocol
 
+from pyswarm.common.interpreter import python_command
 from pyswarm.proto import errors
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
@@ -23,7 +23,7 @@ def one_shot_runner(paths: NodePaths) -> OneShotRunner:
     async def run(module: str, options: Mapping[str, Any]) -> dict[str, Any]:
         paths.state.mkdir(parents=True, exist_ok=True, mode=0o700)
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", module, "--root", str(paths.root)),
+            *python_command("-m", module, "--root", str(paths.root), needs_pythonpath=True),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,

@@ -137,7 +137,7 @@ def restart_remedy(installation: Path, *, has_systemd: bool) -> str:
         # In a clone, the generated code and the libraries may not match the sources yet.
         venv = [] if Path(sys.prefix) == installation / ".venv" else [f"VENV={sys.prefix}"]
         build = shlex.join(["make", "-C", str(installation), "build", *venv])
-        link = f"run `{sys.executable} -m pyswarm.deploy.package.link`"
+        link = f"run `{sys.executable} -P -m pyswarm.deploy.package.link`"
         steps = f"run `{build}`. If that succeeds, {link if has_systemd else steps}"
     return (
         f"On that node, {steps}; containers keep running. "

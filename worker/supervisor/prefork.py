@@ -8,11 +8,11 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.log import get_logger
 from pyswarm.worker.supervisor.prctl import child_subreaper
 from pyswarm.worker.supervisor.processes import Process
@@ -76,8 +76,9 @@ async def prefork(names: Sequence[str], environment: Mapping[str, str]) -> dict[
 
 
 async def _run_preloader(descriptors: Mapping[str, int], environment: Mapping[str, str]) -> None:
+    arguments = [f"{name}={number}" for name, number in descriptors.items()]
     preloader = subprocess.Popen(  # noqa: ASYNC220 - the wait below does not block
-        [sys.executable, "-m", PRELOADER, *(f"{name}={number}" for name, number in descriptors.items())],
+        python_command("-m", PRELOADER, *arguments, needs_pythonpath=True),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
         pass_fds=[*descriptors.values()],

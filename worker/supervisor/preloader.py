@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from importlib import import_module
 
+from pyswarm.common.interpreter import daemon_command
 from pyswarm.common.rpc import core_log
 from pyswarm.worker.supervisor.prctl import set_command_line
 
@@ -92,7 +93,7 @@ def _wait_for_activation(name: str, connection: socket.socket) -> list[str]:
     """Take over the daemon's standard streams and return its arguments. Exits if pyswarmd has ended."""
     os.setsid()
     with suppress(OSError):  # only for `ps`
-        set_command_line([sys.executable, "-m", f"{__package__}.preloader", name])
+        set_command_line(daemon_command("-m", f"{__package__}.preloader", name))
     with connection:
         message, descriptors, _, _ = socket.recv_fds(connection, _MESSAGE_BYTES_MAX, 2)
     if not message:
@@ -107,11 +108,11 @@ def _wait_for_activation(name: str, connection: socket.socket) -> list[str]:
 
 def _run_daemon(arguments: Sequence[str]) -> None:
     """Continue as `python -m MODULE ...`: with the preloaded modules if possible, and otherwise through an exec."""
-    command = [sys.executable, *arguments]
+    command = daemon_command(*arguments)
     try:
         set_command_line(command)  # pyswarmd adopts a daemon by its command line if it has no pid file
     except OSError:
-        os.execv(sys.executable, command)
+        os.execv(command[0], command)
     _, module, *sys.argv[1:] = arguments
     runpy.run_module(module, run_name="__main__", alter_sys=True)
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyswarm.common.interpreter import python_command
 from pyswarm.deploy.package.bundle.cache import cached
 from pyswarm.deploy.package.bundle.targets import MIN_GLIBC, Architecture
 from pyswarm.deploy.package.locked import select_requirements
@@ -119,7 +120,9 @@ def _rattler(*arguments: str | Path, cwd: Path) -> str:
     )
     client = Path(__file__).with_name("rattler_client.py")
     try:
-        return run(sys.executable, "-P", client, *arguments, cwd=cwd, env={"PYTHONPATH": str(library)})
+        return run(
+            *python_command(client, needs_pythonpath=True), *arguments, cwd=cwd, env={"PYTHONPATH": str(library)}
+        )
     except BuildFailed as error:
         raise BuildFailed(
             f"{error}\nCheck that conda-forge is reachable, or set CONDA_FORGE_MIRROR to the URL of a mirror."
@@ -132,4 +135,4 @@ def _pip_locked(command: str, requirements: str, directory: Path, *options: str)
 
 
 def _pip(*arguments: str | Path, cwd: Path) -> None:
-    run(sys.executable, "-m", "pip", *arguments, "-qq", "--disable-pip-version-check", "--no-deps", cwd=cwd)
+    run(*python_command("-m", "pip"), *arguments, "-qq", "--disable-pip-version-check", "--no-deps", cwd=cwd)

@@ -1,10 +1,10 @@
 """Build pyswarm's sdist and Linux wheels, and unpack wheels into a package's tree."""
 
 import shlex
-import sys
 from pathlib import Path
 from zipfile import ZipFile
 
+from pyswarm.common.interpreter import python_command
 from pyswarm.deploy.package.bundle import downloads
 from pyswarm.deploy.package.bundle.cache import cached
 from pyswarm.deploy.package.bundle.targets import PYTHON_VERSION, Architecture, host_architecture
@@ -18,7 +18,7 @@ _CFLAGS = ("-O2", "-DNDEBUG", "-fno-strict-overflow", "-fstack-protector-strong"
 
 def build_sdist(out: Path) -> Path:
     """Wheels are built from the sdist, which keeps stray files out of them and shows that the sdist is complete."""
-    return out / run(sys.executable, "-c", _SDIST, out, cwd=SOURCES).splitlines()[-1]
+    return out / run(*python_command("-c", _SDIST, out), cwd=SOURCES).splitlines()[-1]
 
 
 def build_wheel(sdist: Path, architecture: Architecture, out: Path, python_version: str = PYTHON_VERSION) -> Path:

@@ -11,7 +11,7 @@ for site in "$home"/lib/python3.*; do python=${site##*/}; done
 
 log_remedy() {
   log "install pyswarm's Debian package or tarball, which has its own Python. Containers keep running, and all data is kept."
-  log "or install pyswarm in a new virtual environment, and run: VENV/bin/python -m pyswarm.deploy.package.link"
+  log "or install pyswarm in a new virtual environment, and run: VENV/bin/python -P -m pyswarm.deploy.package.link"
 }
 
 case "$*" in

@@ -24,8 +24,9 @@ def held_by(host: LabHost) -> Counter[str]:
     for process in Path(f"/proc/{host.require_running().pid}/root/proc").glob("[0-9]*"):
         with suppress(FileNotFoundError, ProcessLookupError):
             words = (process / "cmdline").read_text().split("\0")
-            if words[:2] == [sys.executable, "-m"]:
-                counts[f"files of {words[2]}"] += len(os.listdir(process / "fd"))
+            if words[0] == sys.executable and "-m" in words:
+                module = words[words.index("-m") + 1]
+                counts[f"files of {module}"] += len(os.listdir(process / "fd"))
             else:
                 counts[(process / "comm").read_text().strip()] += 1
     return counts

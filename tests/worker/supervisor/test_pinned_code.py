@@ -161,5 +161,5 @@ def test_a_clone_is_built_before_it_is_restarted(tmp_path: Path, monkeypatch: py
     (tmp_path / "Makefile").touch()
     assert f"build VENV={sys.prefix}`. If that succeeds, run `kill " in restart_remedy(tmp_path, has_systemd=False)
     monkeypatch.setattr(sys, "prefix", str(tmp_path / ".venv"))
-    steps = f"`make -C {tmp_path} build`. If that succeeds, run `{sys.executable} -m pyswarm.deploy.package.link`"
+    steps = f"`make -C {tmp_path} build`. If that succeeds, run `{sys.executable} -P -m pyswarm.deploy.package.link`"
     assert steps in restart_remedy(tmp_path, has_systemd=True)

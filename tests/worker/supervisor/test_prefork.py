@@ -25,6 +25,7 @@ from pathlib import Path
 state = {{
     "is_preloaded": "uvloop" in sys.modules,
     "has_cryptography": "cryptography" in sys.modules,
+    "imports_from_directory": os.getcwd() in sys.path,
     "random": random.random(),
     "process": {{
         "command": Path("/proc/self/cmdline").read_text(),
@@ -77,6 +78,12 @@ async def test_a_forked_daemon_differs_from_its_successor_only_in_its_modules(no
         successor = await logged_state(daemon, start=2)
         assert not successor["is_preloaded"]
         assert successor["process"] == forked["process"]
+        assert (forked["imports_from_directory"], successor["imports_from_directory"]) == (False, False)
+
+
+async def test_a_daemon_has_the_arguments_by_which_earlier_releases_adopt_it(node: NodeDaemons, tmp_path: Path):
+    command = (await logged_state(node.worker))["process"]["command"]
+    assert command.split("\0")[1:-1] == ["-m", daemons.MODULES["pyswarm-worker"], "--root", str(tmp_path)]
 
 
 async def test_a_forked_daemon_is_adopted_without_a_pid_file_and_reports_its_status(node: NodeDaemons, tmp_path: Path):

@@ -1,6 +1,7 @@
 """The child process for one ACME job: the job as JSON on standard input, its outcome on standard output."""
 
 import os
+import shlex
 import socket
 import sys
 from importlib.util import find_spec
@@ -8,6 +9,7 @@ from importlib.util import find_spec
 import msgspec
 from msgspec.structs import replace
 
+from pyswarm.common.interpreter import python_command
 from pyswarm.common.pki.client_tls import system_ca_variables
 from pyswarm.manager.features.routes.certificates.jobs import (
     AcmeFailed,
@@ -23,11 +25,11 @@ from pyswarm.manager.features.routes.certificates.self_test import check_challen
 def execute(job: AcmeJob) -> AcmeOutcome:
     needs_extra = isinstance(job, DnsJob) or job.account.dns is not None
     if needs_extra and not (find_spec("lexicon") and find_spec("dns")):
+        install = shlex.join(python_command("-m", "pip", "install", "dns-lexicon<4", "tldextract>=5.4"))
         return AcmeFailed(
             "unavailable",
             f"the DNS challenge needs the Python package dns-lexicon, which manager {socket.gethostname()} lacks",
-            f"On every manager, install pyswarm's extra `dns`. Here: `{sys.executable} -m pip install "
-            "'dns-lexicon<4' 'tldextract>=5.4'`. No restart is needed.",
+            f"On every manager, install pyswarm's extra `dns`. Here: `{install}`. No restart is needed.",
         )
     if isinstance(job, DnsJob):
         from pyswarm.manager.features.routes.certificates.dns_provider import call_provider
