@@ -78,8 +78,8 @@ def _quota_options(command: Command) -> Command:
         ("--default-memory-limit", "default_memory_bytes", BYTES, "memory limit of containers that set none"),
         ("--quota-store", "store_bytes", BYTES, "most that the managers store: specs, secrets and configs"),
         ("--quota-disk", "disk_bytes", BYTES, "most that layer limits and cluster volumes may add up to"),
-        ("--quota-cpus", "nano_cpus", CPUS, "most that CPU reservations may add up to"),
-        ("--quota-memory", "memory_bytes", BYTES, "most that memory limits may add up to"),
+        ("--quota-cpus", "nano_cpus", CPUS, "most CPUs, counting the larger of limit and reservation"),
+        ("--quota-memory", "memory_bytes", BYTES, "most memory, counting the larger of limit and reservation"),
         ("--quota-tasks", "tasks", COUNT, "most tasks that the stacks may run"),
     ):
         command = click.option(flag, name, type=value_type, help=f"With --stack: the {text} (0: no limit)")(command)

@@ -25,7 +25,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.confinement import AUTO
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Config, Network, Secret, Service, Stack
-from pyswarm.proto.model.resources import ResourceRequirements, Resources
+from pyswarm.proto.model.resources import ResourceRequirements, combine
 from pyswarm.proto.model.spec import Companion, ServiceSpec, TaskSpec, reservations_of
 from pyswarm.proto.model.states import Concurrency, UpdateState
 from pyswarm.proto.model.users import Quota, User, UserSpec
@@ -204,13 +204,13 @@ def _task_usage(snapshot: Snapshot, spec: ServiceSpec) -> Usage:
     members: list[TaskSpec | Companion] = [task, *task.companions]
     layer_limits = [member.container_spec.layer_limit_bytes for member in members]
     # The scheduler's rule for the peak of a task's reservations holds for its limits too.
-    companions = tuple(replace(c, resources=_limits_as_reservations(c)) for c in task.companions)
-    limits = reservations_of(replace(task, resources=_limits_as_reservations(task), companions=companions))
+    companions = tuple(replace(c, resources=_counted_resources(c)) for c in task.companions)
+    peak = reservations_of(replace(task, resources=_counted_resources(task), companions=companions))
     log_disk_bytes, log_memory_bytes = log_bytes_beyond_defaults(task.log_driver)
     per_task = {
         "tasks": 1,
-        "memory_bytes": limits.memory_bytes + log_memory_bytes * len(members),
-        "nano_cpus": reservations_of(task).nano_cpus,
+        "memory_bytes": peak.memory_bytes + log_memory_bytes * len(members),
+        "nano_cpus": peak.nano_cpus,
         "disk_bytes": sum(layer_limits) + (log_disk_bytes or 0) * len(members),
         "no_memory_limit": sum(not member.resources.limits.memory_bytes for member in members),
         "no_layer_limit": layer_limits.count(0),
@@ -222,6 +222,6 @@ def _task_usage(snapshot: Snapshot, spec: ServiceSpec) -> Usage:
     return Counter(totals | {"store_bytes": records * _TASK_BYTES})
 
 
-def _limits_as_reservations(member: TaskSpec | Companion) -> ResourceRequirements:
-    limit, reservation = member.resources.limits.memory_bytes, member.resources.reservations.memory_bytes
-    return ResourceRequirements(reservations=Resources(memory_bytes=limit or reservation))
+def _counted_resources(member: TaskSpec | Companion) -> ResourceRequirements:
+    """Return the larger of a container's limit and reservation, for each resource, as a reservation."""
+    return ResourceRequirements(reservations=combine(member.resources.limits, member.resources.reservations, max))

@@ -325,3 +325,44 @@ def test_a_scope_that_holds_more_than_its_disk_quota_cannot_grow(quota: Any, mea
     with pytest.raises(PermissionDenied) if message else nullcontext() as refused:
         check_quotas(snapshot, [Update(service(web.spec.task_template, replicas=2))])
     assert not message or re.search(message, f"{refused.value.message} {refused.value.remedy}")
+
+
+def sized(resource: str, *, limit: int, reservation: int) -> ResourceRequirements:
+    return ResourceRequirements(Resources(**{resource: limit}), Resources(**{resource: reservation}))
+
+
+@pytest.mark.parametrize("resource", ["memory_bytes", "nano_cpus"])
+@pytest.mark.parametrize(("limit", "reservation"), [(10, 900), (900, 10), (0, 900), (900, 0)])
+def test_each_container_counts_with_the_larger_of_limit_and_reservation(resource: str, limit: int, reservation: int):
+    large = sized(resource, limit=limit, reservation=reservation)
+    swapped = sized(resource, limit=reservation, reservation=limit)
+    task = TaskSpec(resources=large)
+    sidecar = Companion(kind=CompanionKind.SIDECAR, resources=swapped)
+    init = Companion(kind=CompanionKind.INIT, resources=large)
+    updating = replace(service(), previous_spec=service(task).spec, update_status=UpdateStatus(UpdateState.PAUSED))
+
+    def usage(counted: Service) -> int:
+        return getattr(scope_usage(Snapshot.of(counted, Node("n1")), user().spec), resource)
+
+    assert usage(service(task)) == 900
+    assert usage(service(replace(task, companions=(sidecar,)))) == 1800
+    assert usage(service(TaskSpec(companions=(init,)))) == 900
+    assert usage(service(task, mode=JOB)) == 1800
+    assert usage(service(task, mode=GLOBAL)) == 900
+    assert usage(service(task, autoscale=Autoscale(max_replicas=3))) == 2700
+    assert usage(updating) == 900
+
+
+@pytest.mark.parametrize("resource", ["memory_bytes", "nano_cpus"])
+@pytest.mark.parametrize("larger", ["limit", "reservation"])
+def test_a_limit_or_reservation_beyond_the_quota_can_stay_and_shrink_but_not_grow(resource: str, larger: str):
+    def web(amount: int, replicas: int = 2) -> Service:
+        amounts = {"limit": 10, "reservation": 10, larger: amount}
+        return service(TaskSpec(ContainerSpec("web"), sized(resource, **amounts)), replicas=replicas)
+
+    snapshot = Snapshot.of(user(**{resource: 256}), web(900))
+    for allowed in (web(900), web(800), web(900, replicas=1)):
+        check_quotas(snapshot, [Update(allowed)])
+    for refused in (web(901), web(900, replicas=3)):
+        with pytest.raises(PermissionDenied, match="exceeds the quota of alice"):
+            check_quotas(snapshot, [Update(refused)])
