@@ -12,7 +12,7 @@ import click
 
 from pyswarm.cli.command_classes import without_separator
 from pyswarm.cli.commands.dashboard import dashboard_options
-from pyswarm.cli.contexts.labs import DEFAULT_LAB
+from pyswarm.cli.contexts.labs import DEFAULT_LAB, LABS
 from pyswarm.cli.lazy_group import Heading, ListedGroup
 from pyswarm.common.platforms import require_linux
 from pyswarm.common.sudo import sudo_command
@@ -40,6 +40,11 @@ def _translate_errors(command: Callable[..., Any]) -> Callable[..., Any]:
             return command(*args, **kwargs)
         except (LabNotFound, CommandFailed, RuntimeError, ValueError, TimeoutError) as error:
             raise click.ClickException(str(error)) from error
+        except subprocess.TimeoutExpired as error:
+            raise click.ClickException(
+                f"a command on a host did not finish in {error.timeout:g} s\n"
+                f"See the logs in {LABS / kwargs['name']}/hosts/*/var/log/pyswarm, and run this command again."
+            ) from error
         except subprocess.CalledProcessError as error:
             raise click.ClickException(f"{error}\n{error.stderr or ''}".strip()) from error
 

@@ -86,7 +86,7 @@ def show(lab: Lab, report: Report, *, port: int) -> None:
         if any(task["Node"] == host.name and task["CurrentState"].startswith("Running") for task in _tasks(lab))
     ]
     report(f"\nThe page at port {port} of {running[0]}, fetched from outside the cluster:")
-    report(fetch(lab, running[0], port=port).rstrip())
+    report(fetch(lab, running[0], port=port, timeout_seconds=60).rstrip())
     for arguments in (["node", "ls"], ["service", "ls"], ["service", "ps", f"{STACK}_web"]):
         report(f"\n$ pyswarm {' '.join(arguments)}")
         report(lab.manager_command(*arguments).rstrip())

@@ -16,21 +16,26 @@ import time
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from pyswarm.cli.contexts.labs import LABS as LABS
 from pyswarm.cli.contexts.labs import lab_command
 from pyswarm.common.atomic_file import Sync, atomic_write
+from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
 from pyswarm.deploy.lab.fork_server import ForkServer
 from pyswarm.deploy.lab.machine import CommandFailed, LabHost
 from pyswarm.deploy.lab.process import ProcessHandle
 from pyswarm.deploy.lab.registry import start_registry
+from pyswarm.deploy.lab.startup_wait import wait_for_start
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import HostPlan, LabPlan
 from pyswarm.deploy.lab.uplink.record import UplinkFiles
 
 API_PORT = 2377
+_COMMAND_SECONDS = 2 * STARTUP_SECONDS_MAX
+"""A last resort: each command has timeouts of its own, which allow for a slow machine and name the cause."""
 
 Report = Callable[[str], None]
 
@@ -184,9 +189,9 @@ class Lab:
             init = ["pyswarm", "init", "--advertise-addr", first.address]
             init += ["--default-addr-pool", address_pool] if address_pool else []
             report(f"{first.name}: {' '.join(init)}")
-            first.run(*init)
+            first.run(*init, timeout_seconds=_COMMAND_SECONDS)
         # After a power cut, the manager is ready some seconds later than pyswarmd.
-        self._wait_for_manager()
+        self._wait_for_nodes([])
         joining = [host for host in others if self._cluster_id(host) is None]
         if joining:
             tokens = {
@@ -199,47 +204,39 @@ class Lab:
             with ThreadPoolExecutor(max_workers=4) as pool:
                 workers = [h for h in joining if not h.plan.is_manager]
                 list(pool.map(lambda h: self._join(h, tokens[False], first, report), workers))
-        self.wait_until(self._all_ready, "every node to be ready", timeout_seconds=60)
+        self._wait_for_nodes(self.hosts)
 
     def _join(self, host: LabHost, token: str, first: LabHost, report: Report) -> None:
         report(f"{host.name}: pyswarm join --token {token[:14]}… {first.address}:{API_PORT}")
         remote = f"{first.address}:{API_PORT}"
-        host.run("pyswarm", "join", "--token", token, "--advertise-addr", host.address, remote, timeout_seconds=120)
+        join = ["pyswarm", "join", "--token", token, "--advertise-addr", host.address, remote]
+        host.run(*join, timeout_seconds=_COMMAND_SECONDS)
 
     def wait_for_supervisors(self) -> None:
-        def all_respond() -> bool:
-            return all(host.run("pyswarm", "info", check=False).returncode == 0 for host in self.hosts.values())
+        for host in self.hosts.values():
+            wait_for_start(partial(_supervisor_problem, host), [host.require_running().pid])
 
-        self.wait_until(all_respond, "pyswarmd on every host", timeout_seconds=60)
+    def _wait_for_nodes(self, names: Collection[str]) -> None:
+        """Wait until a manager answers, and reports these nodes as ready."""
 
-    def _wait_for_manager(self) -> None:
-        """Wait until a manager answers. On timeout, raise the managers' last error."""
-        failure = CommandFailed("no manager answers")
-
-        def responds() -> bool:
-            nonlocal failure
+        def find_problem() -> str:
             try:
-                self.nodes()
+                ready = {node["Hostname"] for node in self.nodes() if node["Status"] == "Ready"}
             except CommandFailed as error:
-                failure = error
-                return False
-            return True
+                logs = [str(host.logs) for host in self.hosts.values() if host.plan.is_manager]
+                return f"no manager answers\n{error}\nSee the logs in {', '.join(logs)}."
+            late = [self.hosts[name] for name in names if name not in ready]
+            return "\n".join(f"node {host.name} is not ready. See the logs in {host.logs}." for host in late)
 
-        try:
-            self.wait_until(responds, "a manager to answer", timeout_seconds=60)
-        except TimeoutError:
-            raise failure from None
+        wait_for_start(find_problem, [host.require_running().pid for host in self.hosts.values()])
 
     def _cluster_id(self, host: LabHost) -> str | None:
         stored = host.state / "var/lib/pyswarm/node.json"
         return json.loads(stored.read_text())["cluster_id"] if stored.exists() else None
 
-    def _all_ready(self) -> bool:
-        return {node["Hostname"] for node in self.nodes() if node["Status"] == "Ready"} == set(self.hosts)
-
     # -- queries
 
-    def manager_command(self, *arguments: str, timeout_seconds: float = 60.0) -> str:
+    def manager_command(self, *arguments: str, timeout_seconds: float = _COMMAND_SECONDS) -> str:
         """Run `pyswarm …` on the first running manager that answers and return its output."""
         failure: Exception | None = None
         for host in self.hosts.values():
@@ -303,6 +300,14 @@ def running_lab(name: str, *, managers: int, workers: int, labs: Path = LABS) ->
 def records(text: str) -> list[dict[str, Any]]:
     """Parse the output of `--format json`: one object per line."""
     return [json.loads(line) for line in text.splitlines() if line.strip()]
+
+
+def _supervisor_problem(host: LabHost) -> str:
+    if host.run("pyswarm", "info", check=False, timeout_seconds=_COMMAND_SECONDS).returncode == 0:
+        return ""
+    log = host.logs / "pyswarmd.log"
+    last_lines = log.read_text(errors="replace").splitlines()[-3:]
+    return "\n  ".join([f"pyswarmd on {host.name} does not answer. See {log}", *last_lines])
 
 
 @contextmanager

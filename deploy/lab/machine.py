@@ -60,6 +60,10 @@ class LabHost:
         return self.init is not None and self.init.is_running
 
     @property
+    def logs(self) -> Path:
+        return self.state / "var/log/pyswarm"
+
+    @property
     def manager_socket(self) -> Path:
         """The path of the manager's unix socket as seen from outside the host."""
         assert self.init is not None, f"host {self.name} is down"
@@ -96,13 +100,13 @@ class LabHost:
                 *([str(self.uplink_files.etc)] if self.uplink_files.load() else []),
             ],
             stdout=subprocess.PIPE,
-            stderr=(self.state / "var/log/pyswarm/init.log").open("ab"),
+            stderr=(self.logs / "init.log").open("ab"),
             env=self.environment(),
         )  # fmt: skip
         assert process.stdout is not None
         with killed_on_failure(process):
             if process.stdout.readline() != b"ready\n":
-                raise RuntimeError(f"host {self.name} did not start; see {self.state / 'var/log/pyswarm/init.log'}")
+                raise RuntimeError(f"host {self.name} did not start; see {self.logs / 'init.log'}")
             if self.can_reboot:
                 self._start_reboot_watcher(process.stdout)
             process.stdout.close()
@@ -118,7 +122,7 @@ class LabHost:
         """Start a shell that runs `reboot.py` if init requests a reboot, and otherwise exits with the host."""
         reboot = python_command("-m", "pyswarm.deploy.lab.reboot", str(self.state.parents[1]), self.name)
         reboot += [f"{name}={value}" for name, value in self.extra_environment.items()]
-        with (self.state / "var/log/pyswarm/init.log").open("ab") as log:
+        with (self.logs / "init.log").open("ab") as log:
             watcher = ["sh", "-c", 'read request && cat && exec "$@"', "sh", *reboot]
             start_daemon(watcher, stdin=init_output, stdout=log, stderr=log)
 

@@ -2,12 +2,12 @@
 
 import shutil
 import subprocess
-import time
 from pathlib import Path
 
 from pyswarm.common.interpreter import python_command
 from pyswarm.common.values.system_packages import install_advice
 from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, start_daemon
+from pyswarm.deploy.lab.startup_wait import wait_for_start
 from pyswarm.deploy.lab.switch import Switch
 from pyswarm.deploy.lab.topology import REGISTRY_PORT
 
@@ -20,7 +20,6 @@ storage:
 http:
   addr: {address}:{port}
 """
-_READY_SECONDS = 15.0
 
 
 def start_registry(directory: Path, switch: Switch, address: str = "0.0.0.0") -> ProcessHandle:
@@ -38,12 +37,14 @@ def start_registry(directory: Path, switch: Switch, address: str = "0.0.0.0") ->
     log = directory / "registry.log"
     with log.open("ab") as output:
         process = start_daemon(switch.command(binary, "serve", str(config)), stdout=output, stderr=output)
+
+    def find_problem() -> str:
+        if process.poll() is not None:
+            raise RuntimeError(f"the lab's registry did not start; see {log}")
+        return "" if _is_listening(switch) else f"the lab's registry does not listen; see {log}"
+
     with killed_on_failure(process):
-        deadline = time.monotonic() + _READY_SECONDS
-        while not _is_listening(switch):
-            if process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"the lab's registry did not start; see {log}")
-            time.sleep(0.05)
+        wait_for_start(find_problem, [process.pid])
         return ProcessHandle.of(process.pid)
 
 

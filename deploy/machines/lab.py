@@ -150,7 +150,7 @@ class LabShell:
 def _translate_errors() -> Iterator[None]:
     try:
         yield
-    except (LabNotFound, RuntimeError, TimeoutError, subprocess.CalledProcessError) as error:
+    except (LabNotFound, RuntimeError, TimeoutError, subprocess.SubprocessError) as error:
         raise DeployError(
             str(error),
             remedy="A lab needs busybox-static, docker-registry and iproute2, and permission to create namespaces.",

@@ -20,6 +20,7 @@ from pyswarm.common.node.offline import OFFLINE_VARIABLE
 from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.deploy.lab.lab import Lab, Report, records
 from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, start_daemon
+from pyswarm.deploy.lab.startup_wait import wait_for_start
 from pyswarm.deploy.lab.uplink import machine_settings
 from pyswarm.deploy.lab.uplink.context import ContextRequest, ContextState, apply_as
 from pyswarm.deploy.lab.uplink.outbound import missing_for_outbound
@@ -36,7 +37,6 @@ _LOCAL_CAS: Final = (Path("/usr/local/share/ca-certificates"), Path("/etc/pki/ca
 _CA_VARIABLES: Final = ("SSL_CERT_FILE", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
 _SYSTEM_BUNDLES: Final = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
 _CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
-_START_SECONDS: Final = 60.0
 
 
 def configure(lab: Lab, environment: Mapping[str, str], warn: Report) -> None:
@@ -84,14 +84,15 @@ def start_network(lab: Lab) -> None:
         command = python_command("-m", f"{__package__}.daemon", lab.directory.resolve())
         process = start_daemon(command, stdout=log, stderr=log)
 
-    def is_ready() -> bool:
+    def find_problem() -> str:
         if process.poll() is not None:
             raise RuntimeError(f"the lab's uplink did not start; see {files.log}")
-        return accepts_connections(lab.directory / STATUS_SOCKET)
+        is_ready = accepts_connections(lab.directory / STATUS_SOCKET)
+        return "" if is_ready else f"the lab's uplink does not answer; see {files.log}"
 
     with killed_on_failure(process):
         files.save(replace(record, daemon=ProcessHandle.of(process.pid)))
-        lab.wait_until(is_ready, "the lab's uplink", timeout_seconds=_START_SECONDS)
+        wait_for_start(find_problem, [process.pid])
 
 
 def ensure_context(lab: Lab, record: UplinkRecord) -> ContextState:
