@@ -268,7 +268,8 @@ def test_a_tmpfs_can_begin_with_what_the_rootfs_has_there(oci: OciCommand, tmp_p
 
 
 @pytest.mark.parametrize(("propagation", "shown"), [
-    ("", set()), ("private", set()), ("shared", {"shared"}), ("unbindable", {"unbindable"}),
+    ("", set()), ("private", set()), ("unbindable", {"unbindable"}),
+    ("slave", {"master"}), ("shared", {"shared", "master"}),  # these two receive the mounts of the host
 ])  # fmt: skip
 def test_the_propagation_of_the_rootfs(oci: OciCommand, propagation: str, shown: set[str]) -> None:
     out = oci.output(
