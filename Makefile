@@ -18,19 +18,23 @@ SUDO_ENVIRON := /proc/$(shell sed -n 's/^PPid:\s*//p' /proc/$$PPID/status)/envir
 from_sudo = $(shell sed -zn 's/^$(1)=//p' $(SUDO_ENVIRON) 2>/dev/null | tr -d '\0')
 $(foreach name,http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY,\
   $(if $(value $(name)),,$(if $(call from_sudo,$(name)),$(eval export $(name) := $$(call from_sudo,$(name))))))
-# What root has built belongs to the clone's owner, who can then run make without sudo.
-RETURN_FILES = [ -O . ] || [ $$(id -u) != 0 ] || chown -hR --from=0 --reference=. $$(ls -d .venv build *.egg-info \
-  .hypothesis .pytest_cache 2>/dev/null) $(TOP_LEVEL_PACKAGES) tests
+ifeq ($(shell [ -O . ] || id -u),0)
+# Root builds in another user's clone. The prerequisites of these targets inherit the shell.
+build dev lab lab-down test: SHELL := deploy/sudo-shell.sh .venv build .hypothesis .pytest_cache tests $(TOP_LEVEL_PACKAGES)
+endif
 endif
 
 # An ordinary user can run these: deploy/install-prerequisites.sh then names missing packages and continues.
 dev docs-site package update-pins test-quick $(if $(filter 0,$(shell id -u)),,test): export PREREQUISITES ?= optional
 
+# For steps of a few seconds that Ctrl-C would end with a traceback, or with incomplete files that look up to date.
+UNINTERRUPTED = trap '' INT;
+
 .PHONY: build
 build: $(VENV)/.ready  ## Install what a node needs into .venv
 	@deploy/turn-off-services.sh
-	@$(PY) proto/generate.py
-	@$(PY) -m compileall -q $(TOP_LEVEL_PACKAGES)
+	@$(UNINTERRUPTED) $(PY) proto/generate.py
+	@$(UNINTERRUPTED) $(PY) -m compileall -q $(TOP_LEVEL_PACKAGES)
 
 .PHONY: help
 help:  ## List these targets
@@ -42,7 +46,8 @@ help:  ## List these targets
 # an upgrade of the distribution does not change the Python of a running node.
 $(VENV)/pyvenv.cfg: FORCE
 	@$(PY) -c 'import pip' 2>/dev/null || \
-	  { deploy/install-prerequisites.sh && rm -f $(VENV)/bin/python* && $$(realpath $$(command -v $(PYTHON))) -m venv $(VENV); }
+	  { deploy/install-prerequisites.sh && rm -f $(VENV)/bin/python* && \
+	    ($(UNINTERRUPTED) $$(realpath $$(command -v $(PYTHON))) -m venv $(VENV)); }
 
 .PHONY: FORCE
 
@@ -53,7 +58,7 @@ $(VENV)/.ready: $(REBUILD) $(VENV)/pyvenv.cfg pyproject.toml setup.py proto/pack
 	@deploy/install-prerequisites.sh
 	@$(PY) deploy/package/locked.py grpcio-tools > $(VENV)/node.lock
 	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/node.lock
-	@$(PY) proto/generate.py
+	@$(UNINTERRUPTED) $(PY) proto/generate.py
 	@mkdir -p build/tree/pyswarm && for package in $(TOP_LEVEL_PACKAGES); do ln -sfn ../../../$$package build/tree/pyswarm/$$package; done
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
@@ -68,8 +73,8 @@ xterm: build
 # `build` installs what a node and a lab need. This adds what tests, benchmarks and lint need.
 .PHONY: dev
 dev: build $(VENV)/.ready-for-tests  ## Also install what tests and lint need
-	@$(PY) proto/generate.py
-	@$(PY) -m compileall -q tests
+	@$(UNINTERRUPTED) $(PY) proto/generate.py
+	@$(UNINTERRUPTED) $(PY) -m compileall -q tests
 	@$(XTERM) --optional
 
 $(VENV)/.ready-for-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
@@ -126,12 +131,10 @@ root-check:
 lab: root-check build  ## Start a cluster of five hosts on this machine
 	@deploy/install-prerequisites.sh --node --lab --tutorial
 	@$(XTERM) --optional
-	@$(RETURN_FILES)
 	@pyswarm lab up $(HOSTS) $(or $(UPLINK_FLAG_$(UPLINK)),$(error UPLINK must be yes or no, not "$(UPLINK)"))
 
 lab-down: root-check build  ## Stop that cluster and delete its data
 	@pyswarm lab down --if-exists
-	@$(RETURN_FILES)
 
 # --- tests; docs/testing.md describes each target
 
@@ -152,7 +155,7 @@ TESTS ?= tests
 .PHONY: test test-long test-quick lint
 test: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests and one journey on a lab; TESTS=PATH selects some
 	@deploy/install-prerequisites.sh --node --lab --tests
-	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m quick; status=$$?; $(or $(RETURN_FILES),true); exit $$status
+	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m quick
 
 # Tests that are slow or need large packages, each feature's journey on a lab, and the property tests with all their examples.
 test-long: long-prerequisites prepare-migration  ## Run the slower tests, which CI runs too

@@ -78,6 +78,8 @@ def main() -> None:
     arguments = parser.parse_args()
     try:
         fetch(TERMINAL)
+    except KeyboardInterrupt:
+        sys.exit("Interrupted while fetching xterm.js.")
     except (BuildFailed, OSError) as error:
         if not arguments.optional:
             sys.exit(f"Error: {error}")
