@@ -200,10 +200,8 @@ if [ "$(id -u)" -ne 0 ]; then
 fi
 
 # Wait for dpkg's lock: a new machine is often still running its automatic updates.
-apt_install() {
-  apt-get install -y -qq --no-install-recommends -o APT::Get::AutomaticRemove=false -o DPkg::Lock::Timeout=300 "$@"
-}
-simulate() { LC_ALL=C apt_install --simulate "$@"; }
+apt_install=(apt-get install -y -qq --no-install-recommends -o APT::Get::AutomaticRemove=false -o DPkg::Lock::Timeout=300)
+simulate() { LC_ALL=C "${apt_install[@]}" --simulate "$@"; }
 removals() { awk '$1 == "Remv" || $1 == "Purg" { print $2 }' | xargs; }
 
 refuse() {
@@ -271,6 +269,7 @@ before=$(wanted_at_boot)
 archives=$(mktemp -d /var/tmp/pyswarm-archives-XXXXXX)
 finish() {
   local new
+  trap '' INT HUP
   rm -rf "$archives"
   # Also remove our policy if an interrupted run left it behind: it would keep every service from starting.
   if grep -qsF "$own_policy" "$policy"; then rm -f "$policy"; fi
@@ -304,5 +303,10 @@ printf '#!/bin/sh\n%s\n' "$own_policy" > "$policy"
 chmod 755 "$policy"
 export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
 mkdir -p "$archives/install"
-apt_install --no-remove -o Dir::Cache::archives="$archives/install" -o Dpkg::Options::=--force-confold "${available[@]}" \
-  > "$archives/log" || { tail -n 30 "$archives/log" >&2; exit 1; }
+
+# An interrupted apt leaves packages unconfigured, and its next run would start their services. So it gets a session of
+# its own, which the terminal does not signal. bash runs a trap only after the current command.
+echo "Installing. Ctrl-C takes effect when apt has finished." >&2
+trap 'exit 130' INT HUP
+setsid --wait "${apt_install[@]}" --no-remove -o Dir::Cache::archives="$archives/install" -o Dpkg::Options::=--force-confold \
+  "${available[@]}" < /dev/null &> "$archives/log" || { tail -n 30 "$archives/log" >&2; exit 1; }

@@ -219,6 +219,20 @@ def test_only_the_services_of_new_packages_are_turned_off_and_none_may_restart(t
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("signal", ["INT", "HUP"])
+def test_an_interruption_leaves_no_package_half_installed_and_no_service_enabled(signal: str, tmp_path: Path):
+    script = f"""
+        echo 'post-invoke=/bin/kill -{signal} -- -$GROUP || true' > /etc/dpkg/dpkg.cfg
+        env --default-signal setsid --wait sh -c 'GROUP=$$ exec {INSTALL} listener' || echo interrupted
+        systemctl is-enabled pyswarm-listener || true
+        test ! -e {POLICY}
+        """
+    offered = [StandIn("listener", service="pyswarm-listener")]
+    done = with_packages(script, tmp_path, installed=[StandIn("mine")], offered=offered)
+    assert done.stdout.splitlines()[-2:] == ["interrupted", "disabled"]
+
+
+@pytest.mark.long
 def test_the_command_that_an_ordinary_user_is_advised_works_from_any_folder(tmp_path: Path):
     script = f"""
         install -D -t '/srv/a clone' {INSTALL.parent}/*.sh; cd '/srv/a clone'
