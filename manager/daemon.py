@@ -48,6 +48,7 @@ from pyswarm.manager.api.caller import authorize_caller
 from pyswarm.manager.api.feature import Feature, Term
 from pyswarm.manager.api.identity.ca import CAServicer
 from pyswarm.manager.api.logs import LogBroker
+from pyswarm.manager.api.unknown_fields import UnknownFieldFilter
 from pyswarm.manager.api.users.directory import StoredUsers
 from pyswarm.manager.api.users.rate_limit import CertifyRateLimiter
 from pyswarm.manager.config import ManagerConfig, join_host_port
@@ -366,11 +367,17 @@ class ManagerDaemon:
             clock=self._clock,
         )
         duplicates = DuplicateFilter(lambda: self._dispatcher.nodes.identities if self._dispatcher else None)
-        api = build_server(auth(ListenerKind.MUTUAL), services.mutual, interceptors=[api_forwarder, duplicates, audit])
+        api = build_server(
+            auth(ListenerKind.MUTUAL),
+            services.mutual,
+            interceptors=[UnknownFieldFilter(), api_forwarder, duplicates, audit],
+        )
         add_secure_port(api, config.api_listen, server_credentials(self._certificate_source))
         limiter = CertifyRateLimiter(lambda: manager_hosts(store.view), self._clock)
         anonymous = build_server(
-            auth(ListenerKind.BOOTSTRAP), services.bootstrap, interceptors=[limiter, join_forwarder, audit]
+            auth(ListenerKind.BOOTSTRAP),
+            services.bootstrap,
+            interceptors=[limiter, UnknownFieldFilter(), join_forwarder, audit],
         )
         add_secure_port(anonymous, config.bootstrap_listen, bootstrap_credentials(self._certificate_source))
         for port in config.former_ports:
@@ -384,7 +391,7 @@ class ManagerDaemon:
             socket,
             services.local,
             auth_interceptor=auth(ListenerKind.LOCAL),
-            interceptors=[api_forwarder, audit],
+            interceptors=[UnknownFieldFilter(), api_forwarder, audit],
             group_from=config.paths.docker_socket,
         )
         stack.push_async_callback(local.stop, STOP_SECONDS)

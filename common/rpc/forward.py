@@ -1,4 +1,7 @@
-"""Forward leader-only calls to the leader: one hop at most, undecoded, with the original caller's identity."""
+"""Forward leader-only calls to the leader: one hop at most, with the original caller's identity.
+
+Requests are forwarded as bytes, which manager/api/unknown_fields.py has encoded anew from their declared fields.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -49,12 +49,17 @@ def describe_request(snapshot: Snapshot, method: str, request: object) -> Operat
     return Operation(action, shorten(reference))
 
 
+def request_class_of(method: str) -> type[Message]:
+    """Return the class of a method's requests, given its full path. Raises KeyError."""
+    service, _, name = method.removeprefix("/").partition("/")
+    descriptor = control_pb2.DESCRIPTOR.pool.FindServiceByName(service).methods_by_name[name]
+    return GetMessageClass(descriptor.input_type)
+
+
 def _decoded(method: str, request: bytes) -> Message | None:
     """Decode a request that is still in bytes, as it is on a manager that only forwards or relays it."""
-    service, _, name = method.removeprefix("/").partition("/")
     try:
-        descriptor = control_pb2.DESCRIPTOR.pool.FindServiceByName(service).methods_by_name[name]
-        return GetMessageClass(descriptor.input_type).FromString(request)
+        return request_class_of(method).FromString(request)
     except (KeyError, DecodeError):
         return None
 

@@ -1,7 +1,7 @@
 """The relaying manager's side of a stream: have the leader authorize it, wait for the agent, and copy messages.
 
-Messages are copied without decoding. Each direction reads only after its last write has completed, so gRPC's flow
-control is the only buffer, and a reader that stops blocks only its own stream.
+Inputs are checked, and outputs are copied without decoding. Each direction reads only after its last write has
+completed, so gRPC's flow control is the only buffer, and a reader that stops blocks only its own stream.
 """
 
 import asyncio
@@ -10,7 +10,6 @@ from contextlib import aclosing, contextmanager, suppress
 from typing import Final, NamedTuple
 
 import grpc.aio
-from google.protobuf.message import DecodeError
 
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.rpc.identity import check_caller, current_caller
@@ -19,6 +18,7 @@ from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.relay.budget import RelayBudget
 from pyswarm.manager.api.relay.streams import STREAMS_MAX, Stream, StreamTable
 from pyswarm.manager.api.relay.targets import is_down
+from pyswarm.manager.api.unknown_fields import MARKER
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import check_understood
@@ -42,6 +42,8 @@ QUERY_BYTES_MAX: Final = 32 * 1024 * 1024
 
 WATCH_SECONDS: Final = 1.0
 """How often an idle or stalled stream's node and client are checked."""
+
+_LATER_INPUTS: Final = ("data", "close", "resize", "signal", "hang_up")
 
 Invite = Callable[[str], Awaitable[pb.RelayedTask]]
 """Asks a node to dial this manager for the stream with the given id, and returns its task."""
@@ -204,7 +206,8 @@ class Relay:
         try:
             async with aclosing(_until_call_ends(stream.inputs)) as messages:
                 async for message in messages:
-                    _check_size(message)
+                    if not stream.request.HasField("forward"):  # a forward's inputs are this manager's own
+                        _check_later_input(message)
                     await self._throttle(message)
                     stream.check_client()
                     if stream.is_closed.is_set():
@@ -265,15 +268,29 @@ class Relay:
 
 async def _first_request(inputs: AsyncIterator[bytes]) -> pb.RelayRequest:
     first = pb.RelayInput()
-    with suppress(TimeoutError, DecodeError):
+    with suppress(TimeoutError):
         async with asyncio.timeout(ANSWER_SECONDS):
             message = await anext(inputs, b"")
         _check_size(message)
         first = pb.RelayInput.FromString(message)
     if not first.HasField("request"):
         raise InvalidArgument("the stream did not begin with a request", remedy="Send a RelayRequest first.")
-    check_understood(first.request)
+    check_understood(first)
     return first.request
+
+
+def _check_later_input(encoded: bytes) -> None:
+    """Raise InvalidArgument unless a message only continues the operation that the leader has authorized."""
+    _check_size(encoded)
+    message = pb.RelayInput.FromString(encoded)
+    if encoded.endswith(MARKER):  # otherwise it had no unknown fields, and the check would copy its data twice
+        check_understood(message)
+
+    if not message.HasField("replies") and message.input.WhichOneof("kind") not in _LATER_INPUTS:
+        raise InvalidArgument(
+            "a relayed stream takes a request only in its first message, and then only input",
+            remedy="Open another stream for each operation.",
+        )
 
 
 async def _next_output(stream: Stream) -> bytes | None:

@@ -153,8 +153,8 @@ class RelayServicer:
 
     async def LocateImage(self, request: pb.LocateImageRequest, context: Any) -> layers_pb2.AssignedImage:
         stream = self._relay.streams.image_stream(_stream_id(context))
-        request.node_id = stream.task.node_id
-        response = await stream.run_as_client(self._call_leader(_LOCATE_IMAGE, request.SerializeToString(), context))
+        completed = pb.LocateImageRequest(reference=request.reference, node_id=stream.task.node_id)
+        response = await stream.run_as_client(self._call_leader(_LOCATE_IMAGE, completed.SerializeToString(), context))
         return layers_pb2.AssignedImage.FromString(response)
 
     async def StoreImages(self, request: pb.StoreImagesRequest, context: Any) -> layers_pb2.ListClusterImagesResponse:

@@ -12,6 +12,9 @@ from pyswarm.proto.model.states import Role
 HEADER = "| service | methods | no certificate | worker | manager | root's socket | lowest user role | scoped users |"
 ALL = "all"
 
+OTHER_DAEMONS = ("Builder", "LayerExchange", "Local", "LocalNetworks", "Runtime", "VolumeData", "VolumePeer")
+"""Services that a manager does not have. Its gate may admit a call to them, which then fails."""
+
 
 class Access(NamedTuple):
     """The cells of a row, after the methods: "yes", "", or for `user` a role."""

@@ -394,6 +394,8 @@ async def test_streams_are_limited_for_each_user_and_manager(
 
 async def test_malformed_streams_are_refused(root: Channel) -> None:
     with pytest.raises(InvalidArgument, match="did not begin with a request"):
+        await anext(aiter(root.stream_stream("/pyswarm.v1.Relay/Open")(iter([b""]))))
+    with pytest.raises(InvalidArgument, match="not a valid RelayInput"):
         await anext(aiter(root.stream_stream("/pyswarm.v1.Relay/Open")(iter([b"\xff\xff"]))))
     with pytest.raises(InvalidArgument, match="names no operation"):
         await opened(root, "shop_db", storage_query=b"").__aenter__()

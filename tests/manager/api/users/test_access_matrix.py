@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import grpc.aio
 import pytest
 from google.protobuf.descriptor import MethodDescriptor
-from lib.managers.access_table import Access, documented_access, every_method, path_of
+from lib.managers.access_table import OTHER_DAEMONS, Access, documented_access, every_method, path_of
 from lib.managers.user_cluster import EnrolledUser, Manager, UserCluster, user_cluster
 from lib.pki.cluster_ca import ClusterCA
 from lib.pki.grpc_servers import Greeter, info, serving
@@ -48,9 +48,6 @@ from pyswarm.proto.v1.users_pb2_grpc import UsersStub
 pytestmark = pytest.mark.long
 
 ROLES = ("viewer", "operator", "admin")
-
-OTHER_DAEMONS = ("Builder", "LayerExchange", "Local", "LocalNetworks", "Runtime", "VolumeData", "VolumePeer")
-"""Services that a manager does not have. Its gate may admit a call to them, which then fails."""
 
 
 class Identity(NamedTuple):
