@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
 from pyswarm.common.interpreter import python_command
 from pyswarm.common.values.system_packages import install_advice
 
@@ -217,7 +218,7 @@ def push(image: Image, registry: str, reference: str) -> None:
 def _request(method: str, url: str, body: bytes | None = None, kind: str = "") -> tuple[int, Mapping[str, str]]:
     request = urllib.request.Request(url, data=body, method=method, headers={"Content-Type": kind} if kind else {})
     try:
-        with urllib.request.urlopen(request, timeout=30) as response:
+        with urllib.request.urlopen(request, timeout=STARTUP_SECONDS_MAX) as response:
             return response.status, dict(response.headers)
     except urllib.error.HTTPError as error:
         return error.code, dict(error.headers)
