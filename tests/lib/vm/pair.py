@@ -31,10 +31,12 @@ class CabledMachine(Machine):
         cable: socket.socket,
         shown: Sequence[Path],
         memory: str = MEMORY,
+        instruction_clock: bool = False,
     ) -> None:
         super().__init__(disk, folder)
         self.name, self.address = f"vm{number}", f"10.78.0.1{number}"
         self._number, self._cable, self._shown, self._memory = number, cable, shown, memory
+        self._instruction_clock = instruction_clock
 
     def switch_on(self) -> None:
         """Start it with a fresh disk; returns once it has its name, its address and the folders."""
@@ -63,7 +65,14 @@ class CabledMachine(Machine):
             "-object", f"filter-dump,id=dump,netdev=cable,file={self._folder}/cable.pcap",
         ]  # fmt: skip
         return start_qemu(
-            self._disk, devices, shown=self._shown, console=console, agent_fd=line, device_fd=cable, memory=self._memory
+            self._disk,
+            devices,
+            shown=self._shown,
+            console=console,
+            agent_fd=line,
+            device_fd=cable,
+            memory=self._memory,
+            instruction_clock=self._instruction_clock,
         )
 
 

@@ -32,8 +32,13 @@ def start_qemu(
     launcher: Sequence[str] = (),
     kernel: Path | None = None,
     kernel_arguments: str = KERNEL_ARGUMENTS,
+    instruction_clock: bool = False,
 ) -> subprocess.Popen[bytes]:
-    """`launcher` is a command that executes QEMU, such as `nsenter`."""
+    """`launcher` is a command that executes QEMU, such as `nsenter`.
+
+    With `instruction_clock`, a busy emulated guest's clock advances by 1 ns for each instruction, and lags behind ours.
+    The guest then meets ordinary timeouts however slow the emulation is, and its timers do not use up its processor.
+    """
     installed_kernel, initrd = vm_image.boot_files(image)
     command = [
         *launcher, *qemu_command(AMD64, installed_kernel), "-m", memory,
@@ -44,6 +49,8 @@ def start_qemu(
         "-chardev", f"socket,id=commands,fd={agent_fd}", "-serial", "chardev:commands",
         *devices,
     ]  # fmt: skip
+    if instruction_clock and "tcg" in command:
+        command += ["-icount", "shift=0"]
     for number, folder in enumerate(shown):
         shared = f"local,path={folder},mount_tag=shown{number},security_model=none,readonly=on,multidevs=remap"
         command += ["-virtfs", shared]

@@ -29,15 +29,17 @@ class Recipe:
     packages: tuple[str, ...]
     disabled_units: tuple[str, ...] = ()
     """Debian enables them; a test that wants one starts it."""
+    hooks: tuple[str, ...] = ()
+    """Further customize hooks of mmdebstrap. They run on this machine, with its network; `$1` is the new root."""
 
 
-_SYSTEM = ("systemd", "systemd-sysv", "udev", "dbus", "kmod", "qemu-guest-agent", "initramfs-tools")
+SYSTEM = ("systemd", "systemd-sysv", "udev", "dbus", "kmod", "qemu-guest-agent", "initramfs-tools")
 _NODE = ("python3", "iproute2", "libnftables1", "libseccomp2", "procps", "ca-certificates")
 DEBIAN_12 = Recipe(
     SUITE,
     "amd64",
     packages=(
-        *(*_SYSTEM, *_NODE, "linux-image-amd64", "btrfs-progs", "e2fsprogs"),
+        *(*SYSTEM, *_NODE, "linux-image-amd64", "btrfs-progs", "e2fsprogs"),
         # Ordinary users' sessions.
         *("uidmap", "dbus-user-session", "libpam-systemd"),
         # Clients of `pyswarm-oci`.
@@ -54,7 +56,7 @@ DEBIAN_13 = Recipe(
     "trixie",
     "amd64",
     packages=(
-        *(*_SYSTEM, *_NODE, "linux-image-amd64", "btrfs-progs", "e2fsprogs", "restic"),
+        *(*SYSTEM, *_NODE, "linux-image-amd64", "btrfs-progs", "e2fsprogs", "restic"),
         *("apparmor", "rsyslog", "nftables", "curl"),
     ),
     disabled_units=("rsyslog.service",),
@@ -63,7 +65,7 @@ DEBIAN_12_DRBD = Recipe(
     SUITE,
     "amd64",
     packages=(
-        *(*_SYSTEM, *_NODE, "linux-image-amd64", "btrfs-progs", "e2fsprogs", "drbd-utils"),
+        *(*SYSTEM, *_NODE, "linux-image-amd64", "btrfs-progs", "e2fsprogs", "drbd-utils"),
         *("nftables", "ufw", "wireguard-tools", "socat"),
     ),
 )
@@ -71,7 +73,7 @@ DEBIAN_12_DRBD = Recipe(
 
 def arm64(suite: str) -> Recipe:
     """Return a recipe with the kernel of Debian's cloud images, which is small. Every package costs emulation time."""
-    return Recipe(suite, "arm64", packages=(*_SYSTEM, *_NODE, "linux-image-cloud-arm64"))
+    return Recipe(suite, "arm64", packages=(*SYSTEM, *_NODE, "linux-image-cloud-arm64"))
 
 
 _SMALL_INITRD = """\
@@ -167,6 +169,7 @@ def _bootstrap(recipe: Recipe, root: Path) -> None:
         '--customize-hook=chroot "$1" systemctl --quiet enable systemd-networkd',
         f'--customize-hook=ln -s /{unit} "$1/etc/systemd/system/sysinit.target.wants/"',
         *(f'--customize-hook=chroot "$1" systemctl --quiet disable {name}' for name in recipe.disabled_units),
+        *(f"--customize-hook={hook}" for hook in recipe.hooks),
     ]  # fmt: skip
     command = ["mmdebstrap", *options, recipe.suite, str(root)]
     if recipe.architecture == "arm64":
