@@ -20,7 +20,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.fields import name_finder
 from pyswarm.proto.model.spec import spec_fields
 
-FORMAT: Final = 6
+FORMAT: Final = 7
 """The format that this version reads and writes."""
 
 AUDIT_FORMAT: Final = 3
@@ -138,6 +138,10 @@ SINCE: Final[Mapping[str, int]] = {
     "User.measured_disk_bytes": 6,
     "VolumeCopy.used_seconds": 6,
     "VolumeOperation.copy_node_id": 6,
+    "Service.working_version": 7,
+    "Task.booking": 7,
+    "Task.earlier": 7,
+    "Task.node_failures": 7,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.

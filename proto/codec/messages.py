@@ -54,7 +54,7 @@ NOT_SENT: Final[Mapping[str, frozenset[str]]] = {
     "Service": frozenset({"logins"}),
     "Node": frozenset({"agent_certificate_since", "manager_certificate_since"}),
     "SecretSpec": frozenset({"data"}),
-    "Task": frozenset({"attempt"}),
+    "Task": frozenset({"attempt", "booking", "node_failures"}),
     "Invitation": frozenset({"secret_digest"}),
     "BackupTarget": frozenset({"key"}),
 }

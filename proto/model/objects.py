@@ -7,6 +7,8 @@ is set at apply; `created_at` and `updated_at` (seconds since the epoch) are sta
 from collections.abc import Mapping
 
 from pyswarm.proto.legacy_imports import serve_old_names
+from pyswarm.proto.model.attempts import EarlierAttempts
+from pyswarm.proto.model.bookings import Booking, NodeFailure
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.logins import StoredLogin
@@ -141,11 +143,18 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     is_stopped: bool = False
     pulled_images: tuple[str, ...] = ()
     is_update_repeated: bool = False
+    working_version: int = 0
+    """Until an update has completed: the last spec version that worked, or `spec_version` if none has. Otherwise 0."""
 
     @property
     def stack(self) -> str:
         """Name of the stack the service belongs to, or ""."""
         return self.spec.labels.get(STACK_LABEL, "")
+
+    @property
+    def fallback_version(self) -> int:
+        """The earlier version that new tasks may still get, because an update is unfinished; 0 if there is none."""
+        return 0 if self.working_version == self.spec_version else self.working_version
 
 
 class StepHistory(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -349,6 +358,10 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     prefetch: Prefetch | None = None
     node_hostname: str = ""
     """Set with the node if the task's shared storage depends on it: `{{.Node.Hostname}}`, even after a rename."""
+    earlier: EarlierAttempts | None = None
+    """None for a slot's first task, and for tasks from before format 7."""
+    booking: Booking | None = None
+    node_failures: tuple[NodeFailure, ...] = ()
 
     @property
     def state(self) -> TaskState:

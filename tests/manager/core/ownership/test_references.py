@@ -117,6 +117,8 @@ NodeTrust: agent_bundle_digest agent_issuer_digest manager_bundle_digest manager
 OneOff: service
 OperationVolume: repository backup_id new_copy_id old_copy_id displaced_copy_id source_device_id
 PendingJob: node_id snapshot_id
+Booking: node_id
+NodeFailure: node_id
 Placement: constraints preferences affinities
 Platform: architecture os
 PortConfig: name protocol host_ip
@@ -130,6 +132,7 @@ RebootResult: node_id hostname skip_reason
 RebootStep: node_id hostname request_id instance_id
 RebootWindow: time_zone
 RemovedUser: name key_ids
+RestartTracker: lacked_folders
 Revision: service_id service_name
 RootCA: certificate_pem key_pem digest ticket_key_pem
 RootRotation: certificate_pem key_pem skipped_node_ids
@@ -145,6 +148,7 @@ StoredLogin: registry repository
 Subnet: subnet ip_range gateway aux_addresses
 SyncDevice: standby_node_id
 Task: service_id node_id why stop_why addresses node_hostname
+TaskExit: task_id cause
 TaskSpec: main_container fs_group
 StateReason: code args
 TaskStatus: message err node_condition

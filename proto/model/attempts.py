@@ -1,0 +1,52 @@
+"""What a task remembers of the earlier tasks of its slot, so that no decision needs the task history."""
+
+from collections.abc import Mapping
+
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.strict import Struct
+
+
+class TaskExit(Struct, frozen=True, omit_defaults=True, gc=False):
+    """How a task ended by itself. The task may have been deleted since."""
+
+    task_id: str = ""
+    spec_version: int = 0
+    state: TaskState = TaskState.NEW
+    created_at: float = 0.0
+    ended_at: float = 0.0
+    cause: str = ""
+
+
+class RestartTracker(Struct, frozen=True, omit_defaults=True, gc=False):
+    """How a slot's earlier tasks of one version have ended. Tasks that the cluster stopped do not count."""
+
+    restarts: int = 0
+    """The exits that count against the restart policy's `max_attempts`."""
+    restart_times: tuple[float, ...] = ()
+    """When the last `max_attempts` restarts were, if the policy has a window."""
+    quick_exits: int = 0
+    """The exits in a row after less than the policy's longest delay. Each doubles the delay."""
+    node_faults: int = 0
+    """The tasks in a row that their nodes failed to start."""
+    crashes: int = 0
+    """The crashes in a row, as health reports count them, and when the first of them was."""
+    crashing_since: float = 0.0
+    last_exit: TaskExit | None = None
+    """None once a later task has run stably and was stopped."""
+    has_completed: bool = False
+    lacked_folders: Mapping[str, str] = {}
+    """By node id, the host folder for lack of which the slot was withdrawn from that node since it last ran."""
+
+
+class EarlierAttempts(Struct, frozen=True, omit_defaults=True, gc=False):
+    """Written once, in the commit that creates a successor. `tracker` is about the successor's own version."""
+
+    tracker: RestartTracker = RestartTracker()
+    version_in_use: int = 0
+    """The spec version whose program last had the slot to itself; 0 if none has started."""
+    overlaps: bool = False
+    """Whether the task starts while its predecessor still runs."""
+    rejected_version: int = 0
+    """The version of an unfinished update, if its last task in this slot could not be prepared."""
+    update_failure: TaskExit | None = None
+    """The failure that an unfinished update counts for this slot."""
