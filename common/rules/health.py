@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.served_ports import PortCheck, PortProblem, describe_unserved, port_problem
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES, STABLE_SECONDS, SlotHealth, assess_slot
+from pyswarm.common.rules.task_ends import exit_cause as exit_cause
 from pyswarm.common.rules.task_waits import task_error, wait_reason
 from pyswarm.proto.model.health import FAILURE_WINDOW_SECONDS, FAILURES_MAX, HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import JobStatus, Service, Task
@@ -63,7 +64,7 @@ class Assessment(Struct, frozen=True):
     def is_restarting(self) -> bool:
         """Whether a task has ended by itself, and its replacement has yet to prove stable."""
         reasons = (HealthReason.RESTARTING, HealthReason.RESTARTED, HealthReason.KEEPS_EXITING)
-        return any(slot.reason in reasons or (slot.restarts.exits and _is_starting(slot)) for slot in self.slots)
+        return any(slot.reason in reasons or (slot.restarts.count and _is_starting(slot)) for slot in self.slots)
 
 
 def assess(
@@ -133,10 +134,6 @@ def last_ended_run(service: Service) -> JobStatus | None:
     return run if iteration else None
 
 
-def exit_cause(task: Task) -> str:
-    return task_error(task) or ("task: exited with status 0" if task.state is TaskState.COMPLETE else task.stop_why)
-
-
 def _is_vacated(service: Service, slot: SlotHealth) -> bool:
     """Whether a global service has left a node without a replacement, as when a paused node comes back from an outage.
 
@@ -194,8 +191,8 @@ def _troubled_health(troubled: Sequence[SlotHealth], serving: int, desired: int,
     since = max(slot.since for slot in troubled) if state is HealthState.DOWN else worst.since
     problem = _slot_message(worst)
     message = f"{_replicas(sum(_slot_message(slot) == problem for slot in troubled), desired)} {problem}"
-    cause, task = _slot_cause(worst, ports)
-    return ServiceHealth(state, worst.reason, message, cause, task.id, since)
+    cause, task_id = _slot_cause(worst, ports)
+    return ServiceHealth(state, worst.reason, message, cause, task_id, since)
 
 
 def _slot_message(slot: SlotHealth) -> str:
@@ -204,13 +201,14 @@ def _slot_message(slot: SlotHealth) -> str:
     return "waiting for a node" if is_refused else _SLOT_MESSAGES[slot.reason]
 
 
-def _slot_cause(slot: SlotHealth, ports: PortCheck) -> tuple[str, Task]:
+def _slot_cause(slot: SlotHealth, ports: PortCheck) -> tuple[str, str]:
+    """Return the cause, and the id of the task that shows it."""
     task = slot.task
     if slot.reason is HealthReason.PORT_NOT_SERVED and task.status.listeners and (unserved := ports.unserved(task)):
-        return describe_unserved(unserved, task.status.listeners), task
-    if slot.restarts.exits and not (task.is_live and task.status.err):
-        return exit_cause(slot.restarts.exits[0]), slot.restarts.exits[0]
-    return (task.status.err or wait_reason(task) if task.is_live else exit_cause(task)), task
+        return describe_unserved(unserved, task.status.listeners), task.id
+    if slot.restarts.last and not (task.is_live and task.status.err):
+        return slot.restarts.last.cause, slot.restarts.last.task_id
+    return (task.status.err or wait_reason(task) if task.is_live else exit_cause(task)), task.id
 
 
 def _complete_health(service: Service, facts: Assessment, serving: int) -> ServiceHealth:
@@ -248,7 +246,7 @@ def _job_health(service: Service, troubled: Sequence[SlotHealth], serving: int, 
     if run.state is JobState.COMPLETE:
         return ServiceHealth(HealthState.COMPLETED, HealthReason.EXITED, "its run has completed", since=run.ended_at)
     # While tasks run, the others may only be waiting for the capacity that these will free.
-    troubled = [slot for slot in troubled if slot.restarts.exits or not serving]
+    troubled = [slot for slot in troubled if slot.restarts.count or not serving]
     if troubled:
         return _troubled_health(troubled, serving, len(troubled) + serving, ports)
     state = HealthState.SERVING if serving else HealthState.STARTING

@@ -1,24 +1,30 @@
 """Assess one slot of a service from its tasks (pure). health.py combines the slots into the service's state.
 
-These are the only thresholds for "crash loop", "stable again" and "takes too long to start". A caller may wait longer
-before it acts on a state, but does not judge tasks by itself.
+With `STABLE_SECONDS`, these are the only thresholds for "crash loop", "stable again" and "takes too long to start".
+A caller may wait longer before it acts on a state, but does not judge tasks by itself.
 """
 
 from collections.abc import Container, Sequence
-from itertools import pairwise
 from typing import Final
 
 from msgspec import Struct
 
+from pyswarm.common.rules.restart_tracker import STABLE_SECONDS as STABLE_SECONDS
+from pyswarm.common.rules.restart_tracker import is_periodic as is_periodic
+from pyswarm.common.rules.restart_tracker import (
+    is_unplanned_exit,
+    replayed_tracker,
+    restarts_after_success,
+    tracker_after,
+)
 from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, PortCheck
+from pyswarm.common.rules.task_ends import has_exited, is_node_fault
+from pyswarm.common.rules.task_ends import was_stopped_with_service as was_stopped_with_service
 from pyswarm.common.rules.task_waits import waits_for_volume_operation
+from pyswarm.proto.model.attempts import RestartTracker, TaskExit
 from pyswarm.proto.model.health import HealthReason, HealthState
 from pyswarm.proto.model.objects import FIRST_START_LABEL, Service, Task
-from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import RestartCondition, TaskState, UpdateState
-
-STABLE_SECONDS: Final = 60.0
-"""A task that ends sooner has crashed, and one that has run for this long ends its slot's crash loop."""
 
 CRASH_LOOP_EXITS: Final = 2
 """This many crashes in a row are a crash loop."""
@@ -36,13 +42,26 @@ _ENDED_UPDATES: Final = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
 class Restarts(Struct, frozen=True, gc=False):
     """The tasks of one version that ended by themselves, in a row, up to a slot's newest task.
 
-    `exits` are those that the task history still has, newest first. `crashes` counts how many of the newest ran for
-    less than `STABLE_SECONDS`. `is_minimum` means that the history does not reach further back.
+    `exits` are those that the task history still has, newest first, and are only for display. `is_minimum` means that
+    an older manager has stored no count, and the history does not reach further back.
     """
 
+    tracker: RestartTracker = RestartTracker()
     exits: tuple[Task, ...] = ()
-    crashes: int = 0
     is_minimum: bool = False
+
+    @property
+    def count(self) -> int:
+        return self.tracker.unplanned_exits
+
+    @property
+    def crashes(self) -> int:
+        """How many of the newest ran for less than `STABLE_SECONDS`."""
+        return self.tracker.crashes
+
+    @property
+    def last(self) -> TaskExit | None:
+        return self.tracker.last_exit if self.count else None
 
 
 class SlotHealth(Struct, frozen=True, gc=False):
@@ -77,7 +96,7 @@ def assess_slot(
     if not live and (final := _final_state(service, task)) is not None:
         state, reason, since = *final, task.status.timestamp
     elif restarts.crashes >= CRASH_LOOP_EXITS and not (task.state is TaskState.RUNNING and now >= stable_at(task)):
-        state, reason, since = HealthState.CRASH_LOOP, HealthReason.KEEPS_EXITING, _first_crash_at(restarts)
+        state, reason, since = HealthState.CRASH_LOOP, HealthReason.KEEPS_EXITING, restarts.tracker.crashing_since
         ready = [t for t in ready if t is not task]
     elif ready:
         state, reason, since = _ready_state(ready, restarts, ports, now)
@@ -93,10 +112,6 @@ def is_ready(task: Task) -> bool:
     return task.status.state is TaskState.RUNNING and task.is_wanted and not task.status.is_shut
 
 
-def was_stopped_with_service(task: Task) -> bool:
-    return task.stop_reason is not None and task.stop_reason.code == ReasonCode.SERVICE_STOPPED
-
-
 def stable_at(task: Task) -> float:
     """Return when a running task will have run for `STABLE_SECONDS`."""
     return _running_since(task) + STABLE_SECONDS
@@ -104,30 +119,20 @@ def stable_at(task: Task) -> float:
 
 def _restarts(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
     """Return the exits that led to `task`, which is one of a slot's `tasks`, including its own if it has ended."""
-    exits: list[Task] = []
-    history = tasks[: tasks.index(task) + 1]
-    for earlier, successor in reversed(list(pairwise([*history, task]))):
-        if earlier.status.node_condition:
-            continue  # a task that failed because of its node says nothing about the service
-        is_same_run = (earlier.spec_version, earlier.job_iteration) == (task.spec_version, task.job_iteration)
-        if earlier is task and task.is_live:
-            continue
-        if is_same_run and _was_displaced_early(earlier, successor):
-            continue
-        if not (is_same_run and _was_unplanned_exit(service, earlier)):
-            break
-        exits.append(earlier)
-    crashes = next((index for index, exit in enumerate(exits) if _ran_stably(exit)), len(exits))
-    # A short task history drops earlier exits, but only the replacement of an exited task has a start delay.
+    attempts = tasks[: tasks.index(task) + 1]
+    tracker = replayed_tracker(service, attempts)
+    if has_exited(task):
+        tracker = tracker_after(service, tracker, task, now=task.status.timestamp)
+    elif not (task.is_live or is_node_fault(task)):
+        return Restarts()
+
+    exits = [t for t in reversed(attempts) if t.spec_version == task.spec_version and is_unplanned_exit(service, t)]
+    exits = exits[: tracker.unplanned_exits]
     oldest = exits[-1] if exits else task
-    is_cut_off = oldest is tasks[0]
-    follows_exit = is_cut_off and oldest.start_after > oldest.created_at > 0
-    crashes += follows_exit and crashes == len(exits) and not is_periodic(service)
-    return Restarts(tuple(exits), crashes, is_minimum=follows_exit or (is_cut_off and oldest.attempt > 0))
-
-
-def _first_crash_at(restarts: Restarts) -> float:
-    return restarts.exits[: restarts.crashes][-1].status.timestamp
+    may_be_cut_off = (
+        task.earlier is None and oldest is tasks[0] and (oldest.attempt > 0 or tracker.crashes > len(exits))
+    )
+    return Restarts(tracker, tuple(exits), is_minimum=may_be_cut_off)
 
 
 def _final_state(service: Service, last: Task) -> tuple[HealthState, HealthReason] | None:
@@ -137,7 +142,7 @@ def _final_state(service: Service, last: Task) -> tuple[HealthState, HealthReaso
         return None
     if last.spec_version != service.spec_version and update not in _ENDED_UPDATES and not service.spec.mode.is_job:
         return (HealthState.DOWN, HealthReason.UPDATE_PAUSED) if update in PAUSED_UPDATES else None
-    if last.state is TaskState.COMPLETE and not _restarts_after_success(service):
+    if last.state is TaskState.COMPLETE and not restarts_after_success(service):
         return HealthState.COMPLETED, HealthReason.EXITED
     # The orchestrator stops wanting an ended task when it decides on a replacement. A job's run records its failure.
     policy = service.spec.task_template.restart_policy
@@ -153,7 +158,7 @@ def _ready_state(
     task = next((task for task in ready if not ports.unserved(task)), ready[0])
     since = _running_since(task)
     if not ports.unserved(task):
-        has_restarted = (restarts.exits or restarts.crashes) and now < stable_at(task)
+        has_restarted = (restarts.count or restarts.crashes) and now < stable_at(task)
         return HealthState.SERVING, HealthReason.RESTARTED if has_restarted else HealthReason.READY, since
     if now - since < PORT_WAIT_SECONDS:
         return HealthState.STARTING, HealthReason.PORT_NOT_SERVED, since
@@ -165,55 +170,30 @@ def _waiting_state(
     service: Service, tasks: Sequence[Task], task: Task, restarts: Restarts, lost_node_ids: Container[str], now: float
 ) -> tuple[HealthState, HealthReason, float]:
     """Return the state of a slot that has no ready task, and is neither given up nor in a crash loop."""
-    previous = tasks[-2] if len(tasks) > 1 and task is tasks[-1] else task
     since = task.created_at if task.state < TaskState.RUNNING else task.status.timestamp
     waited_seconds = now - max(since, task.status.timestamp, task.start_after)
     if task.state is TaskState.RUNNING and task.status.is_shut:
         state = HealthState.STARTING if waited_seconds < STARTING_SECONDS else HealthState.DOWN
         return state, HealthReason.NOT_READY, max(since, task.updated_at)
-    has_run = previous.state is TaskState.COMPLETE or (FIRST_START_LABEL in service.spec.labels and not restarts.exits)
+    last_exit = restarts.tracker.last_exit
+    has_run = last_exit.state is TaskState.COMPLETE if last_exit else FIRST_START_LABEL in service.spec.labels
     if has_run and is_periodic(service) and now < task.start_after:
-        return HealthState.COMPLETED, HealthReason.SCHEDULED, previous.status.timestamp
-    since = restarts.exits[0].status.timestamp if restarts.exits else since
+        return HealthState.COMPLETED, HealthReason.SCHEDULED, last_exit.ended_at if last_exit else task.status.timestamp
+    since = restarts.last.ended_at if restarts.last else since
     if task.state <= TaskState.PENDING and waited_seconds >= PENDING_SECONDS and not waits_for_volume_operation(task):
         return HealthState.DOWN, HealthReason.UNSCHEDULABLE, since
     if waited_seconds >= STARTING_SECONDS:
         return HealthState.DOWN, HealthReason.START_OVERDUE, since
-    if restarts.exits or restarts.crashes:
+    if restarts.count or restarts.crashes:
         is_soon = task.start_after - now < STARTING_SECONDS  # a restart delay may last for a day
         return HealthState.STARTING if is_soon else HealthState.DOWN, HealthReason.RESTARTING, since
-    if previous.node_id and previous.node_id in lost_node_ids and not previous.state.is_terminal:
+    if any(t.attempt >= task.attempt - 1 and _is_on_lost_node(t, lost_node_ids) for t in tasks[-2:]):
         return HealthState.STARTING, HealthReason.NODE_LOST, since
     return HealthState.STARTING, HealthReason.STARTING, since
 
 
-def _was_unplanned_exit(service: Service, task: Task) -> bool:
-    """A program that should keep running, but exits with status 0, is restarted like one that fails."""
-    if task.state is TaskState.COMPLETE:
-        return _restarts_after_success(service) and not is_periodic(service)
-    return task.state.is_failure
-
-
-def _was_displaced_early(task: Task, successor: Task) -> bool:
-    """Whether a move or a lost node replaced the task before it could show that a crash loop is over."""
-    has_exited = task.state is TaskState.COMPLETE or task.state.is_failure
-    # A lost node does not report when its task ended.
-    was_stable = bool(task.status.running_at) and successor.created_at >= stable_at(task)
-    return task is not successor and not has_exited and not was_stable
-
-
-def _restarts_after_success(service: Service) -> bool:
-    condition = service.spec.task_template.restart_policy.condition
-    return condition in (RestartCondition.ANY, RestartCondition.UNSET) and not service.spec.mode.is_job
-
-
-def is_periodic(service: Service) -> bool:
-    """Whether the service imitates a scheduled job, with a restart delay such as `24h`."""
-    return service.spec.task_template.restart_policy.delay_seconds > STABLE_SECONDS
-
-
-def _ran_stably(task: Task) -> bool:
-    return bool(task.status.running_at) and task.status.timestamp - task.status.running_at >= STABLE_SECONDS
+def _is_on_lost_node(task: Task, lost_node_ids: Container[str]) -> bool:
+    return bool(task.node_id) and task.node_id in lost_node_ids and not task.state.is_terminal
 
 
 def _running_since(task: Task) -> float:

@@ -76,6 +76,7 @@ By = Literal[
     "node",
     "service",
     "prefetch",
+    "drained",
     "running",
     "base",
     "consensus",
@@ -289,6 +290,10 @@ def _running_service_id(task: Task) -> str:
     return ""
 
 
+def _drained_node_id(task: Task) -> str:
+    return task.earlier.drained_node_id if task.earlier is not None and task.is_wanted else ""
+
+
 def prefetch_node_id(task: Task) -> str:
     """Return the node that pulls or keeps the images of a pending task; otherwise ""."""
     if task.prefetch is None or task.state is not TaskState.PENDING or not task.is_wanted:
@@ -356,6 +361,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("node", attrgetter("node_id")),
             Index("running", _running_service_id, is_count=True),
             Index("prefetch", prefetch_node_id),
+            Index("drained", _drained_node_id),
         ),
         ordered_by=attrgetter("slot", "created_at"),
         claims=Claims(attrgetter("addresses"), addresses_held),

@@ -23,13 +23,15 @@ class RestartTracker(Struct, frozen=True, omit_defaults=True, gc=False):
     restarts: int = 0
     """The exits that count against the restart policy's `max_attempts`."""
     restart_times: tuple[float, ...] = ()
-    """When the last `max_attempts` restarts were, if the policy has a window."""
+    """The restarts within the policy's window, if it has one."""
     quick_exits: int = 0
     """The exits in a row after less than the policy's longest delay. Each doubles the delay."""
     node_faults: int = 0
     """The tasks in a row that their nodes failed to start."""
+    unplanned_exits: int = 0
+    """The exits in a row of a program that should keep running."""
     crashes: int = 0
-    """The crashes in a row, as health reports count them, and when the first of them was."""
+    """How many of the latest came within a minute of their start. The first was at `crashing_since`."""
     crashing_since: float = 0.0
     last_exit: TaskExit | None = None
     """None once a later task has run stably and was stopped."""
@@ -47,6 +49,8 @@ class EarlierAttempts(Struct, frozen=True, omit_defaults=True, gc=False):
     overlaps: bool = False
     """Whether the task starts while its predecessor still runs."""
     rejected_version: int = 0
-    """The version of an unfinished update, if its last task in this slot could not be prepared."""
+    """The version of an update, if its last task in this slot could not be prepared."""
     update_failure: TaskExit | None = None
     """The failure that an unfinished update counts for this slot."""
+    drained_node_id: str = ""
+    """The drained node that the slot has left. The tasks that are bound to that node stop once this one has started."""

@@ -144,7 +144,7 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     pulled_images: tuple[str, ...] = ()
     is_update_repeated: bool = False
     working_version: int = 0
-    """Until an update has completed: the last spec version that worked, or `spec_version` if none has. Otherwise 0."""
+    """While an update is unfinished, the last spec version that worked. Without one, it is `spec_version` or 0."""
 
     @property
     def stack(self) -> str:

@@ -75,7 +75,7 @@ def _decision(service: Service, slot: Slot, policy: RestartPolicy) -> RestartDec
     """Return the restart policy's decision; None where the policy does not apply."""
     last = slot.newest
     if last.state.is_failure or last.state is TaskState.COMPLETE:
-        return restart_after_exit(slot, last, policy, now=last.status.timestamp)
+        return restart_after_exit(last, policy, now=last.status.timestamp)
     if was_withdrawn(last) or service.spec.mode.global_mode is not None:
         return None
     reason = (

@@ -24,6 +24,7 @@ from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
+from pyswarm.manager.core.orchestrator.updates.working_version import working_version_for_update
 from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
 from pyswarm.manager.core.references.networks import restore_removed_networks, with_networks
 from pyswarm.manager.core.references.payloads import with_references
@@ -322,6 +323,9 @@ def changed_service(
     runs_again = is_job and spec.schedule is None and has_changed and spec.task_template.one_off is None
     keeps_schedule = spec.schedule == service.spec.schedule
     state = UpdateState.ROLLBACK_STARTED if rollback else UpdateState.UNSET
+    working_version = service.fallback_version if affects_tasks else service.working_version
+    if begins_update:
+        working_version = working_version_for_update(snapshot, service)
     changed = replace(
         service,
         spec=spec,
@@ -334,6 +338,7 @@ def changed_service(
         spec_version=service.spec_version + 1 if affects_tasks else service.spec_version,
         # Only a change of tasks begins an update; the reconciler stamps its start.
         update_status=UpdateStatus(state) if begins_update else service.update_status,
+        working_version=working_version,
         # Any change runs a job again (SwarmKit controlapi/service.go), unless it has a schedule, or only its
         # dependencies or seed images have changed.
         job_status=JobStatus(iteration=service.job_status.iteration + 1) if runs_again else service.job_status,

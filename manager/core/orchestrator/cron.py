@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.values.cron import last_run_time, next_run_time
+from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.orchestrator.jobs import plan_run
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.store.changes import Change, NewId, Plan, Update
@@ -47,7 +48,7 @@ def reconcile_scheduled(snapshot: Snapshot, service: Service, *, now: float, new
     reasons: list[str] = []
     runs: list[JobStatus] = []
     by_run: defaultdict[int, dict[str, Task]] = defaultdict(dict)
-    for task in snapshot.tasks_of_service(service.id):
+    for task in current_tasks(snapshot, service):
         by_run[task.job_iteration][task.id] = task
     for run in (*service.runs, service.job_status):
         run_tasks = by_run.pop(run.iteration, {})

@@ -16,16 +16,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.rules.slot_health import was_stopped_with_service
+from pyswarm.common.rules.task_ends import was_interrupted
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.units import format_duration
 from pyswarm.manager.core.health.counts import completed_slots
+from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit, restart_after_node_loss
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, next_attempt, slots_of
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
+from pyswarm.manager.core.orchestrator.successors import as_successor
 from pyswarm.manager.core.orchestrator.updates.pending_revision import with_current_version
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
-from pyswarm.manager.core.tasks.conditions import was_stopped_for_volume, was_withdrawn
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import (
     accepts_new_tasks,
@@ -69,7 +70,7 @@ class RunPlan(Struct, frozen=True):
 
 def reconcile_job(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
     """Return the next changes of one job. Repeated calls on the result converge after a few rounds."""
-    tasks = {task.id: task for task in snapshot.tasks_of_service(service.id)}
+    tasks = {task.id: task for task in current_tasks(snapshot, service)}
     run = plan_run(snapshot, service, tasks, now=now, new_id=new_id)
     changes = run.changes
     if run.status != service.job_status:
@@ -142,8 +143,8 @@ def _plan_slots(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task],
     recheck_times = [r.not_before for r in requests.values() if r.not_before is not None and r.not_before > now]
     recheck_times += [] if conditions.recheck_at is None else [conditions.recheck_at]
     for key in due[: _free_concurrency(snapshot, service, slots)]:
-        attempt = next_attempt(slots[key].tasks) if key in slots else 0
-        changes.append(Create(_new_task(service, key, new_id(), requests[key].why, now, attempt)))
+        task = _new_task(service, key, new_id(), requests[key].why, now)
+        changes.append(Create(as_successor(snapshot, service, task, slots[key].tasks if key in slots else ())))
     incomplete = [requests.get(key) for key in _open_slots(snapshot, service, slots)]
     if not slots and not incomplete and _is_unsupported(snapshot, service):
         incomplete.append(_TaskRequest(not_before=None, why="no node has the platform and features that the job needs"))
@@ -229,10 +230,10 @@ def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskReque
     newest = slot.newest
     if service.spec.task_template.one_off is not None:
         return _TaskRequest(None, f"task {newest.id} has ended, and a one-off job is not retried")
-    if was_withdrawn(newest) or was_stopped_for_volume(newest) or was_stopped_with_service(newest):
+    if was_interrupted(newest):
         return _TaskRequest(now, newest.stop_why)
     if newest.state.is_failure:
-        decision = restart_after_exit(slot, newest, policy, now=now)
+        decision = restart_after_exit(newest, policy, now=now)
     else:
         # It was stopped, or its outcome is unknown because its node is lost. Neither counts as a failure.
         decision = restart_after_node_loss(policy, now=now, why=f"task {newest.id} could not finish where it was")
@@ -256,9 +257,10 @@ def _free_concurrency(snapshot: Snapshot, service: Service, slots: Mapping[SlotK
     return max(0, job.max_concurrent - active)
 
 
-def _new_task(service: Service, key: SlotKey, id: str, why: str, now: float, attempt: int) -> Task:
+def _new_task(service: Service, key: SlotKey, id: str, why: str, now: float) -> Task:
     return Task(
         id=id,
+        created_at=now,
         service_id=service.id,
         slot=0 if isinstance(key, str) else key,
         node_id=key if isinstance(key, str) else "",
@@ -267,7 +269,6 @@ def _new_task(service: Service, key: SlotKey, id: str, why: str, now: float, att
         desired_state=TaskState.COMPLETE,
         job_iteration=service.job_status.iteration,
         why=why,
-        attempt=attempt,
     )
 
 

@@ -18,11 +18,14 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.host_folders import has_created_folder
 from pyswarm.common.rules.mount_claims import has_writable_mount
-from pyswarm.common.rules.slot_health import was_stopped_with_service
+from pyswarm.common.rules.slot_health import PAUSED_UPDATES, was_stopped_with_service
 from pyswarm.common.rules.state_reasons import update_reason
+from pyswarm.common.rules.task_ends import was_interrupted
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.human import plural
+from pyswarm.manager.core.health.current_tasks import current_among
 from pyswarm.manager.core.hooks import Hooks
+from pyswarm.manager.core.legacy import tasks as legacy
 from pyswarm.manager.core.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.core.orchestrator.jobs import reconcile_job
 from pyswarm.manager.core.orchestrator.moves.drain import decide_moves, reason_to_move, starts_first
@@ -42,9 +45,10 @@ from pyswarm.manager.core.orchestrator.restart import (
     retry_after_node_fault,
 )
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling, slot_being_removed
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, SlotTable, next_attempt, slot_key
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, SlotTable, slot_key
 from pyswarm.manager.core.orchestrator.start_order import apply_start_order
 from pyswarm.manager.core.orchestrator.stopping import reconcile_stopped
+from pyswarm.manager.core.orchestrator.successors import as_successor
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.updates.connection_draining import (
     may_drain_connections,
@@ -71,11 +75,13 @@ from pyswarm.manager.core.orchestrator.updates.rolling_update import (
     superseded,
     updates_start_first,
     with_reason,
+    without_spent_fallback,
 )
 from pyswarm.manager.core.orchestrator.updates.start_first_capacity import StartFirstCapacity
+from pyswarm.manager.core.orchestrator.updates.working_version import VersionPolicy
 from pyswarm.manager.core.orchestrator.volume_records import record_folder_locations, record_volume_locations
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
-from pyswarm.manager.core.tasks.conditions import is_node_fault, was_stopped_for_volume
+from pyswarm.manager.core.tasks.conditions import is_node_fault
 from pyswarm.manager.core.tasks.node_reboots import may_lift_drain
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import (
@@ -91,7 +97,7 @@ from pyswarm.manager.core.tasks.replica_count import change_text, desired_replic
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.core.volumes.cluster_users import is_fenced
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data
-from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
+from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Prefetch, Scale, Service, Task, TaskStatus
@@ -112,6 +118,7 @@ def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId
         plan = reconcile_stopped(snapshot, service)
     else:
         plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now, new_id, hooks), now=now)
+    plan = legacy.storable_plan(snapshot, plan)
     location_changes = (*record_volume_locations(snapshot, service), *record_folder_locations(snapshot, service))
     return replace(plan, changes=(*plan.changes, *location_changes)) if location_changes else plan
 
@@ -121,15 +128,10 @@ def _plan_tasks(snapshot: Snapshot, service: Service, now: float, new_id: NewId,
         return reconcile_scheduled(snapshot, service, now=now, new_id=new_id)
     if service.spec.mode.is_job:
         return reconcile_job(snapshot, service, now=now, new_id=new_id)
-    decision = _Pass(snapshot, service, now, new_id, hooks)
+    decision = _Pass(snapshot, legacy.with_working_version(snapshot, service), now, new_id, hooks)
     plan = decision.plan()
     decision.table.free()
     return plan
-
-
-def _was_stopped(slot: Slot) -> bool:
-    """Whether the last thing that happened in a slot was the stop of its service. A failed update has newer tasks."""
-    return was_stopped_with_service(max(reversed(slot.tasks), key=lambda task: task.version))
 
 
 class _Pass:
@@ -146,7 +148,7 @@ class _Pass:
         self.has_cluster_volumes = has_cluster_mount(service.spec.task_template)
         self.eviction_deadlines: dict[str, float] = {}
         self.conditions = ConditionPolicy(snapshot, service, now=now)
-        self.stored = snapshot.tasks_by_id(service.id)
+        self.stored = {task.id: task for task in current_among(service, snapshot.tasks_by_id(service.id).values())}
         self.tasks = dict(self.stored)
         self.table = SlotTable(service, self.stored.values())
         self.created: dict[str, Task] = {}
@@ -158,7 +160,8 @@ class _Pass:
         self.leaving_last = tasks_that_leave_last(snapshot, service, self.table.slots.values(), now=now)
         self.recheck_times = list(self.leaving_last.values())
         self.reasons: list[str] = []
-        self.prefetches = PrefetchPolicy(snapshot, service, now=now)
+        self.versions = VersionPolicy(snapshot, service, self.table.slots)
+        self.prefetches = PrefetchPolicy(snapshot, service, self.versions, now=now)
 
     def plan(self) -> Plan:
         self._adopt_current_version()
@@ -168,6 +171,8 @@ class _Pass:
         self._evict_from_ineligible_nodes()
         self._withdraw_from_impaired_nodes()
         self._restart_dead_tasks()
+        if self.service.update_status.state in PAUSED_UPDATES:
+            self._restore_working_version()
         self._review_prefetches()
         if self.service.spec.mode.global_mode is not None:
             self._one_slot_per_node()
@@ -196,17 +201,15 @@ class _Pass:
 
     def _adopt_current_version(self) -> None:
         for task in self.stored.values():
-            if (
-                task.state < TaskState.ASSIGNED
-                and (updated := with_current_version(self.snapshot, self.service, task)) is not task
-            ):
+            if task.spec_version == self.service.spec_version:
+                continue
+            if task.state is TaskState.COMPLETE:
+                self._put(with_version_after_seed_change(self.snapshot, self.service, task))
+                continue
+            updated = with_current_version(self.snapshot, self.service, task)
+            if updated is not task and not self.versions.is_held_back(slot_key(self.service, task), task):
                 self._put(updated)
                 self.has_adopted_version = True
-            elif (
-                task.state is TaskState.COMPLETE
-                and (updated := with_version_after_seed_change(self.snapshot, self.service, task)) is not task
-            ):
-                self._put(updated)
 
     def _end_connection_draining(self) -> None:
         draining = [t for t in self.stored.values() if t.drain_connections_until and t.is_draining_connections]
@@ -296,41 +299,47 @@ class _Pass:
         for slot in self._slots().values():
             if len(slot.live) == len(slot.tasks):
                 continue
-            dead = [t for t in slot.tasks if t.is_wanted and t.state.is_terminal]
-            if dead and self._restart_old_revision(slot, dead):
-                continue
-            needs_task = bool(dead) and (not slot.live or restarts_beside_old_task(self.service, slot))
-            decision = self._restart_decision(slot, dead[-1]) if needs_task and self._is_slot_eligible(slot) else None
-            if decision is not None and self._defers_replacement(dead[-1], decision):
-                dead.pop()
-                decision = None
-            for task in dead:
-                self._set_desired_state(task, TaskState.SHUTDOWN, "it has ended")
-            if decision is not None:
-                retries_prefetch = dead[-1].prefetch is not None
-                self._replace(slot, decision, beside=predecessor_in(slot) if retries_prefetch else None)
-            elif not (slot.live or dead or isinstance(slot.key, str)) and _was_stopped(slot):
-                self._replace(slot, RestartDecision(self.now, "its service was started again"))
+            if dead := [task for task in slot.tasks if task.is_wanted and task.state.is_terminal]:
+                self._restart(slot, dead)
+            elif not slot.live and isinstance(slot.key, int) and was_stopped_with_service(slot.newest):
+                self._replace(slot, RestartDecision(self.now, "its service was started again"), slot.newest)
 
-    def _restart_old_revision(self, slot: Slot, dead: Sequence[Task]) -> bool:
-        """Restart an outdated task as it was if the new revision cannot start yet, and return whether that was done."""
-        old = next((task for task in dead if self.prefetches.keeps_revision(slot, task)), None)
-        if old is None or predecessor_in(slot) is not None or not self._is_slot_eligible(slot):
-            return False
-        decision = restart_after_exit(slot, old, self.policy, now=self.now)
-        if decision.start_after is None:
-            return False
+    def _restart(self, slot: Slot, dead: Sequence[Task]) -> None:
+        ended = self._task_to_restart(slot, dead)
         for task in dead:
-            self._set_desired_state(task, TaskState.SHUTDOWN, "it has ended")
-        self._replace(slot, decision, old)
-        return True
+            if task is not ended:
+                self._set_desired_state(task, TaskState.SHUTDOWN, "it has ended")
+        if ended is None:
+            return
 
-    def _restart_decision(self, slot: Slot, dead: Task) -> RestartDecision:
-        if dead.spec_version != self.service.spec_version:
+        old = predecessor_in(slot)
+        version = self.versions.next_version(slot.key, ended) if old is None else self.service.spec_version
+        decision = self._restart_decision(ended, version)
+        if self._defers_replacement(ended, decision):
+            return
+        self._set_desired_state(ended, TaskState.SHUTDOWN, "it has ended")
+        self.reasons.append(decision.why)
+        if decision.start_after is not None:
+            beside = old if ended.prefetch is not None else None
+            self._create(slot.key, version, decision.start_after, decision.why, beside=beside)
+
+    def _task_to_restart(self, slot: Slot, dead: Sequence[Task]) -> Task | None:
+        """Return the dead task that needs a successor; None if a live task takes its place."""
+        if not self._is_slot_eligible(slot):
+            return None
+        held_back = [task for task in dead if self.versions.is_held_back(slot.key, task)]
+        if held_back and predecessor_in(slot) is None:
+            return held_back[-1]
+        return dead[-1] if not slot.live or restarts_beside_old_task(self.service, slot) else None
+
+    def _restart_decision(self, dead: Task, next_version: int) -> RestartDecision:
+        if dead.spec_version < next_version:
             return RestartDecision(self.now, f"task {dead.id} ended and its spec is outdated")
+        if dead.spec_version > next_version:
+            return RestartDecision(self.now, f"task {dead.id} ended, and spec version {next_version} last worked")
         if dead.state is TaskState.ORPHANED:
             return restart_after_node_loss(self.policy, now=self.now, why=f"the node of task {dead.id} was removed")
-        decision = restart_after_exit(slot, dead, self.policy, now=self.now)
+        decision = restart_after_exit(dead, self.policy, now=self.now)
         return replace(decision, why=f"{decision.why} (index {dead.version})")
 
     def _defers_replacement(self, dead: Task, decision: RestartDecision) -> bool:
@@ -343,6 +352,20 @@ class _Pass:
             return False
         self.recheck_times.append(decision.start_after)
         return True
+
+    def _restore_working_version(self) -> None:
+        """Refill the slots that have lost their old task, and whose new task was rejected or has found no node."""
+        for slot in self._slots().values():
+            new = slot.newest
+            is_stuck = all(t.spec_version == new.spec_version and t.state is TaskState.PENDING for t in slot.live)
+            if not is_stuck or new.spec_version != self.service.spec_version or not self._is_slot_eligible(slot):
+                continue
+            version = self.versions.next_version(slot.key, new)
+            if version != new.spec_version:
+                why = f"the update is paused, and spec version {version} last worked"
+                for task in slot.live:
+                    self._stop_replaced(slot, task, why)
+                self._replace(slot, RestartDecision(self.now, why), new)
 
     def _review_prefetches(self) -> None:
         for slot in self._slots().values():
@@ -379,15 +402,15 @@ class _Pass:
             change = f"its slots are to be 1 to {desired}" if is_gap else f"scaled down to {plural(desired, 'replica')}"
             why = f"{change} ({self._replica_count_source()})"
             for slot in step.remove:
-                for task in slot.tasks:
-                    self._set_desired_state(task, TaskState.REMOVE, why)
+                self._remove_slot(slot, why)
             self.reasons.append(why)
         elif step.add:
             replicas = "1 replica" if desired == 1 else f"{desired} replicas"
             origin = self._replica_count_source()
             start_after = first_start_time(self.service, now=self.now)
             for number in step.add:
-                self._create(number, "", start_after, f"the service needs {replicas} ({origin})")
+                version = self.versions.next_version(number)
+                self._create(number, version, start_after, f"the service needs {replicas} ({origin})")
             self.reasons.append(f"{len(slots)} of {desired} slots filled")
 
     def _replica_count_source(self) -> str:
@@ -405,19 +428,18 @@ class _Pass:
             # A reboot lifts its drain for a task that has crashed, so it must see the crash.
             has_crashed = any(t.state.is_failure and t.status.timestamp >= node.availability_since for t in slot.tasks)
             if not (has_crashed and may_lift_drain(self.snapshot, node)):
-                why = f"its node is no longer eligible for this service (index {node.version})"
-                for task in slot.tasks:
-                    self._set_desired_state(task, TaskState.REMOVE, why)
+                self._remove_slot(slot, f"its node is no longer eligible for this service (index {node.version})")
         first_start = first_start_time(self.service, now=self.now)
         for node in self.snapshot.nodes():
-            slot_or_none = slots.get(node.id)
-            start_after = first_start if slot_or_none is None else self._next_start_time(slot_or_none)
+            last = slots[node.id].newest if node.id in slots else None
+            version = self.versions.next_version(node.id, last)
+            start_after = first_start if last is None else self._next_start_time(slots[node.id], version)
             can_start = accepts_new_tasks(node)
             if start_after is not None and can_start and self._is_eligible(node) and self._supports(node):
-                self._create(0, node.id, start_after, f"one task per node (index {node.version})")
+                self._create(node.id, version, start_after, f"one task per node (index {node.version})")
                 self.reasons.append("one task per node")
 
-    def _next_start_time(self, slot: Slot) -> float | None:
+    def _next_start_time(self, slot: Slot, next_version: int) -> float | None:
         """Return when the empty slot of a node that is back may be filled; None if it is filled or given up.
 
         A task that was shut down because its node was lost may have ended by itself meanwhile, so a slot without a live
@@ -426,10 +448,10 @@ class _Pass:
         newest = slot.newest
         if slot.live or newest.is_wanted:
             return None
-        if newest.spec_version != self.service.spec_version or was_stopped_for_volume(newest):
-            return self.now  # a new spec, or the end of a volume operation, gets a new attempt
+        if newest.spec_version != next_version or was_interrupted(newest):
+            return self.now  # another spec, or the end of a stop or volume operation, gets a new attempt
         if newest.state.is_failure or newest.state is TaskState.COMPLETE:
-            return restart_after_exit(slot, newest, self.policy, now=self.now).start_after
+            return restart_after_exit(newest, self.policy, now=self.now).start_after
         return self.now
 
     def _is_eligible(self, node: Node | None) -> bool:
@@ -470,7 +492,7 @@ class _Pass:
 
     def _update(self) -> None:
         step = self._next_update_step()
-        self.service_after = step.service
+        self.service_after = without_spent_fallback(self.snapshot, step.service, self._slots())
         self.extra += step.extra
         self.recheck_times += step.recheck_times
         if step.why:
@@ -501,8 +523,7 @@ class _Pass:
             kept = None if retained else self.prefetches.task_to_keep(slot)
             for task in (t for t in slot.live if t not in retained and t is not kept):
                 self._stop_replaced(slot, task, step.why)
-            node_id = str(slot.key) if isinstance(slot.key, str) else ""
-            self._create(0 if node_id else int(slot.key), node_id, self.now, step.why, beside=kept)
+            self._create(slot.key, self.service.spec_version, self.now, step.why, beside=kept)
 
     def _fall_back_to_stop_first(self, blocking: list[tuple[Slot, Task]]) -> None:
         due_at = stop_first_fallback_at(self.snapshot, self.service, now=self.now)
@@ -557,7 +578,7 @@ class _Pass:
         if self._leaves_last(slot):
             return "its task can run only on a node that is drained"
         newest = slot.newest
-        if is_node_fault(newest) and (retry_at := retry_after_node_fault(slot, newest, now=self.now)) > self.now:
+        if is_node_fault(newest) and (retry_at := retry_after_node_fault(newest, now=self.now)) > self.now:
             self.recheck_times.append(retry_at)
             return f"the last attempt failed with the node condition {newest.status.node_condition}"
         if (retry_at := next_attempt_at(self.service, slot, now=self.now)) > self.now:
@@ -623,45 +644,47 @@ class _Pass:
         (self.created if task.id in self.created else self.tasks)[task.id] = task
         self.table.put(task)
 
-    def _replace(
-        self, slot: Slot, decision: RestartDecision, old: Task | None = None, *, beside: Task | None = None
-    ) -> None:
-        """Create the slot's next task. It gets the revision of `old` if the current one cannot start."""
+    def _remove_slot(self, slot: Slot, why: str) -> None:
+        for task in slot.tasks:
+            self._set_desired_state(task, TaskState.REMOVE, why)
+        self.extra += [Delete("task", task.id, task.version) for task in self._history.pop(slot.key, ())]
+
+    @cached_property
+    def _history(self) -> dict[SlotKey, list[Task]]:
+        """Only to be deleted with its slot."""
+        history: dict[SlotKey, list[Task]] = {}
+        for task in self.snapshot.tasks_of_service(self.service.id):
+            if task.id not in self.stored:
+                history.setdefault(slot_key(self.service, task), []).append(task)
+        return history
+
+    def _replace(self, slot: Slot, decision: RestartDecision, old: Task, *, beside: Task | None = None) -> None:
         self.reasons.append(decision.why)
         if decision.start_after is not None:
-            node_id = str(slot.key) if isinstance(slot.key, str) else ""
-            version = old.spec_version if old is not None and self.prefetches.keeps_revision(slot, old) else 0
-            number = 0 if node_id else int(slot.key)
-            self._create(number, node_id, decision.start_after, decision.why, spec_version=version, beside=beside)
+            version = self.versions.next_version(slot.key, old)
+            self._create(slot.key, version, decision.start_after, decision.why, beside=beside)
 
     def _create(
-        self,
-        slot: int,
-        node_id: str,
-        start_after: float,
-        why: str,
-        *,
-        spec_version: int = 0,
-        beside: Task | None = None,
+        self, key: SlotKey, spec_version: int, start_after: float, why: str, *, beside: Task | None = None
     ) -> None:
-        """Create a task, by default of the current revision. With `beside`, it prefetches while that task runs."""
-        others = self.table.tasks_in(node_id or slot)
+        """Create a slot's next task. With `beside`, it prefetches while that task runs."""
+        others = self.table.tasks_in(key)
         task = Task(
             id=self.new_id(),
             created_at=self.now,
             service_id=self.service.id,
-            slot=slot,
-            node_id=node_id,
-            spec_version=spec_version or self.service.spec_version,
+            slot=key if isinstance(key, int) else 0,
+            node_id=key if isinstance(key, str) else "",
+            spec_version=spec_version,
             status=TaskStatus(state=TaskState.PENDING, timestamp=self.now, message="waiting for a node"),
             desired_state=TaskState.RUNNING,
             start_after=start_after,
             why=why,
-            attempt=next_attempt(others),
             prefetch=None if beside is None else Prefetch(predecessor_id=beside.id),
         )
         if beside is not None or start_after > self.now or any(blocks_replacement(self.snapshot, t) for t in others):
             task = replace(task, desired_state=TaskState.READY)
             self.recheck_times.append(start_after)
+        task = as_successor(self.snapshot, self.service, task, others)
         self.created[task.id] = task
         self.table.put(task)

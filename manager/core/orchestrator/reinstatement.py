@@ -12,8 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.slot_health import was_stopped_with_service
-from pyswarm.common.rules.state_reasons import stop_reason
+from pyswarm.common.rules.task_ends import was_evicted, was_stopped_with_service
 from pyswarm.manager.core.orchestrator.slots import SlotKey, slot_key
 from pyswarm.manager.core.orchestrator.updates.rolling_update import Outdated
 from pyswarm.manager.core.scheduler.mounts.holds import stopping_hold, volumes_on_node
@@ -25,7 +24,6 @@ from pyswarm.manager.store.batch import encoded
 from pyswarm.manager.store.changes import Change, Delete, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
-from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState, TaskState, UpdateState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
@@ -64,7 +62,7 @@ def _changes_by_slot(
     started = [task for task in tasks_on_node if TaskState.STARTING <= task.state <= TaskState.RUNNING]
     # The orchestrator may be about to write their eviction. A new version makes it decide again.
     yield from ((Update(task),) for task in started if task.is_wanted)
-    evicted = list(filter(_was_evicted, started))
+    evicted = list(filter(was_evicted, started))
     if not evicted or service.is_stopped:
         return
     slots: dict[tuple[SlotKey, int], list[Task]] = {(slot_key(service, t), t.job_iteration): [] for t in evicted}
@@ -83,15 +81,9 @@ def _changes_by_slot(
             yield Expect("service", service.id, service.version), *deletions, Update(reinstated)
 
 
-def _was_evicted(task: Task) -> bool:
-    return task.desired_state is TaskState.SHUTDOWN and stop_reason(task).code == ReasonCode.NODE_DOWN
-
-
 def _unplaced_replacements(evicted: Task, slot_tasks: Sequence[Task]) -> list[Task] | None:
     """Return the tasks that were to take an evicted task's place, or None if one of them may have reached a node."""
     later = [task for task in slot_tasks if task.attempt > evicted.attempt]
-    if any(task.attempt > evicted.attempt + len(later) for task in later):
-        return None  # an attempt was deleted from the history
     # An attempt that had ended before the eviction, as in a failed update, has replaced nothing.
     given_up = [task for task in later if not task.is_live and task.version >= evicted.version]
     replacements = [*given_up, *(task for task in slot_tasks if task.is_live)]

@@ -9,10 +9,12 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 
 from pyswarm.common.rules.slot_health import is_ready
+from pyswarm.common.rules.slot_history import SlotKey as SlotKey
+from pyswarm.common.rules.slot_history import age_key
+from pyswarm.common.rules.slot_history import slot_key as slot_key
+from pyswarm.manager.core.health.current_tasks import current_among
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState
-
-SlotKey = int | str
 
 
 class Slot(Struct, frozen=True):
@@ -48,13 +50,9 @@ def slot_of(key: SlotKey, tasks: tuple[Task, ...]) -> Slot:
     return Slot(key, tasks, live, any(t.status.state is TaskState.RUNNING for t in live))
 
 
-def slot_key(service: Service, task: Task) -> SlotKey:
-    return task.node_id if service.spec.mode.is_per_node else task.slot
-
-
 def slots_of(service: Service, tasks: Iterable[Task]) -> Mapping[SlotKey, Slot]:
-    """Return the kept slots of a service by key, in ascending order."""
-    return SlotTable(service, tasks).slots
+    """Return the kept slots of a service by key, in ascending order, without their history."""
+    return SlotTable(service, current_among(service, list(tasks))).slots
 
 
 class SlotTable:
@@ -105,16 +103,6 @@ class SlotTable:
             self._members.popitem()
         while self._slots:
             self._slots.popitem()
-
-
-def age_key(task: Task) -> tuple[object, ...]:
-    """Return the sort key that orders one slot's tasks, oldest first."""
-    return (task.job_iteration, task.attempt, task.created_at, task.version, task.id)
-
-
-def next_attempt(tasks: Iterable[Task]) -> int:
-    """Return the `attempt` of a slot's next task, given the slot's existing tasks."""
-    return max((task.attempt + 1 for task in tasks), default=0)
 
 
 def _by_age(tasks: Collection[Task]) -> tuple[Task, ...]:

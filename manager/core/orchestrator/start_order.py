@@ -12,7 +12,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.restart_tracker import tracker_of
 from pyswarm.manager.core.health.counts import service_counts
+from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit
 from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
@@ -99,11 +101,9 @@ def _check_dependency(snapshot: Snapshot, dependency: Dependency) -> _UnmetDepen
 
 def _check_stopped_dependency(snapshot: Snapshot, other: Service, condition: StartCondition) -> _UnmetDependency | None:
     """The user has chosen to run without it, as with `up --no-deps`. But an interrupted migration is no success."""
-    tasks = (task for task in snapshot.tasks_of_service(other.id) if task.spec_version == other.spec_version)
+    tasks = (task for task in current_tasks(snapshot, other) if task.spec_version == other.spec_version)
     has_completed = (
-        other.job_status.state is JobState.COMPLETE
-        if other.spec.mode.is_job
-        else any(task.state is TaskState.COMPLETE for task in tasks)
+        other.job_status.state is JobState.COMPLETE if other.spec.mode.is_job else any(map(_has_completed, tasks))
     )
     if condition is not StartCondition.COMPLETED or has_completed:
         return None
@@ -117,7 +117,7 @@ def _check_job_dependency(snapshot: Snapshot, job: Service, condition: StartCond
     if status.state is JobState.FAILED:
         return _UnmetDependency(f"{job.spec.name} failed: {status.message}", _restart_remedy(job.spec.name))
     if condition is not StartCondition.COMPLETED:
-        tasks = [t for t in snapshot.tasks_of_service(job.id) if t.job_iteration == status.iteration]
+        tasks = [t for t in current_tasks(snapshot, job) if t.job_iteration == status.iteration]
         if any(_has_reached(task, condition) for task in tasks):
             return None
     return _UnmetDependency()
@@ -129,8 +129,13 @@ def _restart_remedy(name: str) -> str:
 
 def _meets_condition(slot: Slot, condition: StartCondition) -> bool:
     if condition is StartCondition.COMPLETED:
-        return any(task.state is TaskState.COMPLETE for task in slot.tasks)
+        return any(map(_has_completed, slot.tasks))
     return any(_has_reached(task, condition) for task in slot.live or (slot.newest,))
+
+
+def _has_completed(task: Task) -> bool:
+    """Whether the task, or an earlier one of its version and slot, has exited with status 0."""
+    return task.state is TaskState.COMPLETE or tracker_of(task).has_completed
 
 
 def _has_reached(task: Task, condition: StartCondition) -> bool:
@@ -144,7 +149,7 @@ def _no_restart_reason(service: Service, slot: Slot, condition: StartCondition) 
     last = slot.newest
     if slot.live or not last.state.is_terminal or _meets_condition(slot, condition):
         return ""
-    decision = restart_after_exit(slot, last, service.spec.task_template.restart_policy, now=last.status.timestamp)
+    decision = restart_after_exit(last, service.spec.task_template.restart_policy, now=last.status.timestamp)
     return decision.why if decision.start_after is None else ""
 
 

@@ -85,5 +85,6 @@ def _needs_full_reconcile(service: Service) -> bool:
         or bool(preferred_host_paths(spec) or protected_folders(spec))
         or service.hold is not None
         or service.is_stopped
+        or bool(service.fallback_version)
         or service.update_status.state.is_in_progress
     )

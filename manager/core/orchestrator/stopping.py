@@ -4,22 +4,43 @@ Being stopped is no part of the spec, so the replica count, the autoscaler's cou
 are. The stopped tasks stay in their slots, with their logs. docs/decisions/235-compose-verbs.md gives the reasons.
 """
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
-from pyswarm.manager.core.tasks.transitions import with_desired_state
+from pyswarm.common.rules.slot_history import attempts_by_slot, is_dead
+from pyswarm.common.rules.task_ends import was_evicted
+from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import CronStatus, Hold, Service
+from pyswarm.proto.model.objects import CronStatus, Hold, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import TaskState
 
 
 def reconcile_stopped(snapshot: Snapshot, service: Service) -> Plan:
     """Shut down the live tasks of a stopped service. Nothing else is decided until it is started."""
+    tasks = [
+        task for attempts in attempts_by_slot(service, current_tasks(snapshot, service)) for task in _to_stop(attempts)
+    ]
     reason = ReasonCode.SERVICE_STOPPED.of()
-    live = sorted((task for task in snapshot.tasks_of_service(service.id) if task.is_live), key=lambda task: task.id)
-    changes = tuple(Update(with_desired_state(task, TaskState.SHUTDOWN, str(reason), reason)) for task in live)
+    changes = tuple(
+        Update(replace(task, desired_state=TaskState.SHUTDOWN, stop_why=str(reason), stop_reason=reason))
+        for task in tasks
+    )
     return Plan(changes, why=str(reason) if changes else "")
+
+
+def _to_stop(attempts: Sequence[Task]) -> list[Task]:
+    """Return the tasks of a slot that get the stop as their reason.
+
+    The newest records that the slot is to be filled again, even if it is a failed update's. An evicted task must not be
+    reinstated later.
+    """
+    if not any(task.is_live for task in attempts):
+        return []
+    may_run = [task for task in attempts[:-1] if task.is_live or (was_evicted(task) and not is_dead(task))]
+    return [*may_run, attempts[-1]]
 
 
 def started(service: Service) -> Service:

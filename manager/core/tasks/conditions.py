@@ -1,12 +1,13 @@
-"""Decide how a node's conditions affect a task, and whether a task ended through no fault of its own (pure).
+"""Decide how a node's conditions affect a task (pure).
 
 The scheduler and the orchestrators share these rules, so that they never disagree.
 """
 
 from collections.abc import Sequence
 
-from pyswarm.common.rules.slot_health import was_stopped_with_service
-from pyswarm.common.rules.state_reasons import stop_reason
+from pyswarm.common.rules.task_ends import is_node_fault as is_node_fault
+from pyswarm.common.rules.task_ends import was_stopped_for_volume as was_stopped_for_volume
+from pyswarm.common.rules.task_ends import was_withdrawn as was_withdrawn
 from pyswarm.manager.core.tasks.network_support import NetworkRequirement, network_requirement
 from pyswarm.proto.model.conditions import (
     DISK_FULL,
@@ -19,7 +20,6 @@ from pyswarm.proto.model.conditions import (
 )
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import Node, Task
-from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import TaskState
 
 
@@ -52,26 +52,6 @@ def _affects(condition: NodeCondition, networks: Sequence[NetworkReference]) -> 
     if condition.type == DNS_UNAVAILABLE:
         return network_requirement(networks, ()) >= NetworkRequirement.OVERLAY
     return True
-
-
-def is_node_fault(task: Task) -> bool:
-    """Return whether the task failed to start because of its node."""
-    return bool(task.status.node_condition) and task.state.is_failure
-
-
-def was_withdrawn(task: Task) -> bool:
-    """Return whether the task was taken off its node, because of a condition there, before it ran."""
-    return task.move is not None and not task.is_wanted and not task.status.running_at
-
-
-def was_stopped_for_volume(task: Task) -> bool:
-    return stop_reason(task).code == ReasonCode.STOPPED_FOR_VOLUME
-
-
-def counts_as_attempt(task: Task) -> bool:
-    """Return whether the task counts against its restart policy's `max_attempts`."""
-    was_stopped = was_stopped_for_volume(task) or was_stopped_with_service(task)
-    return not (was_stopped or is_node_fault(task) or was_withdrawn(task))
 
 
 def cannot_have_started(task: Task, node: Node | None) -> bool:

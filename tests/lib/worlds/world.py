@@ -90,6 +90,11 @@ class World:
         mode = replace(spec.mode, replicated=replace(spec.mode.replicated, replicas=replicas))
         self.update(replace(spec, mode=mode))
 
+    def limit_history(self, limit: int) -> None:
+        cluster = self.snapshot.cluster
+        assert cluster is not None
+        self.apply([Update(replace(cluster, spec=replace(cluster.spec, task_history_retention_limit=limit)))])
+
     def kill(self, node_id: str) -> None:
         """The node loses power, and the dispatcher notices."""
         self.dead.add(node_id)

@@ -223,4 +223,4 @@ def _may_start_at(service: Service, slot: Slot, now: float) -> float | None:
     newest = slot.newest
     if not newest.state.is_failure:
         return now
-    return restart_after_exit(slot, newest, service.spec.task_template.restart_policy, now=now).start_after
+    return restart_after_exit(newest, service.spec.task_template.restart_policy, now=now).start_after

@@ -11,12 +11,15 @@ from typing import Final
 
 from pyswarm.common.rules.host_data import preferred_host_paths
 from pyswarm.common.rules.host_folders import has_created_folder, protected_folders
+from pyswarm.common.rules.restart_tracker import tracker_of
 from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS
 from pyswarm.common.rules.slot_health import is_periodic
+from pyswarm.common.rules.slot_history import is_dead
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import waits_for_volume_operation
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.allocator.network_usage import networks_of
+from pyswarm.manager.core.legacy import tasks as legacy
 from pyswarm.manager.core.orchestrator.moves.drain import starts_first
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
@@ -86,30 +89,39 @@ class DrainOrder:
     def start_times(self, service_ids: Iterable[str] = ()) -> Iterator[tuple[Service, float]]:
         """Yield when each task that was created in this drain will have started; infinity if that is not known yet.
 
-        Only the slots that had a task here count. Of the services in `service_ids` all slots do, because a crash loop
-        pushes that task out of the history.
+        Only the slots that had a task here count, and all slots of the services in `service_ids`.
         """
         since = self._node.availability_since
-        own_slots: dict[str, set[SlotKey]] = {}
-        for service, task in self.tasks():
-            if task.state <= TaskState.RUNNING or task.status.timestamp >= since:
-                own_slots.setdefault(service.id, set()).add(task.slot)
+        own_slots = self._own_slots()
         all_slots_ids = frozenset(service_ids)
         for service in filter(None, map(self._snapshot.service, sorted({*all_slots_ids, *own_slots}))):
-            if service.spec.mode.is_per_node or is_periodic(service) or is_pinned_to_data(self._snapshot, service):
+            if (
+                service.spec.mode.replicated is None
+                or is_periodic(service)
+                or is_pinned_to_data(self._snapshot, service)
+            ):
                 continue
             if (slots := self._slot_cache.get(service.id)) is None:
                 slots = self._slot_cache[service.id] = slots_of(service, self._snapshot.tasks_of_service(service.id))
             for slot in filter(None, map(slots.get, slots if service.id in all_slots_ids else own_slots[service.id])):
                 if slot.newest.created_at >= since:
                     started_at = self._started_at(slot.newest)
-                    has_crashed = any(task.state.is_failure and task.created_at >= since for task in slot.tasks)
+                    has_crashed = _follows_failure(slot.newest, since)
                     yield service, math.inf if has_crashed and started_at > self._now else started_at
 
     def tasks(self) -> Iterator[tuple[Service, Task]]:
         for task in self._snapshot.tasks_of_node(self._node.id):
             if (service := self._snapshot.service(task.service_id)) is not None and not service.spec.mode.is_job:
                 yield service, task
+
+    def _own_slots(self) -> dict[str, set[SlotKey]]:
+        """Return, by service id, the slots that are on the node or have left it in its drain."""
+        snapshot, node = self._snapshot, self._node
+        present = [task for task in snapshot.tasks_of_node(node.id) if not is_dead(task)]
+        slots: dict[str, set[SlotKey]] = {}
+        for task in (*present, *snapshot.found_by(Task, "drained", node.id), *legacy.drained_tasks(snapshot, node)):
+            slots.setdefault(task.service_id, set()).add(task.slot)
+        return slots
 
     def _started_at(self, task: Task) -> float:
         if task.state is TaskState.PENDING and task.status.err:
@@ -147,3 +159,8 @@ class DrainOrder:
             self._table.read_cluster_images(self._snapshot)
         reason = "" if revision is None else refusal(self._table.infos[node.id], revision)
         return not reason or reason.startswith(CONDITIONS[0])
+
+
+def _follows_failure(task: Task, since: float) -> bool:
+    last_exit = tracker_of(task).last_exit
+    return last_exit is not None and last_exit.state.is_failure and last_exit.created_at >= since

@@ -18,9 +18,10 @@ from pyswarm.common.rules.slot_health import PAUSED_UPDATES
 from pyswarm.common.rules.task_waits import current_update_config, stall_limit_seconds
 from pyswarm.manager.core.orchestrator.moves.drain import reason_to_move
 from pyswarm.manager.core.orchestrator.moves.drain_order import DrainOrder
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slot_key
 from pyswarm.manager.core.orchestrator.updates.progress import progress_of
 from pyswarm.manager.core.orchestrator.updates.rolling_update import Outdated
+from pyswarm.manager.core.orchestrator.updates.working_version import VersionPolicy
 from pyswarm.manager.core.tasks.conditions import worst_condition
 from pyswarm.manager.core.tasks.placement import is_drained, is_eligible
 from pyswarm.manager.core.tasks.prefetch import (
@@ -44,7 +45,8 @@ CHECKED_NODES_MAX: Final = 16
 class PrefetchPolicy:
     """The decisions of one pass over a service."""
 
-    def __init__(self, snapshot: Snapshot, service: Service, *, now: float) -> None:
+    def __init__(self, snapshot: Snapshot, service: Service, versions: VersionPolicy, *, now: float) -> None:
+        self._versions = versions
         self._snapshot = snapshot
         self._service = service
         self._drain_orders: dict[str, DrainOrder] = {}
@@ -59,7 +61,9 @@ class PrefetchPolicy:
         tasks = [task for task in slot.live if task.state is TaskState.RUNNING]
         tasks = tasks or [task for task in slot.live if task.state is TaskState.STARTING]
         # A task that waits to restart is worth keeping if the alternative is a revision that was rejected.
-        tasks = tasks or [task for task in slot.live if not task.is_prefetching and self.keeps_revision(slot, task)]
+        tasks = tasks or [
+            task for task in slot.live if not task.is_prefetching and self._versions.is_held_back(slot.key, task)
+        ]
         return tasks[0] if tasks and self._may_lack_images(slot) and not self._is_stranded(tasks[0]) else None
 
     def reviewed(self, slot: Slot, task: Task) -> Task:
@@ -98,20 +102,6 @@ class PrefetchPolicy:
         idle = [stop for stop in stops if stop[0].state is not TaskState.RUNNING]
         return idle + [stop for stop in stops if stop[0].state is TaskState.RUNNING][: max(0, allowed - len(idle))]
 
-    def keeps_revision(self, slot: Slot, task: Task) -> bool:
-        """Whether an outdated task's successor must have the same revision, because the current one cannot start."""
-        version = self._service.spec_version
-        if task.spec_version == version or task.state is TaskState.REJECTED or not self._is_outdated(task):
-            return False
-        attempt = next((other for other in reversed(slot.tasks) if other.spec_version == version), None)
-        return self._is_revision_unavailable if attempt is None else _lacks_images(attempt)
-
-    @cached_property
-    def _is_revision_unavailable(self) -> bool:
-        service = self._service
-        tasks = [t for t in self._snapshot.tasks_by_id(service.id).values() if t.spec_version == service.spec_version]
-        return any(t.state is TaskState.REJECTED for t in tasks) and not any(t.status.running_at for t in tasks)
-
     def _may_lack_images(self, slot: Slot) -> bool:
         if isinstance(slot.key, int):
             return self._may_any_node_lack_images
@@ -133,7 +123,7 @@ class PrefetchPolicy:
         is_moving = bool(reason_to_move(self._snapshot, predecessor, now=self._now))
         if task.spec_version == self._service.spec_version:
             return is_moving or self._is_outdated(predecessor)
-        return is_moving and task.spec_version == predecessor.spec_version
+        return is_moving and self._versions.is_held_back(slot_key(self._service, task), task)
 
     def _is_stranded(self, task: Task) -> bool:
         """Whether the task is on a drained node and no other takes it. drain_order.py decides when it stops."""
@@ -171,7 +161,3 @@ class PrefetchPolicy:
 def predecessor_in(slot: Slot) -> Task | None:
     """Return the task beside which the slot's replacement prefetches, if it is still live."""
     return next((task for task in slot.live if not task.is_prefetching), None)
-
-
-def _lacks_images(task: Task) -> bool:
-    return task.state is TaskState.REJECTED or (task.is_prefetching and not pulled_node_id(task))

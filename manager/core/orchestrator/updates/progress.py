@@ -21,15 +21,25 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.rules.served_ports import lost_port_problem
 from pyswarm.common.rules.task_waits import progress_due_at, waits_for_volume_operation
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.updates.port_waits import port_deadline
-from pyswarm.manager.core.orchestrator.updates.retry import awaits_restart, last_exited_task, last_failed_attempt
-from pyswarm.manager.core.tasks.conditions import is_node_fault, was_stopped_for_volume
+from pyswarm.manager.core.orchestrator.updates.retry import awaits_restart, last_exit_in, last_failed_attempt
+from pyswarm.manager.core.tasks.attempts import update_failure
+from pyswarm.manager.core.tasks.conditions import is_node_fault
+from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import FailureAction, TaskState
+
+
+class SlotFailure(Struct, frozen=True):
+    """The task that makes a slot count as broken. It may have been deleted since."""
+
+    task_id: str
+    cause: str
 
 
 class UpdateProgress(Struct, frozen=True):
@@ -45,10 +55,10 @@ class UpdateProgress(Struct, frozen=True):
     lapsed: int
     """Settled slots whose new task was lost with its node before it had succeeded or failed. They prove nothing."""
     proven: int
-    broken: tuple[Task, ...]
+    broken: tuple[SlotFailure, ...]
     recheck_times: tuple[float, ...]
-    retried: tuple[Task, ...] = ()
-    """The last task that exited in each slot that is being retried."""
+    retried: tuple[TaskExit, ...] = ()
+    """The last exit in each slot that is being retried."""
 
     @property
     def unsettled(self) -> int:
@@ -70,20 +80,21 @@ def progress_of(
     settle_seconds = max(config.delay_seconds, config.monitor_seconds) if retries else config.delay_seconds
     stalled = {} if retries else _stalled_slots(service, taken, config, now)
     taken = [slot for slot in taken if slot.key not in waiting]
-    broken = [task for key, task in stalled.items() if key in waiting]
+    broken = [failure for key, failure in stalled.items() if key in waiting]
     if not retries and service.update_status.started_at:
         failures = (_ended_beside_old_task(service, slot, config, now) for slot in dirty if slot.key not in stalled)
         broken += filter(None, failures)
     attempted = len(taken) + len(broken)
     recheck_times: list[float] = []
-    retried: list[Task] = []
+    retried: list[TaskExit] = []
     settled = proven = idle = lapsed = 0
     proven_at = 0.0
     for slot in taken:
         if retries:
-            failed = last_failed_attempt(service, slot, now=now)
+            given_up = last_failed_attempt(service, slot, now=now)
+            failed = None if given_up is None else _failure_of(service, given_up, config, now)
         else:
-            failed = _broken_task(service, slot, config, now) or stalled.get(slot.key)
+            failed = _failure_in(service, slot, config, now) or stalled.get(slot.key)
         settled_before = settled
         new_tasks = [t for t in slot.live if t.spec_version == service.spec_version]
         running_at = max(
@@ -95,7 +106,7 @@ def progress_of(
                 running_at = None
                 if deadline.fails:
                     recheck_times.append(deadline.at)
-                    failed = failed or (task if deadline.at <= now else None)
+                    failed = failed or (_failure_of(service, task, config, now) if deadline.at <= now else None)
         if failed is not None:
             broken.append(failed)
             settled += 1
@@ -119,7 +130,7 @@ def progress_of(
             proven += has_ended
             lapsed += not has_ended
         if retries:
-            if settled == settled_before and (exited := last_exited_task(service, slot)) is not None:
+            if settled == settled_before and (exited := last_exit_in(service, slot)) is not None:
                 retried.append(exited)
         elif failed is None and config.progress_deadline_seconds:
             recheck_times += [_due_at(service, t, config) for t in new_tasks if t.state < TaskState.RUNNING]
@@ -132,47 +143,47 @@ def _awaits_next_task(service: Service, slot: Slot, *, retries: bool) -> bool:
     return (slot.newest.is_wanted and is_node_fault(slot.newest)) or (retries and awaits_restart(service, slot))
 
 
-def _broken_task(service: Service, slot: Slot, config: UpdateConfig, now: float) -> Task | None:
-    """Return the task that makes the slot count as broken; each slot counts once."""
-    for task in slot.tasks:
-        if failed_while_monitored(service, task, config):
-            return task
-        if task.is_live and _counts_for_update(service, task) and is_overdue(service, task, config, now):
-            return task
+def _failure_in(service: Service, slot: Slot, config: UpdateConfig, now: float) -> SlotFailure | None:
+    """Return why the slot counts as broken; each slot counts once."""
+    if (failure := update_failure(service, slot.tasks)) is not None:
+        return SlotFailure(failure.task_id, failure.cause)
+    for task in slot.live:
+        if task.spec_version == service.spec_version and is_overdue(service, task, config, now):
+            return _failure_of(service, task, config, now)
     return None
 
 
-def failed_while_monitored(service: Service, task: Task, config: UpdateConfig) -> bool:
-    """Whether a new task of the current update failed within the monitor time of its start."""
-    if not task.state.is_failure or task.created_at < service.update_status.started_at:
-        return False
-    ran = task.status.timestamp - task.status.running_at if task.status.running_at else 0.0
-    return ran <= config.monitor_seconds and _counts_for_update(service, task)
-
-
-def _counts_for_update(service: Service, task: Task) -> bool:
-    return task.spec_version == service.spec_version and not is_node_fault(task) and not was_stopped_for_volume(task)
-
-
-def _ended_beside_old_task(service: Service, slot: Slot, config: UpdateConfig, now: float) -> Task | None:
-    """Return a start-first update's new task that never took over, because it failed or exited with 0."""
+def _ended_beside_old_task(service: Service, slot: Slot, config: UpdateConfig, now: float) -> SlotFailure | None:
+    """Return the failure of a start-first update's new task that never took over: it failed, or exited with 0."""
     task = slot.newest
     is_of_update = task.spec_version == service.spec_version and task.created_at >= service.update_status.started_at
     if is_of_update and task.state is TaskState.COMPLETE and slot.is_running:
-        return task
-    return _broken_task(service, slot, config, now)
+        return _failure_of(service, task, config, now)
+    return _failure_in(service, slot, config, now)
+
+
+def _failure_of(service: Service, task: Task, config: UpdateConfig, now: float) -> SlotFailure:
+    if task.state is TaskState.COMPLETE:
+        return SlotFailure(task.id, "it exited with status 0 before it could replace the running task")
+    problem = lost_port_problem(service, task) if task.is_live else None
+    cause = problem.cause if problem else task.status.err or task.status.message
+    if is_overdue(service, task, config, now):
+        cause = f"did not run within {config.progress_deadline_seconds:g} s: {cause or task.state.name.lower()}"
+    return SlotFailure(task.id, cause)
 
 
 def _waits_for_node_recovery(task: Task) -> bool:
     return task.state is TaskState.PENDING and bool(task.status.node_condition)
 
 
-def _stalled_slots(service: Service, taken: Sequence[Slot], config: UpdateConfig, now: float) -> dict[SlotKey, Task]:
+def _stalled_slots(
+    service: Service, taken: Sequence[Slot], config: UpdateConfig, now: float
+) -> dict[SlotKey, SlotFailure]:
     """Return the slots whose newest task a node failed to start, if no new task has started for the progress deadline.
 
     That ends an update to an image that fits on no node's disk. The slots of a global service have no other node.
     """
-    faults = {slot.key: slot.newest for slot in taken if is_node_fault(slot.newest)}
+    faults = {slot.key: _failure_of(service, slot.newest, config, now) for slot in taken if is_node_fault(slot.newest)}
     if not faults or not config.progress_deadline_seconds or service.spec.mode.is_per_node:
         return {}
     starts = (t.status.running_at for slot in taken for t in slot.tasks if t.spec_version == service.spec_version)

@@ -8,11 +8,13 @@ a slot that the restart policy gives up counts as failed, and pauses the update.
 from collections.abc import Sequence
 from typing import Final
 
+from pyswarm.common.rules.restart_tracker import tracker_of
+from pyswarm.common.rules.task_ends import exit_of, has_exited
 from pyswarm.common.rules.task_waits import current_update_config
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit, restart_delay
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
-from pyswarm.manager.core.tasks.conditions import is_node_fault
+from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.reasons import ReasonCode, StateReason
 from pyswarm.proto.model.states import FailureAction, TaskState, UpdateState
@@ -48,19 +50,23 @@ def last_failed_attempt(service: Service, slot: Slot, *, now: float) -> Task | N
         return None
     if task.state is TaskState.COMPLETE and not slot.live:
         return None
-    decision = restart_after_exit(slot, task, service.spec.task_template.restart_policy, now=now)
+    decision = restart_after_exit(task, service.spec.task_template.restart_policy, now=now)
     return task if decision.start_after is None else None
 
 
-def last_exited_task(service: Service, slot: Slot) -> Task | None:
-    return next((task for task in reversed(slot.tasks) if _has_exited(service, task)), None)
+def last_exit_in(service: Service, slot: Slot) -> TaskExit | None:
+    """Return the slot's last exit of the current spec."""
+    task = slot.newest
+    if task.spec_version != service.spec_version:
+        return None
+    return exit_of(task) if has_exited(task) else tracker_of(task).last_exit
 
 
 def next_attempt_at(service: Service, slot: Slot, *, now: float) -> float:
     """Return when an update that tolerates the exit of a slot's new task may take the slot again; 0 without an exit."""
     if not _has_exited(service, task := slot.newest):
         return 0.0
-    delay = restart_delay(slot, task, service.spec.task_template.restart_policy)
+    delay = restart_delay(task, service.spec.task_template.restart_policy)
     return past_timestamp(task.status.timestamp, now=now) + delay
 
 
@@ -78,15 +84,13 @@ def is_proven(slot: Slot, monitor_seconds: float, *, now: float) -> bool:
     return all(t.state is TaskState.RUNNING and t.status.timestamp + monitor_seconds <= now for t in slot.live)
 
 
-def retry_reason(exited: Sequence[Task], monitor_seconds: float) -> StateReason:
+def retry_reason(exited: Sequence[TaskExit], monitor_seconds: float) -> StateReason:
     """Return the update's reason. It names no task, so that another crash does not rewrite the service."""
-    status = exited[0].status
     slots = "1 slot" if len(exited) == 1 else f"{len(exited)} slots"
-    cause = status.err or status.message or status.state.name.lower()
+    cause = exited[0].cause or exited[0].state.name.lower()
     return ReasonCode.UPDATE_RETRYING.of(seconds=f"{monitor_seconds:g}", slots=slots, cause=cause)
 
 
 def _has_exited(service: Service, task: Task) -> bool:
     """Whether a task of the current spec has ended by itself, and not because of its node."""
-    has_ended = task.state in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
-    return has_ended and task.spec_version == service.spec_version and not is_node_fault(task)
+    return task.spec_version == service.spec_version and has_exited(task)

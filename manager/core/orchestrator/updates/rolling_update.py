@@ -13,7 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.rules.mount_claims import has_exclusive_mount
-from pyswarm.common.rules.served_ports import lost_port_problem
+from pyswarm.common.rules.served_ports import UNFINISHED_UPDATES
+from pyswarm.common.rules.slot_health import PAUSED_UPDATES
 from pyswarm.common.rules.task_waits import current_update_config, is_retrying
 from pyswarm.common.specs.image_mounts import merges_of
 from pyswarm.manager.core.allocator.network_usage import networks_of
@@ -24,9 +25,9 @@ from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.orchestrator.updates.progress import (
+    SlotFailure,
     UpdateProgress,
     allowed_by_canary,
-    is_overdue,
     progress_of,
 )
 from pyswarm.manager.core.orchestrator.updates.retry import (
@@ -36,6 +37,7 @@ from pyswarm.manager.core.orchestrator.updates.retry import (
     restarts_beside_old_task,
     retry_reason,
 )
+from pyswarm.manager.core.orchestrator.updates.working_version import proven_at
 from pyswarm.manager.core.references.networks import restore_removed_networks, with_networks
 from pyswarm.manager.core.references.payloads import with_references
 from pyswarm.manager.core.references.proxy_network import as_requested, prepare_proxy_network
@@ -86,9 +88,9 @@ def decide_update(
             why = ReasonCode.TASKS_VIOLATE_SPEC.of(violations="; ".join((*violations, how_to_enforce(service))))
         done = _with_status(service, UpdateState.COMPLETED, now, why)
         return UpdateStep(done, why="every task fits the new spec")
+    if state in PAUSED_UPDATES:
+        return _while_paused(service, slots, now)
     if not dirty and not state.is_in_progress:
-        return UpdateStep(service)
-    if state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
         return UpdateStep(service)
     progress = progress_of(service, slots, dirty, config, now=now)
     if progress.broken and _exceeds_failure_ratio(progress, config):
@@ -97,6 +99,25 @@ def decide_update(
     if not dirty:
         return _finish(service, progress, now)
     return _advance(snapshot, service, slots, dirty, config, progress, now)
+
+
+def without_spent_fallback(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> Service:
+    """Forget the working version once the update is over. Tolerated failures may leave old tasks that still need it."""
+    if not service.fallback_version or service.update_status.state in UNFINISHED_UPDATES:
+        return service
+    is_outdated = Outdated(snapshot, service)
+    has_old_tasks = any(is_outdated(task) for slot in slots.values() for task in slot.live)
+    return service if has_old_tasks else replace(service, working_version=0)
+
+
+def _while_paused(service: Service, slots: Mapping[SlotKey, Slot], now: float) -> UpdateStep:
+    """An update may pause at its last slot, which then recovers. New tasks must not get the old version for ever."""
+    due_at = proven_at(service, slots) if service.fallback_version else None
+    if due_at is None:
+        return UpdateStep(service)
+    if due_at > now:
+        return UpdateStep(service, recheck_times=(due_at,))
+    return UpdateStep(replace(service, working_version=service.spec_version), why="every slot runs the new spec")
 
 
 def _is_left_to_restart_policy(service: Service, slot: Slot, now: float) -> bool:
@@ -293,12 +314,12 @@ def _on_failure(
     snapshot: Snapshot,
     service: Service,
     config: UpdateConfig,
-    broken: Sequence[Task],
+    broken: Sequence[SlotFailure],
     now: float,
     hooks: Sequence[Hooks],
 ) -> UpdateStep:
     rolls_back = service.update_status.state is UpdateState.ROLLBACK_STARTED
-    text = f"{len(broken)} of the update's tasks failed; task {broken[0].id}: {_cause(service, broken[0], config, now)}"
+    text = f"{len(broken)} of the update's tasks failed; task {broken[0].task_id}: {broken[0].cause}"
     if config.failure_action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:
         try:
             return start_rollback(snapshot, service, now=now, why=text, hooks=hooks)
@@ -307,16 +328,6 @@ def _on_failure(
     # A failing rollback pauses and stays paused (swarm-pitfalls.md, 33).
     state = UpdateState.ROLLBACK_PAUSED if rolls_back else UpdateState.PAUSED
     return UpdateStep(_with_status(service, state, now, text), why=text)
-
-
-def _cause(service: Service, task: Task, config: UpdateConfig, now: float) -> str:
-    if task.state is TaskState.COMPLETE:
-        return "it exited with status 0 before it could replace the running task"
-    problem = lost_port_problem(service, task) if task.is_live else None
-    message = problem.cause if problem else task.status.err or task.status.message
-    if is_overdue(service, task, config, now):
-        return f"did not run within {config.progress_deadline_seconds:g} s: {message or task.state.name.lower()}"
-    return message
 
 
 def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str, hooks: Sequence[Hooks]) -> UpdateStep:
@@ -339,6 +350,7 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
         ports=allocate_ports(snapshot, spec, service),
         virtual_addresses=allocate_virtual_ips(view, spec, service),
         spec_version=service.spec_version + 1,
+        working_version=service.fallback_version or service.spec_version + 1,
         update_status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message=why),
     )
     expected = [Expect("network", network.id, network.version) for network in networks_of(snapshot, spec.task_template)]
@@ -369,4 +381,5 @@ def _with_status(service: Service, state: UpdateState, now: float, why: Why) -> 
     status = service.update_status
     is_end = state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
     updated = UpdateStatus(state, started_at=status.started_at or now, completed_at=now if is_end else 0.0)
-    return replace(service, update_status=with_reason(updated, why))
+    working_version = service.working_version or service.spec_version
+    return replace(service, update_status=with_reason(updated, why), working_version=working_version)

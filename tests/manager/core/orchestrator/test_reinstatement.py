@@ -15,7 +15,7 @@ from pyswarm.manager.core.orchestrator.reinstatement import reinstate_tasks
 from pyswarm.manager.core.orchestrator.revalidate import still_valid
 from pyswarm.manager.core.volumes.cluster_state import with_cluster
 from pyswarm.manager.features.volumes.sets import relocated
-from pyswarm.manager.store.changes import Change, Create, Delete, Update
+from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import ReplicatedJob, RestartPolicy, ServiceSpec
@@ -94,15 +94,16 @@ def test_a_task_that_was_replaced_stops() -> None:
     assert not on_return(world, silenced(world, mounting()))
 
 
-@pytest.mark.parametrize("is_forgotten", [False, True])
-def test_a_replacement_that_has_run_counts_after_its_own_loss(is_forgotten: bool) -> None:
+@pytest.mark.parametrize("has_ended", [False, True])
+def test_a_replacement_that_has_run_counts_after_its_own_loss(has_ended: bool) -> None:
     world = VolumeWorld(2)
+    world.limit_history(0)
     task = silenced(world, mounting(NFS))
     (replacement,) = world.running("db")
+    if has_ended:
+        world.fail(replacement)
     world.kill(replacement.node_id)
     world.run_for(5)
-    if is_forgotten:
-        world.apply([Delete("task", replacement.id)])
     assert not on_return(world, task)
 
 

@@ -6,7 +6,7 @@ from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.restart import delay_of, restart_after_exit
-from pyswarm.manager.core.orchestrator.slots import slot_of
+from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.proto.model.objects import FIRST_START_LABEL, Task, TaskStatus
 from pyswarm.proto.model.spec import GlobalMode, RestartPolicy, ServiceMode
 from pyswarm.proto.model.states import RestartCondition, TaskState
@@ -23,7 +23,8 @@ def dead(number: int, *, at: float, ran: float = 1.0, state: TaskState = TaskSta
 def waits(policy: RestartPolicy, *tasks: Task) -> float | None:
     """How long after the last one's death the next task starts."""
     last = tasks[-1]
-    verdict = restart_after_exit(slot_of(1, tasks), last, policy, now=last.status.timestamp)
+    service = replace(WEB, spec=replace(WEB.spec, task_template=replace(WEB.spec.task_template, restart_policy=policy)))
+    verdict = restart_after_exit(slots_of(service, tasks)[1].newest, policy, now=last.status.timestamp)
     return None if verdict.start_after is None else verdict.start_after - last.status.timestamp
 
 
@@ -79,8 +80,8 @@ def test_a_delay_longer_than_the_limit_stays_what_it_is():
 def test_a_new_leader_goes_on_with_a_delay_that_has_begun():
     """Swarm mistake 23: it is counted from the death, not from when the leader noticed it."""
     task = dead(1, at=1000.0)
-    assert restart_after_exit(slot_of(1, (task,)), task, RestartPolicy(), now=1003.0).start_after == 1005.0
-    assert restart_after_exit(slot_of(1, (task,)), task, RestartPolicy(), now=1009.0).start_after == 1009.0
+    assert restart_after_exit(task, RestartPolicy(), now=1003.0).start_after == 1005.0
+    assert restart_after_exit(task, RestartPolicy(), now=1009.0).start_after == 1009.0
 
 
 MONTH = 30 * 24 * 3600.0

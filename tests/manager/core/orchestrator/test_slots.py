@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from lib.specs.builders import a_service, a_task
 
-from pyswarm.manager.core.orchestrator.slots import SlotTable, slots_of
+from pyswarm.manager.core.orchestrator.slots import SlotTable
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
 
@@ -32,6 +32,6 @@ def test_slots_that_are_changed_equal_rebuilt_slots(first: list[Task], changes: 
             present[task.id] = task
             table.put(task)
         before = table.slots
-        rebuilt = slots_of(WEB, present.values())
+        rebuilt = SlotTable(WEB, present.values()).slots
         assert list(before.items()) == list(rebuilt.items())
         assert [slot.live for slot in before.values()] == [slot.live for slot in rebuilt.values()]

@@ -132,6 +132,7 @@ RebootResult: node_id hostname skip_reason
 RebootStep: node_id hostname request_id instance_id
 RebootWindow: time_zone
 RemovedUser: name key_ids
+EarlierAttempts: drained_node_id
 RestartTracker: lacked_folders
 Revision: service_id service_name
 RootCA: certificate_pem key_pem digest ticket_key_pem

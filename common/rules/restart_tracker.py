@@ -1,0 +1,128 @@
+"""Count a task's end in its slot's `RestartTracker`, which the successor then stores (pure).
+
+The restart policy and the health assessment read the counts. Neither looks at earlier tasks.
+"""
+
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import Final
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.host_folders import lacked_folder
+from pyswarm.common.rules.task_ends import (
+    exit_of,
+    has_exited,
+    is_node_fault,
+    ran_seconds,
+    was_interrupted,
+    was_withdrawn,
+)
+from pyswarm.proto.model.attempts import EarlierAttempts, RestartTracker
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.spec import RestartPolicy
+from pyswarm.proto.model.states import RestartCondition, TaskState
+
+STABLE_SECONDS: Final = 60.0
+"""A task that ends sooner has crashed, and one that has run for this long ends its slot's crash loop."""
+
+RESTART_TIMES_MAX: Final = 1000
+"""Bounds a task's size. A policy that allows more attempts than this within its window never gives up."""
+
+NO_ATTEMPTS: Final = EarlierAttempts()
+
+
+def earlier_of(task: Task) -> EarlierAttempts:
+    return task.earlier or NO_ATTEMPTS
+
+
+def tracker_of(task: Task) -> RestartTracker:
+    return earlier_of(task).tracker
+
+
+def tracker_after(service: Service, tracker: RestartTracker, task: Task, *, now: float) -> RestartTracker:
+    """Return the tracker for a successor that is created at `now`. `tracker` is that of `task`."""
+    if is_node_fault(task):
+        return replace(tracker, node_faults=tracker.node_faults + 1)
+    if was_withdrawn(task):
+        lacked = {task.node_id: path} if (path := lacked_folder(task)) else {}
+        return replace(tracker, lacked_folders={**tracker.lacked_folders, **lacked})
+
+    has_run = bool(task.status.running_at) or task.state is TaskState.COMPLETE
+    tracker = replace(tracker, node_faults=0, lacked_folders={} if has_run else tracker.lacked_folders)
+    if has_exited(task):
+        return _after_exit(service, tracker, task, now)
+    return _after_stop(tracker, task, now)
+
+
+def replayed_tracker(service: Service, attempts: Sequence[Task]) -> RestartTracker:
+    """Return the tracker of the last of a slot's tasks, also if it comes from a manager that stored none."""
+    last, oldest = attempts[-1], attempts[0]
+    if last.earlier is not None:
+        return last.earlier.tracker
+
+    # Earlier tasks may have been deleted, but only the successor of an exited task has a start delay.
+    follows_crash = oldest.spec_version == last.spec_version and oldest.start_after > oldest.created_at > 0
+    tracker = NO_ATTEMPTS.tracker
+    if follows_crash and not is_periodic(service):
+        tracker = RestartTracker(crashes=1, crashing_since=oldest.created_at)
+    for task, successor in pairwise(attempts):
+        if task.spec_version == last.spec_version:
+            tracker = tracker_after(service, tracker, task, now=successor.created_at)
+    return tracker
+
+
+def quick_exits_after(tracker: RestartTracker, exited: Task, policy: RestartPolicy) -> int:
+    is_quick = ran_seconds(exited) < max(policy.max_delay_seconds, policy.delay_seconds)
+    return tracker.quick_exits + 1 if is_quick else 0
+
+
+def restarts_in_window(tracker: RestartTracker, exited: Task, policy: RestartPolicy) -> tuple[float, ...]:
+    """The window ends at the task's exit, not at the time of the call, so a given-up slot is never retried."""
+    return tuple(at for at in tracker.restart_times if at >= exited.status.timestamp - policy.window_seconds)
+
+
+def is_unplanned_exit(service: Service, task: Task) -> bool:
+    """A program that should keep running, but exits with status 0, is restarted like one that fails."""
+    if task.state is TaskState.COMPLETE and (is_periodic(service) or not restarts_after_success(service)):
+        return False
+    return has_exited(task)
+
+
+def restarts_after_success(service: Service) -> bool:
+    condition = service.spec.task_template.restart_policy.condition
+    return condition in (RestartCondition.ANY, RestartCondition.UNSET) and not service.spec.mode.is_job
+
+
+def is_periodic(service: Service) -> bool:
+    """Whether the service imitates a scheduled job, with a restart delay such as `24h`."""
+    return service.spec.task_template.restart_policy.delay_seconds > STABLE_SECONDS
+
+
+def _after_exit(service: Service, tracker: RestartTracker, task: Task, now: float) -> RestartTracker:
+    policy = service.spec.task_template.restart_policy
+    restart_times: tuple[float, ...] = ()
+    if policy.max_attempts > 0 and policy.window_seconds > 0:
+        restart_times = (*restarts_in_window(tracker, task, policy), now)[-RESTART_TIMES_MAX:]
+
+    is_unplanned = is_unplanned_exit(service, task)
+    has_crashed = is_unplanned and ran_seconds(task) < STABLE_SECONDS
+    return replace(
+        tracker,
+        restarts=tracker.restarts + 1,
+        restart_times=restart_times,
+        quick_exits=quick_exits_after(tracker, task, policy),
+        unplanned_exits=tracker.unplanned_exits + 1 if is_unplanned else 0,
+        crashes=tracker.crashes + 1 if has_crashed else 0,
+        crashing_since=(tracker.crashing_since or task.status.timestamp) if has_crashed else 0.0,
+        last_exit=exit_of(task),
+        has_completed=tracker.has_completed or task.state is TaskState.COMPLETE,
+    )
+
+
+def _after_stop(tracker: RestartTracker, task: Task, now: float) -> RestartTracker:
+    """A task that is stopped soon after its start has not shown that a crash loop is over."""
+    was_stable = bool(task.status.running_at) and now >= task.status.running_at + STABLE_SECONDS
+    if was_stable:
+        return replace(tracker, quick_exits=0, unplanned_exits=0, crashes=0, crashing_since=0.0, last_exit=None)
+    return tracker if was_interrupted(task) else replace(tracker, quick_exits=0)

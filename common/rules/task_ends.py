@@ -1,0 +1,63 @@
+"""Classify how a task has ended: by itself, because of its node, or because the cluster stopped it (pure)."""
+
+from pyswarm.common.rules.state_reasons import stop_reason
+from pyswarm.common.rules.task_waits import task_error
+from pyswarm.proto.model.attempts import TaskExit
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.states import TaskState
+
+
+def has_exited(task: Task) -> bool:
+    """Whether the task has ended by itself. Only such tasks count against a restart policy."""
+    has_ended = task.state in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
+    return has_ended and not is_node_fault(task) and not was_interrupted(task)
+
+
+def is_node_fault(task: Task) -> bool:
+    """Whether the task failed to start because of its node."""
+    return bool(task.status.node_condition) and task.state.is_failure
+
+
+def was_interrupted(task: Task) -> bool:
+    """Whether the task was stopped only to be started again, whatever its restart policy says."""
+    return was_withdrawn(task) or was_stopped_for_volume(task) or was_stopped_with_service(task)
+
+
+def was_withdrawn(task: Task) -> bool:
+    """Whether the task was taken off its node, because of a condition there, before it ran."""
+    return task.move is not None and not task.is_wanted and not task.status.running_at
+
+
+def was_stopped_for_volume(task: Task) -> bool:
+    return stop_reason(task).code == ReasonCode.STOPPED_FOR_VOLUME
+
+
+def was_stopped_with_service(task: Task) -> bool:
+    return task.stop_reason is not None and task.stop_reason.code == ReasonCode.SERVICE_STOPPED
+
+
+def was_evicted(task: Task) -> bool:
+    """Whether the task was stopped because its node is down."""
+    return task.desired_state is TaskState.SHUTDOWN and stop_reason(task).code == ReasonCode.NODE_DOWN
+
+
+def ran_seconds(ended: Task) -> float:
+    return ended.status.timestamp - ended.status.running_at if ended.status.running_at else 0.0
+
+
+def exit_of(task: Task) -> TaskExit:
+    return TaskExit(
+        task_id=task.id,
+        spec_version=task.spec_version,
+        state=task.state,
+        created_at=task.created_at,
+        ended_at=task.status.timestamp,
+        cause=exit_cause(task),
+    )
+
+
+def exit_cause(task: Task) -> str:
+    if task.state is TaskState.COMPLETE:
+        return task_error(task) or "task: exited with status 0"
+    return task_error(task) or (task.status.message if task.state.is_failure else "") or task.stop_why

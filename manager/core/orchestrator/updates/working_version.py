@@ -1,0 +1,118 @@
+"""Keep a service's last working version, and choose the version of each task that an update does not create (pure).
+
+An update has *reached* a slot once the new version's program has had the slot to itself. Such a slot keeps the new
+version, which may have converted its data. Other slots, new ones included, get the working version while the update is
+paused, has canary steps, or cannot get its images.
+"""
+
+from collections.abc import Mapping
+from functools import cached_property
+
+from pyswarm.common.rules.mount_claims import has_writable_mount
+from pyswarm.common.rules.restart_tracker import tracker_of
+from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, PAUSED_UPDATES, stable_at
+from pyswarm.common.rules.task_waits import current_update_config
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
+from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
+from pyswarm.manager.core.tasks.attempts import has_rejected_update, version_in_use
+from pyswarm.manager.core.tasks.placement import satisfies
+from pyswarm.manager.core.tasks.prefetch import pulled_node_id
+from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Revision, Service, Task, revision_id
+from pyswarm.proto.model.states import TaskState
+
+
+def working_version_for_update(snapshot: Snapshot, service: Service) -> int:
+    """Return the `working_version` to store with the service's next spec version."""
+    if not can_store(snapshot, "Service.working_version"):
+        return 0
+    if service.fallback_version:
+        return service.fallback_version
+    slots = slots_of(service, snapshot.tasks_by_id(service.id).values())
+    return service.spec_version if any(map(_has_worked, slots.values())) else service.spec_version + 1
+
+
+def proven_at(service: Service, slots: Mapping[SlotKey, Slot]) -> float | None:
+    """Return when a paused update's version counts as working, because every slot runs it; None unless they all do."""
+    tasks = [task for slot in slots.values() for task in slot.live]
+    is_everywhere = all(slot.live for slot in slots.values()) and all(
+        task.spec_version == service.spec_version and task.state is TaskState.RUNNING for task in tasks
+    )
+    return max(map(stable_at, tasks), default=None) if is_everywhere else None
+
+
+class VersionPolicy:
+    """The decisions of one pass over a service. `slots` are as stored, before the pass has changed them."""
+
+    def __init__(self, snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> None:
+        self._snapshot = snapshot
+        self._service = service
+        self._slots = slots
+        self._is_paused = service.update_status.state in PAUSED_UPDATES
+
+    def next_version(self, key: SlotKey, predecessor: Task | None = None) -> int:
+        """Return the spec version for a slot's first task, or for the one that takes the place of `predecessor`."""
+        current = self._service.spec_version
+        if not self._service.fallback_version:
+            return current
+
+        is_being_updated = predecessor is not None and predecessor.spec_version == current and not self._is_paused
+        if is_being_updated or not self._holds_back(self._slots.get(key)):
+            return current
+
+        revision = self._earlier_revision(self._slots.get(key))
+        if revision is None or self._is_like_current(revision) or not self._may_run(revision, key):
+            return current
+        return revision.spec_version
+
+    def is_held_back(self, key: SlotKey, task: Task) -> bool:
+        """Whether a task has an earlier version on purpose."""
+        return self._service.spec_version != task.spec_version == self.next_version(key, task)
+
+    def _holds_back(self, slot: Slot | None) -> bool:
+        if self._is_paused or current_update_config(self._service).canary:
+            return True
+        return self._is_unavailable or (slot is not None and self._lacks_images(slot))
+
+    def _earlier_revision(self, slot: Slot | None) -> Revision | None:
+        """Return None if the update has reached the slot."""
+        in_use = None if slot is None else self._revision(version_in_use(slot.tasks))
+        if in_use is not None and self._is_like_current(in_use):
+            return None
+        # An earlier update may have reached the slot and converted its data, and then been replaced by this one.
+        is_ahead = in_use is not None and in_use.spec_version > self._service.fallback_version
+        if in_use is not None and is_ahead and has_writable_mount(in_use.task_template):
+            return in_use
+        return self._revision(self._service.fallback_version)
+
+    def _lacks_images(self, slot: Slot) -> bool:
+        is_pulling = any(task.is_prefetching and not pulled_node_id(task) for task in slot.live)
+        return is_pulling or has_rejected_update(self._service, slot.tasks)
+
+    @cached_property
+    def _is_unavailable(self) -> bool:
+        """Whether the current version was rejected in one slot, and has started in none."""
+        service, slots = self._service, self._slots.values()
+        has_started = any(version_in_use(slot.tasks) == service.spec_version for slot in slots)
+        return not has_started and any(has_rejected_update(service, slot.tasks) for slot in slots)
+
+    def _is_like_current(self, revision: Revision) -> bool:
+        """A rollback gives an earlier spec a new version."""
+        has_same_placement = revision.task_template.placement == self._service.spec.task_template.placement
+        return has_same_placement and differs_only_in_placement(revision, self._service)
+
+    def _may_run(self, revision: Revision, key: SlotKey) -> bool:
+        """The update of a global service may have added nodes."""
+        node = self._snapshot.node(key) if isinstance(key, str) else None
+        return node is None or satisfies(node, revision.task_template.placement.constraints)
+
+    def _revision(self, spec_version: int) -> Revision | None:
+        return self._snapshot.revision(revision_id(self._service.id, spec_version))
+
+
+def _has_worked(slot: Slot) -> bool:
+    """Whether the slot runs, or has run and is not known to crash at every start."""
+    if slot.is_running or (slot.newest.status.running_at and not slot.newest.state.is_failure):
+        return True
+    return version_in_use(slot.tasks) > 0 and tracker_of(slot.newest).crashes < CRASH_LOOP_EXITS

@@ -1,0 +1,150 @@
+"""Slots that a paused or canary update has not reached get the last version that worked, also without task history."""
+
+import pytest
+from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, mounting
+from msgspec.structs import replace
+
+from pyswarm.manager.core.operations.services import pause_or_resume_update, stop_or_start_service
+from pyswarm.manager.store.changes import Update
+from pyswarm.proto.model.spec import Dependency, UpdateConfig
+from pyswarm.proto.model.states import UpdateState
+
+
+@pytest.fixture(params=[7, 6], ids=["stored", "with older managers"])
+def world(request):
+    world = VolumeWorld()
+    world.limit_history(0)
+    set_format(world, request.param)
+    world.missing.add("db:typo")
+    world.broken.add("db:broken")
+    return world
+
+
+def set_format(world, number):
+    world.apply([Update(replace(world.snapshot.cluster, format=number))])
+
+
+def pause_at(world, image, *mounts, **options):
+    world.run(mounting(*mounts, **options))
+    world.update(mounting(*mounts, image=image, **options))
+    world.run_for(120)
+    assert world.service("db").update_status.state is UpdateState.PAUSED
+
+
+def set_stopped(world, is_stopped):
+    world.apply(stop_or_start_service(world.snapshot, world.service("db").id, is_stopped=is_stopped).changes)
+    world.run_for(120)
+
+
+def images(world):
+    return sorted(world.snapshot.revision_of(task).task_template.container_spec.image for task in world.running("db"))
+
+
+@pytest.mark.parametrize("node", ["n1", "n3"])
+def test_a_global_service_comes_back_after_a_reboot(world, node):
+    pause_at(world, "db:typo", is_global=True)
+    world.kill(node)
+    world.run_for(60)
+    world.boot(node)
+    world.run_for(60)
+    assert images(world) == ["db:1"] * 3
+
+
+@pytest.mark.parametrize(
+    ("image", "options"),
+    [
+        ("db:typo", {"replicas": 3}),
+        ("db:typo", {"is_global": True}),
+        ("db:typo", {"replicas": 3, "depends_on": (Dependency("cache", is_optional=True),)}),
+        ("db:broken", {"replicas": 3, "update": START_FIRST}),
+    ],
+)
+@pytest.mark.parametrize("upgrades", [False, True])
+def test_a_stopped_service_starts_again(world, image, options, upgrades):
+    pause_at(world, image, **options)
+    set_stopped(world, True)
+    assert images(world) == []
+    if upgrades:
+        set_format(world, 7)
+        world.run_for(10)
+    set_stopped(world, False)
+    assert images(world) == ["db:1"] * 3
+
+
+def test_new_replicas_run_it_until_the_update_is_resumed(world):
+    pause_at(world, "db:typo")
+    world.scale("db", 3)
+    world.run_for(60)
+    assert images(world) == ["db:1"] * 3
+
+    world.missing.clear()
+    service = world.service("db")
+    world.apply(pause_or_resume_update(world.snapshot, service.id, 0, resume=True, now=world.clock.now()).changes)
+    world.settle()
+    assert images(world) == ["db:typo"] * 3
+    assert world.service("db").working_version == 0
+
+
+def test_it_outlasts_all_its_tasks_and_a_second_bad_update(world):
+    pause_at(world, "db:typo")
+    world.missing.add("db:another-typo")
+    world.update(mounting(image="db:another-typo"))
+    world.run_for(120)
+    before = [task.id for task in world.running("db")]
+    set_format(world, 7)
+    world.run_for(10)
+    assert [task.id for task in world.running("db")] == before
+
+    world.scale("db", 0)
+    world.run_for(60)
+    assert world.tasks("db") == ()
+    world.scale("db", 2)
+    world.run_for(60)
+    assert images(world) == ["db:1"] * 2
+
+
+def test_only_the_canary_runs_the_new_version_after_a_scale_up_and_a_crash(world):
+    canary = UpdateConfig(canary=("1",), monitor_seconds=600)
+    world.run(mounting(replicas=2, update=canary))
+    world.update(mounting(image="db:2", replicas=2, update=canary))
+    world.run_for(30)
+    world.scale("db", 5)
+    world.fail(world.running("db")[-1])
+    world.run_for(30)
+    assert images(world) == [*["db:1"] * 4, "db:2"]
+    world.settle()
+    assert images(world) == ["db:2"] * 5
+
+
+def test_a_replica_whose_data_the_new_version_has_opened_is_not_downgraded(world):
+    pause_at(world, "db:broken", LOCAL, replicas=2)
+    world.fail(world.running("db")[0])
+    world.run_for(300)
+    assert [(task.slot, task.spec_version) for task in world.tasks("db") if task.is_live] == [(1, 2), (2, 1)]
+
+
+def test_a_slot_whose_old_task_was_stopped_for_a_rejected_one_is_refilled(world):
+    for node in world.snapshot.nodes():  # their agents cannot prefetch
+        world.apply([Update(replace(node, description=replace(node.description, features=())))])
+    pause_at(world, "db:typo")
+    assert images(world) == ["db:1"]
+
+
+def test_a_version_that_runs_in_every_slot_has_worked_although_its_update_stays_paused(world):
+    pause_at(world, "db:broken")
+    world.broken.clear()
+    set_format(world, 7)
+    world.run_for(300)
+    world.scale("db", 2)
+    world.run_for(60)
+    assert images(world) == ["db:broken"] * 2
+
+
+def test_a_version_that_never_ran_is_no_fallback(world):
+    world.create(mounting(image="db:typo"))
+    world.run_for(60)
+    world.update(mounting(image="db:broken"))
+    world.run_for(120)
+    world.scale("db", 2)
+    world.run_for(60)
+    assert [task.spec_version for task in world.tasks("db") if task.is_wanted] == [2, 2]
