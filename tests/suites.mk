@@ -108,6 +108,16 @@ sim-cluster: dev
 sim-node-loss: dev
 	@$(PY) tests/sim/run_cluster.py --node-loss --seeds $(SEEDS) --first $(SEED) $(OPTIONS)
 
+# Replicas on full nodes must keep their data, their room and a version that works.
+.PHONY: sim-replicas
+sim-replicas: dev
+	@$(PY) tests/sim/run_cluster.py --replicas --seeds $(SEEDS) --first $(SEED) $(OPTIONS)
+
+# The same scenario must lead to the same decisions with every history limit.
+.PHONY: sim-history
+sim-history: dev
+	@$(PY) tests/sim/run_cluster.py --history --seeds $(SEEDS) --first $(SEED) $(OPTIONS)
+
 # Kill the runtime daemon at each step of a container's lifecycle, and its spawner at random. CI runs a few rounds.
 .PHONY: kills
 kills: test-prerequisites

@@ -1,9 +1,11 @@
 """Run the whole-cluster simulator on many seeds: `make sim-cluster SEEDS=n SEED=first`.
 
-    python tests/sim/run_cluster.py [--seeds N] [--first SEED] [--processes N] [--digest] [--overload | --node-loss]
+    python tests/sim/run_cluster.py [--seeds N] [--first SEED] [--processes N] [--digest] [SCENARIO]
 
 One seed in ten, each that ends in 9, overloads the managers; the others have the remaining faults.
 With --node-loss, every seed instead compares the prediction of `pyswarm why --without` with the loss itself.
+With --replicas, it checks that replicas keep their data, their room and a version that works. With --history, it runs
+that scenario with several history limits, and compares the decisions.
 
 Ends with one line of JSON, and exits with 1 when a seed fails. A failing seed prints the violation, the end of its
 trace and the command that reproduces it.
@@ -23,16 +25,28 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from lib.cluster_sim.node_loss import simulate_loss
 from lib.cluster_sim.overload import OverloadSimulation
+from lib.cluster_sim.replicas.history import compare_history_limits
+from lib.cluster_sim.replicas.scenario import ReplicaSimulation
 from lib.cluster_sim.simulation import Broken, Report, Simulation, simulate
 
 OVERLOAD_EVERY = 10
 
 
-def _outcome(seed: int, *, is_node_loss: bool) -> Report | str:
+def _simulate_faults(seed: int) -> Report:
+    return simulate(seed, OverloadSimulation if seed % OVERLOAD_EVERY == OVERLOAD_EVERY - 1 else Simulation)
+
+
+SCENARIOS = {
+    "cluster": _simulate_faults,
+    "node-loss": simulate_loss,
+    "replicas": partial(simulate, kind=ReplicaSimulation),
+    "history": compare_history_limits,
+}
+
+
+def _outcome(seed: int, *, scenario: str) -> Report | str:
     try:
-        if is_node_loss:
-            return simulate_loss(seed)
-        return simulate(seed, OverloadSimulation if seed % OVERLOAD_EVERY == OVERLOAD_EVERY - 1 else Simulation)
+        return SCENARIOS[scenario](seed)
     except Broken as broken:
         return str(broken)
 
@@ -44,7 +58,8 @@ def main() -> int:
     parser.add_argument("--processes", type=int, default=len(os.sched_getaffinity(0)), help="default: one per core")
     parser.add_argument("--digest", action="store_true", help="print a digest of where each seed ended")
     scenario = parser.add_mutually_exclusive_group()
-    scenario.add_argument("--node-loss", action="store_true", help="compare predictions with node losses")
+    for name in SCENARIOS:
+        scenario.add_argument(f"--{name}", dest="scenario", action="store_const", const=name, default="cluster")
     scenario.add_argument("--overload", action="store_true", help="run only seeds that overload the managers")
     options = parser.parse_args()
     if os.environ.get("PYTHONHASHSEED") != "0":
@@ -56,8 +71,8 @@ def main() -> int:
     seeds = range(first, first + options.seeds * step, step)
     reports: list[Report] = []
     broken: list[int] = []
-    run = partial(_outcome, is_node_loss=options.node_loss)
-    again = "make sim-node-loss" if options.node_loss else "make sim-cluster"
+    run = partial(_outcome, scenario=options.scenario)
+    again = f"make sim-{options.scenario}"
     with ProcessPoolExecutor(options.processes) as pool:
         for seed, outcome in zip(seeds, pool.map(run, seeds, chunksize=5), strict=True):
             if isinstance(outcome, Report):
@@ -69,7 +84,7 @@ def main() -> int:
                 print(f"{outcome}\nrun it again: {again} SEEDS=1 SEED={seed}\n", flush=True)
     faults = sum((report.faults for report in reports), Counter[str]())
     print("  ".join(f"{name} {count}" for name, count in sorted(faults.items())))
-    for name, count in sorted(sum((report.predictions for report in reports), Counter[str]()).items()):
+    for name, count in sorted(sum((report.predictions + report.checks for report in reports), Counter[str]()).items()):
         print(f"{count:6} {name}")
     figures = {
         "seeds": options.seeds,

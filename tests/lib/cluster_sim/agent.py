@@ -23,7 +23,7 @@ from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, DISK_FULL, NodeCondition
-from pyswarm.proto.model.objects import TaskStatus
+from pyswarm.proto.model.objects import ContainerStatus, HostFolder, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.network.model.views import Views, apply_updates
 
@@ -35,6 +35,11 @@ STEP_SECONDS = (0.02, 0.6)
 
 BROKEN = "broken"
 """An image with this in its name ends at once."""
+
+CRASHING = "crashing"
+"""An image with this in its name passes its health check, and crashes soon afterwards."""
+
+CRASH_SECONDS = (0.1, 1.0)
 
 MISSING = "missing"
 """An image with this in its name cannot be pulled."""
@@ -63,11 +68,15 @@ class AgentTask:
     is_running: bool = False
     is_forgotten: bool = False
     node_condition: str = ""
+    container: ContainerStatus | None = None
+    folders: tuple[HostFolder, ...] = ()
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
     def report(self) -> TaskStatus:
-        return TaskStatus(self.status, node_condition=self.node_condition)
+        return TaskStatus(
+            self.status, node_condition=self.node_condition, container_status=self.container, folders=self.folders
+        )
 
     @property
     def must_stop(self) -> bool:
@@ -275,11 +284,14 @@ class SimAgent:
                             self._take_pulls(self.needs)
                         if due.wants_receipt and self._is_connected.is_set():
                             assigner.received(due.sequence)
-                    await assigner.woken.wait()
+                    await self._wait_for_assignments(assigner)
         finally:
             self._session_since = None
             stop()
         raise Unavailable("the manager ended the session")
+
+    async def _wait_for_assignments(self, assigner: Assigner) -> None:
+        await assigner.woken.wait()
 
     async def _send_reports(self, edge: Dispatcher, session_id: str) -> None:
         while True:
@@ -362,9 +374,10 @@ class SimAgent:
         if not self._can_get(container.image) or any(m.source in self.missing_paths for m in container.mounts):
             return TaskState.REJECTED
         self.images.add(container.image)
+        self._create_container(held)
         self._report(task_id, held, TaskState.READY)
         await _until(held, lambda: held.must_stop or held.assigned.task.desired_state >= TaskState.RUNNING)
-        await self._work()
+        await self._prepare_start(held)
         if held.must_stop:
             return TaskState.SHUTDOWN
         if BROKEN in held.assigned.revision.task_template.container_spec.image:
@@ -378,6 +391,8 @@ class SimAgent:
             if is_unwell:
                 return TaskState.FAILED
             self._report(task_id, held, TaskState.RUNNING)
+            if CRASHING in container.image and await self._until_or(self._rng.uniform(*CRASH_SECONDS), held):
+                return TaskState.FAILED
             is_job = held.assigned.task.desired_state is TaskState.COMPLETE
             has_worked = await self._until_or(self._rng.uniform(*JOB_SECONDS) if is_job else None, held)
             if has_worked:
@@ -386,6 +401,12 @@ class SimAgent:
             return TaskState.FAILED
         await self._work()
         return TaskState.SHUTDOWN
+
+    def _create_container(self, held: AgentTask) -> None:
+        held.container = ContainerStatus(held.assigned.task.id)
+
+    async def _prepare_start(self, held: AgentTask) -> None:
+        await self._work()
 
     async def _until_or(self, seconds: float | None, held: AgentTask) -> bool:
         """Wait until a container must stop or ends; return whether so many seconds were over first."""

@@ -37,11 +37,12 @@ from pyswarm.manager.core.orchestrator.slots import slot_key
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.store import Commit, Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, DISK_FULL, MEMORY_PRESSURE, NodeCondition
 from pyswarm.proto.model.networks import NetworkSpec, Subnet
+from pyswarm.proto.model.objects import Cluster, Service, Task
 from pyswarm.proto.model.spec import (
     CronSchedule,
     Dependency,
@@ -108,6 +109,9 @@ class Report:
     """How often each prediction about a node loss met each event."""
     unlisted_outages: set[str] = field(default_factory=set)
     """The services that ended up down, although the prediction did not list them."""
+    checks: Counter[str] = field(default_factory=Counter)
+    """How often each rule about replicas was checked, or a case was excused."""
+    decisions: list[str] = field(default_factory=list)
     virtual_seconds: float = 0.0
     digest: str = ""
 
@@ -138,6 +142,8 @@ class _SlowConsensus(SingleNodeConsensus):
 
 
 class Simulation:
+    networks: Sequence[NetworkSpec] = NETWORKS
+
     def __init__(self, seed: int) -> None:
         self.seed = seed
         self.rng = random.Random(seed)
@@ -156,6 +162,9 @@ class Simulation:
         self._broken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._faulty: set[str] = set()
         self._blipped: dict[str, float] = {}
+
+    def _new_cluster(self) -> Cluster:
+        return replace(a_cluster(version=0), format=FORMAT)
 
     def _new_agents(self) -> Sequence[SimAgent]:
         return [self._new_agent(number) for number in range(1, self.rng.randint(3, 6) + 1)]
@@ -195,13 +204,13 @@ class Simulation:
         return self.report
 
     async def _run(self) -> None:
-        cluster = replace(a_cluster(version=0), format=FORMAT)
-        await self.writer.write([Create(cluster), *(Create(a.node) for a in self.agents.values())])
-        watching = asyncio.create_task(self._watch())
+        await self.writer.write([Create(self._new_cluster()), *(Create(a.node) for a in self.agents.values())])
+        watching = asyncio.create_task(self._watch(self.store.view.version))
+        watching.add_done_callback(self._ended)
         self._lead()
         for agent in self.agents.values():
             agent.boot()
-        for network in NETWORKS:
+        for network in self.networks:
             await self._write(
                 lambda snapshot, spec=network: create_network(snapshot, spec, new_id=self.entropy.new_id)[0]
             )
@@ -271,14 +280,17 @@ class Simulation:
 
     # -- invariant checks
 
-    async def _watch(self) -> None:
-        _, commits = self.store.view_and_watch(limit=1_000_000)
-        with commits:
+    async def _watch(self, version: int) -> None:
+        with self.store.watch_after(version, limit=1_000_000) as commits:
             async for commit in commits:
-                for event in commit.events:
-                    self._trace(f"v{commit.version} {event.action} {_short(event.object)}")
-                self._check(lambda commit=commit: self.checker.committed(commit, self.clock.now()))
-                self.network_checker.committed(commit, self.clock.now())
+                self._committed(commit)
+
+    def _committed(self, commit: Commit) -> None:
+        for event in commit.events:
+            self._trace(f"v{commit.version} {event.action} {_short(event.object)}")
+        self._check(lambda: self.checker.committed(commit, self.clock.now()))
+        if self.networks:
+            self.network_checker.committed(commit, self.clock.now())
 
     def _container_started(self, agent: SimAgent, held: AgentTask) -> None:
         self._trace(f"{agent.node_id}: {held.assigned.task.id[:6]} runs")
@@ -293,8 +305,11 @@ class Simulation:
         try:
             check()
         except InvariantBroken as broken:
-            if not self._broken.done():
-                self._broken.set_exception(broken)
+            self._fail(broken)
+
+    def _fail(self, broken: InvariantBroken) -> None:
+        if not self._broken.done():
+            self._broken.set_exception(broken)
 
     def _trace(self, what: str) -> None:
         self.story.append(f"{asyncio.get_running_loop().time():10.3f} {what}")
@@ -565,14 +580,19 @@ def _with_stable_slots(spec: ServiceSpec, mode: StableSlots) -> ServiceSpec:
 
 
 def _short(subject: Any) -> str:
+    if isinstance(subject, Service):
+        update = subject.update_status
+        return f"Service {subject.id[:6]} {subject.spec.name} @{subject.spec_version} {update.state.name}"
+    if isinstance(subject, Task):
+        where = f"{subject.service_id[:6]}.{subject.slot} @{subject.spec_version} {subject.node_id}"
+        why = subject.stop_why or subject.status.err or subject.status.message
+        return f"Task {subject.id[:6]} {where} {subject.state.name} {subject.desired_state.name} {why[:100]}".strip()
     status = getattr(subject, "status", None)
     state = getattr(getattr(status, "state", None), "name", "")
-    desired = getattr(getattr(subject, "desired_state", None), "name", "")
-    where = f"{getattr(subject, 'slot', '')} {getattr(subject, 'node_id', '')}"
-    return f"{type(subject).__name__} {subject.id[:6]} {where} {state} {desired}".strip()
+    return f"{type(subject).__name__} {subject.id[:6]} {getattr(subject, 'node_id', '')} {state}".strip()
 
 
-def simulate(seed: int, kind: type[Simulation] = Simulation) -> Report:
+def simulate(seed: int, kind: Callable[[int], Simulation] = Simulation) -> Report:
     """Run one seed to its end. Raises Broken."""
     logging.disable(logging.CRITICAL)
     loop = VirtualLoop()

@@ -1,0 +1,119 @@
+"""Which version of each service has worked, and the rules for the version and the end of a replica's tasks."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+from lib.cluster_sim.agent import MISSING
+from lib.cluster_sim.replicas.model import (
+    Replica,
+    Verdicts,
+    name_of,
+    placed_tasks,
+    replica_of,
+    template_of,
+    written_tasks,
+)
+from lib.cluster_sim.replicas.specs import works
+
+from pyswarm.manager.store.formats import has_older_managers
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.manager.store.store import Commit
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.spec import TaskSpec
+from pyswarm.proto.model.states import TaskState, UpdateState
+
+PAUSED = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+COMPLETED = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
+
+
+@dataclass
+class _Rollout:
+    """The rollout of one spec version. `fallback` is the last earlier version that worked."""
+
+    service: Service
+    fallback: TaskSpec | None = None
+    reached: set[Replica] = field(default_factory=set)
+    first_ran_at: float | None = None
+
+    @property
+    def is_complete(self) -> bool:
+        return self.service.spec_version == 1 or self.service.update_status.state in COMPLETED
+
+    @property
+    def working(self) -> TaskSpec | None:
+        if not self.is_complete:
+            return self.fallback
+        template = self.service.spec.task_template
+        return template if works(template) and self.first_ran_at is not None else None
+
+
+class VersionModel:
+    def __init__(self, verdicts: Verdicts) -> None:
+        self._verdicts = verdicts
+        self._rollouts: dict[str, _Rollout] = {}
+        self._failures: Counter[tuple[Replica, int]] = Counter()
+        """By replica and spec version."""
+
+    def committed(self, commit: Commit, now: float) -> None:
+        snapshot = commit.snapshot
+        for old, task in written_tasks(commit):
+            if old is None:
+                self._check_version(snapshot, task, now)
+            elif old.state is not task.state:
+                self._note_state(task)
+        for task in placed_tasks(commit):
+            rollout = self._rollouts[task.service_id]
+            can_start = MISSING not in template_of(snapshot, task).container_spec.image
+            if task.spec_version == rollout.service.spec_version and can_start:
+                rollout.reached.add(replica_of(task))
+        for event in commit.events:
+            if isinstance(event.object, Service):
+                self._note_service(snapshot, event.object)
+
+    def has_fallback(self, service: Service) -> bool:
+        rollout = self._rollouts[service.id]
+        return rollout.fallback is not None and not rollout.is_complete
+
+    def may_give_up(self, service: Service, replica: Replica) -> bool:
+        attempts = service.spec.task_template.restart_policy.max_attempts
+        return any(0 < attempts < count for (other, _), count in self._failures.items() if other == replica)
+
+    def _note_service(self, snapshot: Snapshot, service: Service) -> None:
+        rollout = self._rollouts.setdefault(service.id, _Rollout(service))
+        if service.spec_version == rollout.service.spec_version:
+            rollout.service = service
+        elif has_older_managers(snapshot):
+            self._verdicts.excuse("the versions of an update that began before the upgrade")
+            self._rollouts[service.id] = _Rollout(service)
+        else:
+            self._rollouts[service.id] = _Rollout(service, fallback=rollout.working)
+
+    def _note_state(self, task: Task) -> None:
+        self._failures[replica_of(task), task.spec_version] += task.state.is_failure
+        rollout = self._rollouts[task.service_id]
+        if task.spec_version != rollout.service.spec_version:
+            return
+        if task.state is TaskState.RUNNING and rollout.first_ran_at is None:
+            rollout.first_ran_at = task.status.timestamp
+
+    def _check_version(self, snapshot: Snapshot, task: Task, now: float) -> None:
+        rollout = self._rollouts[task.service_id]
+        service, template = rollout.service, template_of(snapshot, task)
+        if not self.has_fallback(service) or service.spec.mode.is_job or replica_of(task) in rollout.reached:
+            return
+
+        violation = f"{name_of(snapshot, task)} gets version {task.spec_version}, {template.container_spec.image}"
+        if service.update_status.state in PAUSED:
+            self._verdicts.check("a paused update leaves the working version", template == rollout.fallback, violation)
+        elif _watches_canary(rollout, now):
+            live = (other for other in snapshot.tasks_of_service(service.id) if other.is_live)
+            canaries = {replica_of(other) for other in live if other.spec_version == service.spec_version}
+            is_canary = canaries == {replica_of(task)}
+            self._verdicts.check("only the canary is updated", is_canary or template == rollout.fallback, violation)
+
+
+def _watches_canary(rollout: _Rollout, now: float) -> bool:
+    config = rollout.service.spec.update_config
+    is_updating = rollout.service.update_status.state in (UpdateState.UNSET, UpdateState.UPDATING)
+    may_be_proven = rollout.first_ran_at is not None and rollout.first_ran_at + config.monitor_seconds <= now
+    return bool(config.canary) and is_updating and not may_be_proven
