@@ -14,13 +14,13 @@ from pyswarm.common.specs.affinity import Affinity, parse_affinity
 from pyswarm.manager.api.explain.volume_waits import awaited_volume_nodes
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.filters import has_capacity, refusal
-from pyswarm.manager.core.scheduler.node_info import NodeInfo, host_ports
+from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.schedule import place_one
+from pyswarm.manager.core.tasks.rooms import room_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
-from pyswarm.proto.model.resources import Resources
-from pyswarm.proto.model.spec import mounts_of, reservations_of
+from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
 
 
@@ -32,10 +32,10 @@ class Contention:
         self._demands: dict[str, dict[str, list[tuple[int, str]]]] = {}
         self._network_users = Counter(n.network_id for _, r in self._waiting for n in r.task_template.networks)
         self._task_counts = Counter(task.service_id for task in tasks)
-        self._claim_counts = Counter(task.service_id for task, revision in self._waiting if _needs(revision))
+        self._claim_counts = Counter(task.service_id for task, revision in self._waiting if room_of(revision))
         self._total_needs: Counter[str] = Counter()
         for _, revision in self._waiting:
-            self._total_needs.update(_needs(revision))
+            self._total_needs.update(room_of(revision))
 
     def may_win(self, task: Task, *, now: float) -> bool:
         """Whether a task that stayed pending would get a node if it came first."""
@@ -63,12 +63,12 @@ class Contention:
         ):
             return True
         repelled = {id for rule, id in rules if not rule.is_near}
-        if not (rules or _needs(revision)):
+        if not (rules or room_of(revision)):
             return False
         if followed := {id for rule, id in rules if rule.is_near}:
             return len(rules) > 1 or not self._can_follow(revision, followed)
         rivals = sum(self._task_counts[id] for id in repelled)
-        if _needs(revision):
+        if room_of(revision):
             rivals += len(self._claims) - sum(self._claim_counts[id] for id in (task.service_id, *repelled))
         costs = (1 if repelled else self._tasks_to_fill(info, revision) for info in self._candidates(task, revision))
         return rivals > 0 and not any(total > rivals for total in accumulate(costs))
@@ -136,8 +136,8 @@ class Contention:
     def _tasks_to_fill(self, info: NodeInfo, revision: Revision) -> int:
         """Return the fewest tasks of other services that leave no room on a node; more than there are if none do."""
         fewest = len(self._waiting) + 1
-        for name, amount in _needs(revision).items():
-            spare = _free(info, name) - amount
+        for name, amount in room_of(revision).items():
+            spare = info.free_amount(name) - amount
             if self._total_needs[name] <= spare:
                 continue
             totals = accumulate(size for size, id in self._demands_on(info)[name] if id != revision.service_id)
@@ -162,32 +162,9 @@ class Contention:
         return [
             (revision, needs, {node.node_id for node in awaited_volume_nodes(self._end, [task])})
             for task, revision in self._waiting
-            if (needs := _needs(revision))
+            if (needs := room_of(revision))
         ]
 
 
 def _sources(revision: Revision) -> set[str]:
     return {mount.source for mount in mounts_of(revision.task_template) if mount.source}
-
-
-def _needs(revision: Revision) -> dict[str, int]:
-    """Return the amount of each resource that a task takes. A host port is a resource with one unit."""
-    reserved = reservations_of(revision.task_template)
-    needs = Counter(_scalars(reserved))
-    for item in reserved.generic:
-        needs[f"generic {item.kind}"] += item.count
-    needs.update(f"port {port}" for port in host_ports(revision.ports))
-    return +needs
-
-
-def _free(info: NodeInfo, name: str) -> float:
-    category, _, kind = name.partition(" ")
-    if category == "generic":
-        return 0 if info.generic is None else info.generic.left(kind)
-    if name == "pids" and not info.node.description.resources.pids:
-        return float("inf")
-    return 1 if category == "port" else _scalars(info.free)[name]
-
-
-def _scalars(resources: Resources) -> dict[str, int]:
-    return {"cpus": resources.nano_cpus, "memory": resources.memory_bytes, "pids": resources.pids}

@@ -8,9 +8,9 @@ from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.manager.api.explain.volume_waits import TASKS_MAX
 from pyswarm.manager.core.scheduler.filters import READY, refusal
 from pyswarm.manager.core.scheduler.mounts.placement import unready_state
-from pyswarm.manager.core.scheduler.node_info import holds_resources
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.names import name_of_node
+from pyswarm.manager.core.tasks.rooms import holds_resources
 from pyswarm.manager.core.volumes.host_data import HostData, HostDataLocations
 from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.core.volumes.relocation import data_node

@@ -37,13 +37,14 @@ from pyswarm.manager.core.scheduler.filters import (
 )
 from pyswarm.manager.core.scheduler.mounts.single_node import single_node_remedy
 from pyswarm.manager.core.scheduler.mounts.writers import exclusive_mount_remedy
-from pyswarm.manager.core.scheduler.node_info import NodeInfo, host_ports
+from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.constraints import matches
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.network_support import ENGINE_NO_OVERLAY, NO_ENCRYPTION, TOO_OLD
 from pyswarm.manager.core.tasks.node_support import CLUSTER_IMAGES, is_fixed_by_upgrade
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.rooms import host_ports, is_port_name
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.objects import Node, Revision
@@ -72,6 +73,8 @@ FEATURES = "features"
 """The display name of the agent version filter when upgrading the node would not help."""
 
 _ADVISED_GROUPS_MAX = 10
+_KEPT = ", counting what is kept for a replica's next task"
+_RESOURCE_NAMES = {"cpus": "CPUs", "pids": "processes"}
 _TOO_LITTLE = "too little "
 _RESERVE_NOTHING = {"CPUs": "--reserve-cpu 0", "memory": "--reserve-memory 0", "processes": "--reserve-pids 0"}
 
@@ -159,7 +162,7 @@ def _refusal_text(reason: str, info: NodeInfo, revision: Revision) -> str:
     if reason == READY[0]:
         return node.status.state.name.lower() if is_lost(node) else _availability(node)
     if reason == RESOURCES[0]:
-        return _TOO_LITTLE + ", ".join(missing_resources(info, reservations_of(template)))
+        return _resources_text(info, revision)
     if reason == CONSTRAINTS[0]:
         return ", ".join(_unmet_constraints(node, revision))
     if reason == PLATFORM[0]:
@@ -173,9 +176,22 @@ def _refusal_text(reason: str, info: NodeInfo, revision: Revision) -> str:
     if reason == CONDITIONS[0]:
         return condition_type(info, revision)
     if reason == HOST_PORT[0]:
-        taken = sorted(port for port in host_ports(revision.ports) if info.uses(port))
-        return ", ".join(f"{number}/{protocol} is taken" for number, protocol in taken)
+        return _ports_text(info, revision)
     return f"has {template.placement.max_replicas} already"
+
+
+def _resources_text(info: NodeInfo, revision: Revision) -> str:
+    if missing := missing_resources(info, reservations_of(revision.task_template)):
+        return _TOO_LITTLE + ", ".join(missing)
+    kept = [name.removeprefix("generic ") for name in info.kept_for_others(revision) if not is_port_name(name)]
+    return _TOO_LITTLE + ", ".join(_RESOURCE_NAMES.get(name, name) for name in kept) + _KEPT
+
+
+def _ports_text(info: NodeInfo, revision: Revision) -> str:
+    if taken := sorted(port for port in host_ports(revision.ports) if info.uses(port)):
+        return ", ".join(f"{number}/{protocol} is taken" for number, protocol in taken)
+    kept = sorted(filter(is_port_name, info.kept_for_others(revision)))
+    return ", ".join(f"{name.removeprefix('port ')} is taken" for name in kept) + _KEPT
 
 
 def _unmet_constraints(node: Node, revision: Revision) -> list[str]:
@@ -198,7 +214,7 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node, name: str) -> str:
             return SILENT_REMEDY
         return f"Let node {name} take tasks: `pyswarm node update --availability active {name}`."
     if verdict.filter == NAMES[RESOURCES[0]]:
-        kinds = verdict.refusal.removeprefix(_TOO_LITTLE).split(", ")
+        kinds = verdict.refusal.removeprefix(_TOO_LITTLE).removesuffix(_KEPT).split(", ")
         flags = " ".join(_RESERVE_NOTHING.get(kind, f"--generic-resource-rm {quote(kind)}") for kind in kinds)
         return (
             f"Free up resources on {name} ({verdict.refusal}), add a node, or reserve less: "

@@ -8,8 +8,8 @@ from pyswarm.common.rules.task_waits import task_error
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
-from pyswarm.manager.core.scheduler.node_info import holds_resources
 from pyswarm.manager.core.tasks.placement import is_stopping
+from pyswarm.manager.core.tasks.rooms import holds_resources
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Service, Task

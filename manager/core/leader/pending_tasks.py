@@ -10,14 +10,15 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from operator import attrgetter
 
+from pyswarm.common.rules.slot_health import PAUSED_UPDATES
 from pyswarm.manager.core.leader.dirty import placement_fields
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.filters import has_same_reasons, refusal
-from pyswarm.manager.core.scheduler.node_info import holds_resources
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.refusals import requirements_key
 from pyswarm.manager.core.tasks.prefetch import awaits_scheduler
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
+from pyswarm.manager.core.tasks.rooms import holds_resources
 from pyswarm.manager.core.volumes.locations import follows_volumes
 from pyswarm.manager.store.batch import CHANGES_PER_PART
 from pyswarm.manager.store.changes import Change, Update
@@ -48,6 +49,8 @@ class PendingTasks:
         """Rejected tasks, by their placement requirements."""
         self._bound: defaultdict[str, TaskQueue] = defaultdict(dict)
         """Tasks that were rejected by the only node that they may run on, by node id."""
+        self._blocked_replacements: TaskQueue = {}
+        """The prefetching tasks that fit nowhere. They are tried together, because they may need each other's room."""
         self._reasons: dict[object, TaskStatus] = {}
         """Why the tasks of each queue wait."""
         self._affinity_queues: set[object] = set()
@@ -55,7 +58,7 @@ class PendingTasks:
         self._has_anti_affinity = False
         """Whether any task has an anti-affinity. If so, services with equal requirements may get different results."""
         self._freed_nodes: set[str] = set()
-        """Nodes where tasks have ended."""
+        """Nodes where tasks or bookings have ended."""
         self._have_nodes_changed = False
         self._may_affect_affinity = False
 
@@ -79,9 +82,12 @@ class PendingTasks:
         self.to_schedule.update(dict.fromkeys(self.table.addresses.dequeue_ready(snapshot)))
         self.to_schedule.update(self.table.writers.take_woken())
         ids = list(islice(self.to_schedule, limit))
-        for id in ids:
-            del self.to_schedule[id]
         waiting, booked = self._waiting, self.table.booked
+        if self._blocked_replacements and any(id in waiting and waiting[id].is_prefetching for id in ids):
+            ids = list(dict.fromkeys(ids) | self._blocked_replacements)
+            self._blocked_replacements.clear()
+        for id in ids:
+            self.to_schedule.pop(id, None)
         return [task for id in ids if (task := waiting.get(id)) is not None and id not in booked]
 
     def decided(self, tasks: Sequence[Task], changes: Sequence[Change], snapshot: Snapshot) -> None:
@@ -101,6 +107,8 @@ class PendingTasks:
         for task in tasks:
             # A task that waits for an address has not used the node capacity that it was retried for.
             is_settled = task.id in placed or self.table.addresses.is_queued(task.id)
+            if task.is_prefetching and not is_settled:
+                self._enqueue(self._blocked_replacements, task.id)
             if task.node_id:
                 if not is_settled:
                     self._enqueue(self._bound[task.node_id], task.id)
@@ -133,12 +141,14 @@ class PendingTasks:
             self.to_schedule[task.id] = None
             if task.state is TaskState.ASSIGNED:
                 # The task may be gone by now, and others may have been rejected because of its booking.
-                self._freed_nodes.add(task.node_id)
-                self._retry_bound(task.node_id)
+                self._on_capacity_freed(task.node_id)
 
     def apply_commit(self, commit: Commit) -> None:
         queued = len(self.to_schedule)
         self._apply(commit)
+        for node_id in sorted(self.table.rooms.freed_node_ids):
+            self._on_capacity_freed(node_id)
+        self.table.rooms.freed_node_ids.clear()
         if len(self.to_schedule) > queued:
             were_all_partial = self._has_partial_services or not queued
             self._has_partial_services = were_all_partial and _creates_part_of_service(commit)
@@ -151,7 +161,7 @@ class PendingTasks:
         for event in commit.events:
             is_deleted = event.action == "delete"
             subject, old = event.object, event.old
-            if isinstance(subject, Task) and not is_deleted and self.table.confirm(subject):
+            if isinstance(subject, Task) and not is_deleted and self.table.confirm(subject, commit.snapshot):
                 # The common case: one of our decisions was written.
                 self._waiting.pop(subject.id, None)
                 self._may_affect_affinity = True  # another task may have an affinity for it
@@ -189,7 +199,8 @@ class PendingTasks:
 
     def _on_service_changed(self, old: Service, new: Service) -> None:
         self._may_affect_affinity |= old.spec.labels != new.spec.labels
-        if old.spec.volume_policy is not new.spec.volume_policy:
+        is_resumed = old.update_status.state in PAUSED_UPDATES and new.update_status.state.is_in_progress
+        if old.spec.volume_policy is not new.spec.volume_policy or is_resumed:
             self.to_schedule.update({id: None for id, task in self._waiting.items() if task.service_id == new.id})
 
     def _on_task_changed(self, old: Task | None, new: Task | None, id: str, snapshot: Snapshot) -> None:
@@ -201,8 +212,11 @@ class PendingTasks:
                 self.to_schedule[id] = None
             self._waiting[id] = new
         if (new is None or not holds_resources(new)) and old is not None and holds_resources(old):
-            self._freed_nodes.add(old.node_id)
-            self._retry_bound(old.node_id)
+            self._on_capacity_freed(old.node_id)
+
+    def _on_capacity_freed(self, node_id: str) -> None:
+        self._freed_nodes.add(node_id)
+        self._retry_bound(node_id)
 
     def _retry_bound(self, node_id: str) -> None:
         self.to_schedule.update(self._bound.pop(node_id, {}))
@@ -212,8 +226,8 @@ class PendingTasks:
         if revision is None:
             return task.revision_id
         has_data = follows_volumes(revision.task_template) or self.table.writers.is_waiting(task.id)
-        has_data = has_data or task.prefetch is not None
-        # Each slot waits for the node that has its own data or images.
+        has_data = has_data or task.prefetch is not None or task.booking is not None
+        # Each slot waits for the node that has its own data, images or room.
         own_key = (task.revision_id, task.slot) if has_data else task.revision_id
         if revision.task_template.placement.affinities:
             self._affinity_queues.add(own_key)
@@ -240,7 +254,7 @@ class PendingTasks:
         while queue and (first := next(iter(queue))) not in self._waiting:
             del queue[first]
         revision = snapshot.revision_of(self._waiting[first]) if queue else None
-        if revision is None:
+        if revision is None or _own_node_id(snapshot, self._waiting[first]) in self._freed_nodes:
             return True
         affinity_filter, infos = affinity_filter_for(snapshot, revision, self.table), self.table.infos
         is_bound_to_node = follows_volumes(revision.task_template)
@@ -298,10 +312,18 @@ def _is_pending(task: Task) -> bool:
     return task.status.state is _PENDING and task.is_wanted and (task.prefetch is None or awaits_scheduler(task))
 
 
+def _own_node_id(snapshot: Snapshot, task: Task) -> str:
+    """Return the node on which a task has more room than others: that of its booking, or of its predecessor."""
+    if task.booking is not None:
+        return task.booking.node_id
+    predecessor = None if task.prefetch is None else snapshot.task(task.prefetch.predecessor_id)
+    return "" if predecessor is None else predecessor.node_id
+
+
 def _needs_new_decision(old: Task, new: Task) -> bool:
     """A task waits for the node that has its images only while its desired state is READY."""
     may_start = new.prefetch is not None and old.desired_state is not new.desired_state
-    return may_start or old.spec_version != new.spec_version or old.prefetch != new.prefetch
+    return may_start or (old.spec_version, old.prefetch, old.booking) != (new.spec_version, new.prefetch, new.booking)
 
 
 def _is_same_for_placement(old: Node, new: Node) -> bool:

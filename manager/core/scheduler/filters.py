@@ -14,11 +14,12 @@ from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES, unmet_requireme
 from pyswarm.common.rules.platforms import admits_platform
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.specs.privileges import denial_reason, denied_privileges, task_privileges
-from pyswarm.manager.core.scheduler.node_info import NodeInfo, host_ports
+from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.conditions import severity_of, worst_condition
 from pyswarm.manager.core.tasks.network_support import network_requirement, why_unsupported
 from pyswarm.manager.core.tasks.node_support import is_fixed_by_upgrade, missing_features
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
+from pyswarm.manager.core.tasks.rooms import host_ports, is_port_name
 from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Revision, TaskStatus
@@ -47,7 +48,9 @@ def _ready(info: NodeInfo, revision: Revision) -> bool:
 
 def _resources(info: NodeInfo, revision: Revision) -> bool:
     requested = reservations_of(revision.task_template)
-    return requested == NO_RESOURCES or not missing_resources(info, requested)
+    if requested == NO_RESOURCES:
+        return True
+    return not missing_resources(info, requested) and all(map(is_port_name, info.kept_for_others(revision)))
 
 
 def missing_resources(info: NodeInfo, requested: Resources) -> tuple[str, ...]:
@@ -148,7 +151,10 @@ def lowest_severity(infos: Iterable[NodeInfo], revision: Revision) -> Severity:
 
 
 def _host_port(info: NodeInfo, revision: Revision) -> bool:
-    return not revision.ports or not any(map(info.uses, host_ports(revision.ports)))
+    if not revision.ports:
+        return True
+    is_in_use = any(map(info.uses, host_ports(revision.ports)))
+    return not is_in_use and not any(map(is_port_name, info.kept_for_others(revision)))
 
 
 def _max_replicas(info: NodeInfo, revision: Revision) -> bool:
@@ -225,6 +231,7 @@ def has_capacity(info: NodeInfo, revision: Revision, affinity_filter: AffinityFi
     return (
         (requested == NO_RESOURCES or not missing_resources(info, requested))
         and (not revision.ports or _host_port(info, revision))
+        and not (info.rooms.slots and info.kept_for_others(revision))
         and (not template.placement.max_replicas or _max_replicas(info, revision))
         and (affinity_filter is None or affinity_filter.admits(info))
     )

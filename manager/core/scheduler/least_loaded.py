@@ -52,6 +52,7 @@ def place_fast_path(task: Task, revision: Revision, table: NodeTable) -> str:
         or template.container_spec.mounts
         or template.resources.reservations.generic
         or table.anti_affinities
+        or table.rooms.slots
         or not table.ranks_by_load_only(revision)
     ):
         return ""

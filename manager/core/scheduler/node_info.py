@@ -1,4 +1,4 @@
-"""The scheduler's state of one node: free capacity, tasks by service, host ports, recent failures.
+"""The scheduler's state of one node: free capacity, tasks by service, host ports.
 
 Mutable, and changed only by node_table.py. It reads no clock: the caller passes the time.
 """
@@ -11,19 +11,15 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.manager.core.scheduler.generic_resources import GenericResourcePool
+from pyswarm.manager.core.scheduler.kept_rooms import KeptRooms
 from pyswarm.manager.core.scheduler.penalties import Penalties
+from pyswarm.manager.core.tasks.rooms import host_ports, room_of, scalar_amounts
 from pyswarm.proto.model.conditions import Severity
-from pyswarm.proto.model.objects import Node, Revision, Task
+from pyswarm.proto.model.objects import Node, Revision
 from pyswarm.proto.model.resources import NO_RESOURCES, GenericResource, Resources
-from pyswarm.proto.model.spec import PortConfig, reservations_of
-from pyswarm.proto.model.states import PublishMode, TaskState
+from pyswarm.proto.model.spec import reservations_of
 
-FAILURES_MAX = 5
-FAILURE_WINDOW_SECONDS = 300.0
-"""A node where this version of a service recently failed this many times is tried last (SwarmKit scheduler.go)."""
-
-_ASSIGNED, _RUNNING = TaskState.ASSIGNED, TaskState.RUNNING
-"""Looked up once, because every task event is compared with them."""
+_UNLIMITED = 2**63
 
 Rank = tuple[bool, int, int, str]
 """(has recent failures, active tasks of the service, all active tasks, node id)."""
@@ -38,8 +34,6 @@ class NodeInfo:
     """Tasks that hold resources here, including those that are stopping. The filters use these counts."""
     stopping_of_service: dict[str, int] = field(default_factory=dict)
     """The subset of those tasks that are stopping. Spreading ignores them."""
-    failed_at: dict[str, list[float]] = field(default_factory=dict)
-    """When tasks of a revision failed here, oldest first, at most `FAILURES_MAX`."""
     host_ports: Counter[tuple[int, str]] = field(default_factory=Counter)
     generic: GenericResourcePool | None = None
     """The node's free generic resources, or None if it has none."""
@@ -52,7 +46,8 @@ class NodeInfo:
     tolerated: Callable[[Revision], Severity] = field(default=lambda _: Severity.NONE, compare=False, repr=False)
     """The severity of node conditions that a revision's tasks must tolerate; it depends on the other nodes."""
     penalties: Penalties = field(default_factory=Penalties, compare=False)
-    """Shared by all nodes."""
+    rooms: KeptRooms = field(default_factory=KeptRooms, compare=False)
+    """Like `penalties`, shared by all nodes. `free` and `host_ports` do not count the kept room."""
     own_id_set: frozenset[str] = field(init=False, compare=False, repr=False)
     """A set that contains only this node's id."""
 
@@ -95,14 +90,7 @@ class NodeInfo:
             self.host_ports.subtract(host_ports(revision.ports))
 
     def is_failing(self, revision_id: str, now: float) -> bool:
-        if self.penalties.revisions and self.penalties.ranks_last(self.node.id, revision_id, now):
-            return True
-        failure_times = self.failed_at.get(revision_id)
-        return (
-            failure_times is not None
-            and len(failure_times) >= FAILURES_MAX
-            and failure_times[0] > now - FAILURE_WINDOW_SECONDS
-        )
+        return bool(self.penalties.failure_times) and self.penalties.ranks_last(self.node.id, revision_id, now)
 
     def has_failed_start(self, revision_id: str, now: float) -> bool:
         return revision_id in self.penalties.revisions and self.penalties.has_failed(self.node.id, revision_id, now)
@@ -131,6 +119,26 @@ class NodeInfo:
     def uses(self, port: tuple[int, str]) -> bool:
         return self.host_ports[port] > 0
 
+    def free_amount(self, name: str) -> int:
+        """Return how much of one resource of a `Room` no task holds."""
+        category, _, kind = name.partition(" ")
+        if category == "generic":
+            return 0 if self.generic is None else self.generic.left(kind)
+        if category == "port":
+            number, _, protocol = kind.partition("/")
+            return int(not self.uses((int(number), protocol)))
+        if name == "pids" and not self.node.description.resources.pids:
+            return _UNLIMITED
+        return scalar_amounts(self.free)[name]
+
+    def kept_for_others(self, revision: Revision) -> list[str]:
+        """Return the resources of which a task would need some of what is kept for other slots."""
+        kept = self.rooms.kept_from(revision.service_id, self.node.id)
+        if not kept:
+            return []
+        needed = room_of(revision).items()
+        return [name for name, amount in needed if kept[name] and amount > self.free_amount(name) - kept[name]]
+
 
 def capacity_of(node: Node) -> Resources:
     """Return what tasks may reserve on a node: its allocatable resources, or all of them if it reports none."""
@@ -144,10 +152,6 @@ def _decrement(counts: dict[str, int], key: str) -> None:
         del counts[key]
 
 
-def host_ports(ports: tuple[PortConfig, ...]) -> set[tuple[int, str]]:
-    return {(p.published_port, p.protocol) for p in ports if p.publish_mode is PublishMode.HOST and p.published_port}
-
-
 def anti_affinities_of(revision: Revision) -> set[str]:
     """Return the rules with which a placed task keeps others away.
 
@@ -157,8 +161,3 @@ def anti_affinities_of(revision: Revision) -> set[str]:
     return {
         text for text, rule in rules.items() if not rule.is_near and (rule.label or rule.value != revision.service_name)
     }
-
-
-def holds_resources(task: Task) -> bool:
-    """Whether a task counts on its node. A stopping task holds its resources until it has ended."""
-    return bool(task.node_id) and _ASSIGNED <= task.status.state <= _RUNNING

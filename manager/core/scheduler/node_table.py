@@ -1,15 +1,15 @@
 """The scheduler's node table: free capacity, tasks by service, host ports and recent failures of all nodes.
 
-It is built from one snapshot and updated from store events, so that a decision never iterates over all tasks. A booking
-is a placement that has not been written to the store yet. It is counted at once, because the filters of the next
-decision must see it. It is confirmed when its event comes back from the store, or rolled back if its write failed. The
-table is mutable and owned by the scheduler's caller. It reads no clock.
+It is built from one snapshot and updated from store events, so that a decision never iterates over all tasks. `book`
+counts a placement before it is written to the store, because the filters of the next decision must see it. It is
+confirmed when its event comes back from the store, or rolled back if its write failed. The table is mutable and owned
+by the scheduler's caller. It reads no clock.
 """
 
 import heapq
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from operator import attrgetter
 
@@ -21,21 +21,18 @@ from pyswarm.manager.core.allocator.addresses import AddressTable
 from pyswarm.manager.core.scheduler.anti_affinity import AntiAffinityIndex
 from pyswarm.manager.core.scheduler.filters import lowest_severity
 from pyswarm.manager.core.scheduler.generic_resources import GenericResourcePool
+from pyswarm.manager.core.scheduler.kept_rooms import KeptRooms
 from pyswarm.manager.core.scheduler.mounts.writers import WriterTable
 from pyswarm.manager.core.scheduler.node_index import NodeIndex
-from pyswarm.manager.core.scheduler.node_info import (
-    FAILURES_MAX,
-    NodeInfo,
-    anti_affinities_of,
-    capacity_of,
-    holds_resources,
-)
+from pyswarm.manager.core.scheduler.node_info import NodeInfo, anti_affinities_of, capacity_of
 from pyswarm.manager.core.scheduler.penalties import Penalties
 from pyswarm.manager.core.scheduler.pool import Pool, PreferenceTree
 from pyswarm.manager.core.scheduler.service_selector import ServiceSelector
 from pyswarm.manager.core.tasks.conditions import blocking_types
 from pyswarm.manager.core.tasks.network_support import network_requirement
+from pyswarm.manager.core.tasks.node_failures import failure_of
 from pyswarm.manager.core.tasks.node_support import cluster_image_ids, engine_requirements
+from pyswarm.manager.core.tasks.rooms import holds_resources, room_of
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -43,6 +40,7 @@ from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.objects import Network, Node, Revision, Task
 from pyswarm.proto.model.resources import GenericResource
 from pyswarm.proto.model.spec import mounts_of, reservations_of
+from pyswarm.proto.model.states import TaskState
 
 _ACTIVE_TOTAL = attrgetter("active_total")
 
@@ -50,7 +48,7 @@ POOL_CACHE_SIZE = 32
 """How many pools are cached across task changes. Each must be updated whenever a node's load drops."""
 
 
-class Booking(Struct, frozen=True, gc=False):
+class _Placement(Struct, frozen=True, gc=False):
     node_id: str
     revision: Revision
     units: tuple[GenericResource, ...]
@@ -70,8 +68,7 @@ class NodeTable:
 
         Services on a single node share its `NodeInfo.own_id_set`, because a set for each would take 216 bytes.
         """
-        self.failing: dict[str, set[str]] = {}
-        """The nodes where tasks of a revision have failed, by revision id."""
+        self.rooms = KeptRooms()
         self.penalties = Penalties()
         self.impaired: set[str] = set()
         """Ids of the nodes with a condition that keeps tasks away."""
@@ -88,14 +85,16 @@ class NodeTable:
         self.booked_node_ids: list[str] = []
         """Ids of the nodes on which tasks were booked since this was last cleared (refusals.py)."""
         self._index: NodeIndex | None = None
-        self._booked: dict[str, Booking] = {}
-        """Bookings that the store has not confirmed yet, by task id."""
+        self._booked: dict[str, _Placement] = {}
+        """Placements that the store has not confirmed yet, by task id."""
         self._pools: dict[object, Pool] = {}
         self._branches: dict[object, PreferenceTree] = {}
         self._packed: dict[object, list[BinpackEntry]] = {}
         self._packed_filters: dict[object, Callable[[NodeInfo], bool]] = {}
         """The predicate that selects the nodes of each heap in `_packed`."""
-        self.penalties.replay(snapshot, [task for node in snapshot.nodes() for task in self._read_node(node, snapshot)])
+        for node in snapshot.nodes():
+            self._read_node(node, snapshot)
+        self._read_slots(snapshot)
         self.read_cluster_images(snapshot)
 
     @property
@@ -148,29 +147,30 @@ class NodeTable:
         self._forget_node(node.id)
         self._read_node(node, snapshot)
         self.writers.wake_all()
-        for booking in self._booked.values():
-            if booking.node_id == node.id:
-                self._take(self.infos[node.id], booking.revision, booking.units)
+        for placement in self._booked.values():
+            if placement.node_id == node.id:
+                self._take(self.infos[node.id], placement.revision, placement.units)
         self._forget_pools()
 
     def node_removed(self, node_id: str) -> None:
         self._forget_node(node_id)
         self.penalties.forget_node(node_id)
-        self._booked = {task_id: booking for task_id, booking in self._booked.items() if booking.node_id != node_id}
+        self._booked = {
+            task_id: placement for task_id, placement in self._booked.items() if placement.node_id != node_id
+        }
         self._forget_pools()
 
     def task_changed(self, old: Task | None, new: Task | None, snapshot: Snapshot) -> None:
         """Apply a change of a task. `old` is None for a creation, `new` for a deletion."""
-        if new is not None and self.confirm(new):
+        if new is not None and self.confirm(new, snapshot):
             return
         self.addresses.task_changed(old, new)
-        if self.writers and (task := new or old) is not None:
-            self.writers.task_changed(task, is_deleted=new is None)
-        if self.penalties.revisions and old is not None:
-            if new is None:
-                self.penalties.record_deletion(old, snapshot)
-            elif new.status.running_at and not old.status.running_at:
-                self.penalties.record_start(new)
+        if (task := new or old) is not None:
+            self.rooms.task_changed(task, snapshot, is_deleted=new is None)
+            if self.writers:
+                self.writers.task_changed(task, is_deleted=new is None)
+        if self.penalties.revisions and old and new and new.status.running_at and not old.status.running_at:
+            self.penalties.record_start(new)
         before = old if old is not None and holds_resources(old) else None
         after = new if new is not None and holds_resources(new) else None
         if before is not None and after is not None and _accounting_key(before) == _accounting_key(after):
@@ -179,24 +179,23 @@ class NodeTable:
             self._pools.clear()
             self._branches.clear()
         self._forget_packed()
-        if after is not None and (booking := self._booked.pop(after.id, None)) is not None:
-            self._release(booking.node_id, booking.revision, booking.units)
+        if after is not None and (placement := self._booked.pop(after.id, None)) is not None:
+            self._release(placement.node_id, placement.revision, placement.units)
         if before is not None:
             self._unbook(before, snapshot)
         if after is not None:
             self._book(after, snapshot)
-        if new is not None and new.state.is_failure and (old is None or not old.state.is_failure):
-            self._record_failure(new)
-            self.penalties.record_failure(new, snapshot)
-            if len(self.failing) > 2 * snapshot.count("revision"):
-                self._forget_deleted_revisions(snapshot)
+        if new is not None and (failure := failure_of(new)) and (old is None or not old.state.is_failure):
+            self.penalties.record_failure(new, failure, snapshot)
 
-    def confirm(self, task: Task) -> bool:
-        """Confirm a task's booking if the stored task matches it, and return whether it did. Counts do not change."""
-        booking = self._booked.get(task.id)
-        if booking is None or booking.node_id != task.node_id or not (holds_resources(task) and task.is_wanted):
+    def confirm(self, task: Task, snapshot: Snapshot) -> bool:
+        """Confirm a task's placement if the stored task matches it, and return whether it did. Counts do not change."""
+        placement = self._booked.get(task.id)
+        if placement is None or placement.node_id != task.node_id or not (holds_resources(task) and task.is_wanted):
             return False
         del self._booked[task.id]
+        if self.rooms.slots:
+            self.rooms.task_changed(task, snapshot)
         if task.addresses:
             self.addresses.task_changed(None, task)
         return True
@@ -208,9 +207,11 @@ class NodeTable:
         units: tuple[GenericResource, ...] = ()
         if info.generic is not None and (requested := reservations_of(revision.task_template).generic):
             units = info.generic.choose(requested)
-        self._booked[task.id] = Booking(info.node.id, revision, units)
+        self._booked[task.id] = _Placement(info.node.id, revision, units)
         self._take(info, revision, units)
         self.booked_node_ids.append(info.node.id)
+        if self.rooms.slots:
+            self.rooms.task_placed(task, info.node.id, room_of(revision))
         if mounts_of(revision.task_template):
             self.writers.book(task, info.node, revision)
         if self._packed:
@@ -226,14 +227,20 @@ class NodeTable:
         return self._booked[task.id].units
 
     def roll_back(self, tasks: Iterable[Task]) -> None:
-        """Roll back the bookings of tasks whose placement was not written."""
+        """Roll back the placements of tasks whose placement was not written."""
         for task in tasks:
             self.addresses.release_unwritten(task)
-            booking = self._booked.pop(task.id, None)
-            if booking is not None:
+            placement = self._booked.pop(task.id, None)
+            if placement is not None:
                 self.writers.release(task.id)
+                self.rooms.roll_back(task)
                 self._forget_packed()
-                self._release(booking.node_id, booking.revision, booking.units)
+                self._release(placement.node_id, placement.revision, placement.units)
+
+    def claiming_rooms(self, tasks: Iterable[Task]) -> AbstractContextManager[None]:
+        """Let the filters accept the room that is kept for these tasks' slots, and for no other slot."""
+        infos = self.infos
+        return self.rooms.claiming(tasks, lambda id, name: infos[id].free_amount(name) if id in infos else 0)
 
     def take_off_node(self, task: Task, revision: Revision) -> None:
         """Temporarily remove a stored task from its node, for a what-if check; `put_back` undoes it."""
@@ -306,9 +313,9 @@ class NodeTable:
         return cached
 
     def packed(self, key: object, admits: Callable[[NodeInfo], bool]) -> list[BinpackEntry]:
-        """Return a heap of the nodes that `admits` accepts, fullest first. Cached while only bookings change.
+        """Return a heap of the nodes that `admits` accepts, fullest first. Cached while only placements change.
 
-        A booking pushes a new entry for its node; stale entries are ignored (`is_current`).
+        A placement pushes a new entry for its node; stale entries are ignored (`is_current`).
         """
         heap = self._packed.get(key)
         if heap is None:
@@ -324,7 +331,7 @@ class NodeTable:
     def ranks_by_load_only(self, revision: Revision) -> bool:
         """Whether nodes differ only in load for a revision, as is usual when its first task is placed."""
         is_new = revision.service_id not in self.nodes_of_service
-        return is_new and not self.penalties.revisions and (not self.failing or revision.id not in self.failing)
+        return is_new and not self.penalties.revisions and revision.id not in self.penalties.failure_times
 
     def distinct_nodes(self, revision: Revision, now: float) -> set[str]:
         """Return the nodes to rank individually for a revision: those where its service runs or it has failed."""
@@ -334,22 +341,17 @@ class NodeTable:
 
     def failing_nodes(self, revision_id: str, now: float) -> list[str]:
         """Return the nodes where this version of a service failed too often lately, or that are penalized for it."""
-        failed = self.failing.get(revision_id, ())
-        ids = [id for id in failed if id in self.infos and self.infos[id].is_failing(revision_id, now)]
-        if not self.penalties.revisions:
-            return ids
-        return [
-            id for id in dict.fromkeys((*ids, *self.penalties.penalized_nodes(revision_id, now))) if id in self.infos
-        ]
+        if not self.penalties.failure_times:
+            return []
+        return [id for id in self.penalties.penalized_nodes(revision_id, now) if id in self.infos]
 
     # -- internals
 
-    def _read_node(self, node: Node, snapshot: Snapshot) -> list[Task]:
-        """Add a node with its tasks, and return its failed tasks."""
+    def _read_node(self, node: Node, snapshot: Snapshot) -> None:
         capacity = capacity_of(node)
         units = GenericResourcePool(capacity.generic) if capacity.generic else None
         self.infos[node.id] = NodeInfo(
-            node, capacity, generic=units, encrypted=self.encrypted, penalties=self.penalties
+            node, capacity, generic=units, encrypted=self.encrypted, penalties=self.penalties, rooms=self.rooms
         )
         if node.description.runtime:
             self._engine_nodes.add(node.id)
@@ -357,14 +359,20 @@ class NodeTable:
         if blocking_types(node):
             self.impaired.add(node.id)
             self.infos[node.id].tolerated = self.tolerated
-        failures = []
         for task in snapshot.tasks_of_node(node.id):
             if holds_resources(task):
                 self._book(task, snapshot)
-            elif task.state.is_failure:
-                self._record_failure(task)
-                failures.append(task)
-        return failures
+
+    def _read_slots(self, snapshot: Snapshot) -> None:
+        """Read the bookings and the failures, which tasks without a node have too."""
+        running = TaskState.RUNNING
+        failed_service_ids: set[str] = set()
+        for task in snapshot.tasks_unordered():
+            if task.booking is not None or task.node_failures or task.status.state > running:
+                self.rooms.task_changed(task, snapshot)
+                if task.node_failures or task.state.is_failure:
+                    failed_service_ids.add(task.service_id)
+        self.penalties.replay(snapshot, failed_service_ids)
 
     def _forget_node(self, node_id: str) -> None:
         self.impaired.discard(node_id)
@@ -374,8 +382,6 @@ class NodeTable:
             return
         for service_id in info.tasks_of_service:
             self._remove_node_of(service_id, node_id)
-        for revision_id in info.failed_at:
-            self.failing.get(revision_id, set()).discard(node_id)
         for affinity in info.anti_affinities:
             self.anti_affinities.remove(info.node, affinity)
 
@@ -453,22 +459,6 @@ class NodeTable:
             nodes.remove(node_id)
         else:
             del self.nodes_of_service[service_id]
-
-    def _record_failure(self, task: Task) -> None:
-        info = self.infos.get(task.node_id)
-        if info is not None:
-            failure_times = info.failed_at.setdefault(task.revision_id, [])
-            failure_times.append(task.status.timestamp)
-            failure_times.sort()
-            del failure_times[:-FAILURES_MAX]
-            self.failing.setdefault(task.revision_id, set()).add(task.node_id)
-
-    def _forget_deleted_revisions(self, snapshot: Snapshot) -> None:
-        """The table gets no events about revisions, and a revision may be deleted long after its last task."""
-        for revision_id in [id for id in self.failing if snapshot.find(Revision, id) is None]:
-            for node_id in self.failing.pop(revision_id):
-                self.infos[node_id].failed_at.pop(revision_id, None)
-            self.penalties.forget_revision(revision_id)
 
 
 def _accounting_key(task: Task) -> tuple[str, bool]:

@@ -52,7 +52,6 @@ class _NodesLackingResources:
 class Refusals:
     def __init__(self, table: NodeTable) -> None:
         self._table = table
-        table.booked_node_ids.clear()
         self._messages: dict[object, StateReason] = {}
         self._unsatisfiable: list[tuple[Resources, StateReason]] = []
         """Reservations that no node has left, regardless of other requirements, each with its message."""

@@ -4,7 +4,8 @@ Tasks of one service revision are placed as a group, by the service's strategy: 
 (least_loaded.py), spread over node labels (spread.py), or binpacked (binpack.py). Tasks that have data on a node return
 there or wait for it (scheduler/mounts/placement.py). A rejection is computed once for all tasks with the same
 requirements (refusals.py). A task gets its addresses with its node, and gets no node while one of its networks is full
-(allocator/addresses.py). A task that prefetches only gets a node for its pull (prefetch.py).
+(allocator/addresses.py). A task that prefetches only gets a node for its pull (prefetch.py). No task gets the
+room that is kept for another slot (kept_rooms.py).
 """
 
 from collections import Counter, defaultdict
@@ -15,23 +16,34 @@ from msgspec.structs import replace
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.binpack import place_packed
-from pyswarm.manager.core.scheduler.filters import CONDITIONS, condition_type, explain, has_same_reasons, refusal
+from pyswarm.manager.core.scheduler.filters import (
+    CONDITIONS,
+    condition_type,
+    explain,
+    has_same_reasons,
+    is_ready,
+    passes_fixed_filters,
+    refusal,
+)
 from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
 from pyswarm.manager.core.scheduler.least_loaded import place_fast_path, place_least_loaded
 from pyswarm.manager.core.scheduler.mounts.cluster_placement import place_on_cluster_volumes
 from pyswarm.manager.core.scheduler.mounts.node_claims import depends_on_hostname
-from pyswarm.manager.core.scheduler.mounts.placement import place_by_mounts, scheduling_order
+from pyswarm.manager.core.scheduler.mounts.placement import awaited_volume_nodes_of, place_by_mounts, scheduling_order
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.prefetch import choose_prefetch_nodes, place_prefetched
 from pyswarm.manager.core.scheduler.refusals import Refusals
 from pyswarm.manager.core.scheduler.spread import place_spread
 from pyswarm.manager.core.tasks.network_support import addressed_network_ids
+from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.prefetch import awaits_scheduler
+from pyswarm.manager.core.tasks.rooms import room_of
 from pyswarm.manager.core.tasks.transitions import Actor, may_change, observe
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.bookings import Booking
 from pyswarm.proto.model.objects import Revision, Task, TaskStatus, revision_id
 from pyswarm.proto.model.reasons import Why
 from pyswarm.proto.model.spec import mounts_of, reservations_of
@@ -57,6 +69,8 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
         return Plan()
     table = NodeTable(snapshot) if table is None else table
     table.read_cluster_images(snapshot)
+    table.penalties.expire(now)
+    table.booked_node_ids.clear()
     refusals = Refusals(table)
     # All assigned tasks share one status object, to save memory.
     assigned = TaskStatus(state=TaskState.ASSIGNED, timestamp=now, message="assigned to a node")
@@ -77,7 +91,7 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
         place = _place_group_with_addresses if networks else _place_group
         for task, node_id, reason in place(tasks, group, refusals):
             if node_id:
-                placed = replace(task, updated_at=now, status=assigned, node_id=node_id)
+                placed = replace(task, updated_at=now, status=assigned, node_id=node_id, booking=None)
                 if task.status.node_condition or may_be_relocated:
                     # An update's progress deadline excludes the time that the task waited for its node to recover, or
                     # for a volume operation. volumes/relocation.py reads `start_after` as the time of the placement.
@@ -93,12 +107,15 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
             if reason is not last_reason:  # thousands of tasks may share a reason
                 last_reason = reason
                 refused = TaskStatus(pending, now, "waiting for a node", str(reason), reason=storable(snapshot, reason))
-            if not has_same_reasons(task.status, refused):
+            booking = task.booking and _usable_booking(task, group)
+            if booking is not task.booking or not has_same_reasons(task.status, refused):
                 status = replace(refused, node_condition=_awaited_condition(task, revision, table))
-                changes.append(Update(replace(observe(task, status, by=Actor.SCHEDULER), updated_at=now)))
+                changes.append(
+                    Update(replace(observe(task, status, by=Actor.SCHEDULER), updated_at=now, booking=booking))
+                )
     if prefetching:
         ordered = list(_in_scheduling_order(snapshot, prefetching))
-        chosen = choose_prefetch_nodes(snapshot, ordered, table, _place_group, now)
+        chosen = choose_prefetch_nodes(snapshot, ordered, table, _place_batch, now)
         changes += [Update(replace(task, updated_at=now)) for task in chosen]
     return Plan(tuple(changes), why=f"placing {sum(map(len, groups.values()))} tasks")
 
@@ -163,6 +180,52 @@ def _place_group(
     tasks: Sequence[Task], group: PlacementGroup, refusals: Refusals, *, own_pool_nodes: int | None = None
 ) -> Iterable[PlacementResult]:
     """Place the tasks, book each placement in the table, and return the result for each task."""
+    table = group.table
+    if not table.rooms.slots:
+        return _place_batch(tasks, group, refusals, own_pool_nodes=own_pool_nodes)
+
+    results: list[PlacementResult] = []
+    for claimants in _claimant_batches(tasks, group):
+        with table.claiming_rooms(claimants):
+            # They have more room than other tasks, so they share no refusals with those.
+            results += _place_batch(claimants, group, Refusals(table), own_pool_nodes=own_pool_nodes)
+    if others := _undecided(tasks, results):
+        with table.claiming_rooms(()):
+            results += _place_batch(others, group, refusals, own_pool_nodes=own_pool_nodes)
+    return results
+
+
+def _claimant_batches(tasks: Sequence[Task], group: PlacementGroup) -> list[list[Task]]:
+    """Return the tasks that have room kept on a suitable node, in batches that may share their rooms.
+
+    Those whose room is large enough are one batch, since each of them gets a room. Any other could take another's.
+    """
+    table, needed = group.table, room_of(group.revision)
+    provided: list[Task] = []
+    singles: list[list[Task]] = []
+    for task in tasks:
+        rooms = [(table.infos[id], room) for id, room in table.rooms.kept_for(task).items() if id in table.infos]
+        if any(needed <= room and passes_fixed_filters(info, group.revision) for info, room in rooms):
+            provided.append(task)
+        elif any(is_ready(info) for info, _ in rooms):
+            singles.append([task])
+    return [provided, *singles] if provided else singles
+
+
+def _usable_booking(task: Task, group: PlacementGroup) -> Booking | None:
+    """Return a waiting task's booking, unless its constraints or its data rule that node out."""
+    assert task.booking is not None
+    snapshot, node = group.snapshot, group.snapshot.node(task.booking.node_id)
+    if node is None or not satisfies(node, group.revision.task_template.placement.constraints):
+        return None
+    data_nodes = awaited_volume_nodes_of(snapshot, task, group.table.writers.locations(snapshot))
+    is_data_elsewhere = data_nodes and all(data_node.node_id != node.id for data_node in data_nodes)
+    return None if is_data_elsewhere else task.booking
+
+
+def _place_batch(
+    tasks: Sequence[Task], group: PlacementGroup, refusals: Refusals, *, own_pool_nodes: int | None = None
+) -> Iterable[PlacementResult]:
     revision = group.revision
     decided: list[PlacementResult] = []
     if mounts_of(revision.task_template):

@@ -44,7 +44,7 @@ def with_failed_prefetch(task: Task, error: str, *, now: float, node_condition: 
     """Reject the task on the node of its pull, so that the scheduler prefers another node for the next attempt."""
     assert task.prefetch is not None
     status = TaskStatus(TaskState.REJECTED, now, "failed", error, node_condition=node_condition)
-    return replace(task, node_id=task.node_id or task.prefetch.node_id, status=status)
+    return replace(task, node_id=task.node_id or task.prefetch.node_id, status=status, booking=None)
 
 
 def can_prefetch(node: Node) -> bool:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.host_folders import has_created_folder
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.scheduler.generic_resources import GenericResourcePool
-from pyswarm.manager.core.scheduler.node_info import holds_resources
+from pyswarm.manager.core.tasks.rooms import holds_resources
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

@@ -11,8 +11,8 @@ from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPol
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.scheduler.filters import has_capacity, passes_fixed_filters
 from pyswarm.manager.core.scheduler.mounts.placement import awaited_volume_nodes_of
-from pyswarm.manager.core.scheduler.node_info import holds_resources
 from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.tasks.rooms import holds_resources
 from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task

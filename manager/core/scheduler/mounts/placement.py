@@ -33,10 +33,11 @@ from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
 from pyswarm.manager.core.scheduler.mounts.folder_placement import TRIES_MAX, FolderGroup
 from pyswarm.manager.core.scheduler.mounts.holds import VolumeHold, converted_volume_wait, start_holds
 from pyswarm.manager.core.scheduler.mounts.single_node import data_nodes, nodes_by_volume
-from pyswarm.manager.core.scheduler.node_info import NodeInfo, Rank, holds_resources
+from pyswarm.manager.core.scheduler.node_info import NodeInfo, Rank
 from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.tasks.prefetch import pulled_node_id
+from pyswarm.manager.core.tasks.rooms import holds_resources
 from pyswarm.manager.core.volumes.host_data import HostData, HostDataLocations
 from pyswarm.manager.core.volumes.locations import (
     Evidence,

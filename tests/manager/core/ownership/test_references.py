@@ -117,7 +117,7 @@ NodeTrust: agent_bundle_digest agent_issuer_digest manager_bundle_digest manager
 OneOff: service
 OperationVolume: repository backup_id new_copy_id old_copy_id displaced_copy_id source_device_id
 PendingJob: node_id snapshot_id
-Booking: node_id
+Booking: node_id amounts
 NodeFailure: node_id
 Placement: constraints preferences affinities
 Platform: architecture os
