@@ -517,7 +517,7 @@ def _unplaced_reason(observation: Observation) -> str | None:
     if any(is_stopping(task, observation) for task in observation.tasks):
         return None
     for task in filterfalse(waits_for_volume_operation, observation.tasks):
-        has_no_node = task.is_wanted and task.state is TaskState.PENDING and not task.node_id
+        has_no_node = task.is_wanted and task.state is TaskState.PENDING and (task.is_prefetching or not task.node_id)
         if (has_no_node or awaited_folder(task)) and task.status.err and not is_pulling_ahead(task):
             return task.status.err
     return None

@@ -9,10 +9,12 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.slots import Slot
+from pyswarm.manager.core.tasks.node_reboots import is_awaited
+from pyswarm.manager.core.tasks.placement import is_drained
 from pyswarm.manager.core.tasks.rooms import booking_of, holds_resources, largest_room, new_booking, room_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.bookings import Booking
-from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.states import TaskState
 
 
@@ -29,6 +31,12 @@ def hand_over_room(snapshot: Snapshot, slot: Slot, stored: Mapping[str, Task], *
             booking = _inherited_booking(snapshot, task, [stored[t.id] for t in tasks if t.id in stored])
         if booking != task.booking:
             yield replace(task, booking=booking)
+
+
+def keeps_room_for_reboot(snapshot: Snapshot, slot: Slot, node: Node) -> bool:
+    """Whether a global service's slot outlasts the drain of its node, because that is only for a reboot."""
+    is_rebooting = is_drained(node) and is_awaited(snapshot, node.id)
+    return is_rebooting and any(_booked_or_held(snapshot, snapshot.task(task.id) or task) for task in slot.tasks)
 
 
 def _keeper(tasks: list[Task], *, awaits_node: bool) -> Task | None:

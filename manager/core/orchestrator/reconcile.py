@@ -26,6 +26,7 @@ from pyswarm.common.values.human import plural
 from pyswarm.manager.core.health.current_tasks import current_among
 from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.legacy import tasks as legacy
+from pyswarm.manager.core.orchestrator.bookings import hand_over_room, keeps_room_for_reboot
 from pyswarm.manager.core.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.core.orchestrator.jobs import reconcile_job
 from pyswarm.manager.core.orchestrator.moves.drain import decide_moves, reason_to_move, starts_first
@@ -50,6 +51,7 @@ from pyswarm.manager.core.orchestrator.start_order import apply_start_order
 from pyswarm.manager.core.orchestrator.stopping import reconcile_stopped
 from pyswarm.manager.core.orchestrator.successors import as_successor
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
+from pyswarm.manager.core.orchestrator.updates.capacity import ReplacementCapacity
 from pyswarm.manager.core.orchestrator.updates.connection_draining import (
     may_drain_connections,
     stop_first_fallback_at,
@@ -77,7 +79,6 @@ from pyswarm.manager.core.orchestrator.updates.rolling_update import (
     with_reason,
     without_spent_fallback,
 )
-from pyswarm.manager.core.orchestrator.updates.start_first_capacity import StartFirstCapacity
 from pyswarm.manager.core.orchestrator.updates.working_version import VersionPolicy
 from pyswarm.manager.core.orchestrator.volume_records import record_folder_locations, record_volume_locations
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
@@ -98,6 +99,7 @@ from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.core.volumes.cluster_users import is_fenced
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Prefetch, Scale, Service, Task, TaskStatus
@@ -161,7 +163,8 @@ class _Pass:
         self.recheck_times = list(self.leaving_last.values())
         self.reasons: list[str] = []
         self.versions = VersionPolicy(snapshot, service, self.table.slots)
-        self.prefetches = PrefetchPolicy(snapshot, service, self.versions, now=now)
+        self.capacity = ReplacementCapacity(snapshot, service, self.conditions)
+        self.prefetches = PrefetchPolicy(snapshot, service, self.versions, self.capacity, now=now)
 
     def plan(self) -> Plan:
         self._adopt_current_version()
@@ -183,6 +186,7 @@ class _Pass:
         self._review_prefetches()
         self._start_ready_tasks()
         self._await_ports()
+        self._hand_over_rooms()
         modified = sorted((id, task) for id, task in self.tasks.items() if task is not self.stored[id])
         changed = [Update(task) for id, task in modified if task != self.stored[id]]
         changes: list[Change] = [*self.extra, *changed]
@@ -425,6 +429,8 @@ class _Pass:
             node = self.snapshot.node(str(key))
             if self._is_slot_eligible(slot) or node is None or is_lost(node) or self._leaves_last(slot):
                 continue
+            if keeps_room_for_reboot(self.snapshot, slot, node):
+                continue
             # A reboot lifts its drain for a task that has crashed, so it must see the crash.
             has_crashed = any(t.state.is_failure and t.status.timestamp >= node.availability_since for t in slot.tasks)
             if not (has_crashed and may_lift_drain(self.snapshot, node)):
@@ -499,7 +505,6 @@ class _Pass:
             self.reasons.append(step.why)
         if step.service.spec_version != self.service.spec_version:
             return  # a rollback has just begun: the next decision works with its spec
-        capacity = StartFirstCapacity(self.snapshot, self.service, self.conditions)
         blocking: list[tuple[Slot, Task]] = []
         for slot in self._slots().values():
             if len(slot.live) < 2:
@@ -509,7 +514,7 @@ class _Pass:
                 continue
             for task in superseded(self.snapshot, self.service, slot):
                 self._stop_replaced(slot, task, f"the task of spec version {self.service.spec_version} runs")
-            blocking += [(slot, task) for task in capacity.blocking_tasks(slot)]
+            blocking += [(slot, task) for task in self.capacity.blocking_tasks(slot)]
         if blocking:
             self._fall_back_to_stop_first(blocking)
         for task, why in self.prefetches.stops_for_update(step.service, self._slots()):
@@ -606,6 +611,22 @@ class _Pass:
         for task in waits.changed_tasks(self.created):
             self._put(task)
         self.recheck_times += waits.recheck_times
+
+    def _hand_over_rooms(self) -> None:
+        if not can_store(self.snapshot, "Task.booking"):
+            return
+        for slot in self._slots().values():
+            if slot.is_running and len(slot.tasks) == 1 and slot.newest.booking is None:
+                continue
+            if isinstance(slot.key, str) or any(task is not self.stored.get(task.id) for task in slot.tasks):
+                for task in hand_over_room(self.snapshot, slot, self.stored, awaits_node=self._awaits_node(slot)):
+                    self._put(task)
+
+    def _awaits_node(self, slot: Slot) -> bool:
+        """Whether a global service's slot is empty, and gets a task when its node accepts one."""
+        if isinstance(slot.key, int):
+            return False
+        return self._next_start_time(slot, self.versions.next_version(slot.key, slot.newest)) is not None
 
     def _predecessors_stopped(self, slot: Slot, task: Task) -> bool:
         stopping = [t for t in slot.tasks if t.id != task.id and blocks_replacement(self.snapshot, t)]

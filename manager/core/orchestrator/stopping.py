@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.slot_history import attempts_by_slot, is_dead
 from pyswarm.common.rules.task_ends import was_evicted
 from pyswarm.manager.core.health.current_tasks import current_tasks
+from pyswarm.manager.core.tasks.rooms import booking_of
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import CronStatus, Hold, Service, Task
@@ -20,9 +21,8 @@ from pyswarm.proto.model.states import TaskState
 
 def reconcile_stopped(snapshot: Snapshot, service: Service) -> Plan:
     """Shut down the live tasks of a stopped service. Nothing else is decided until it is started."""
-    tasks = [
-        task for attempts in attempts_by_slot(service, current_tasks(snapshot, service)) for task in _to_stop(attempts)
-    ]
+    slots = attempts_by_slot(service, current_tasks(snapshot, service))
+    tasks = [replace(task, booking=None) for attempts in slots for task in _to_stop(snapshot, attempts)]
     reason = ReasonCode.SERVICE_STOPPED.of()
     changes = tuple(
         Update(replace(task, desired_state=TaskState.SHUTDOWN, stop_why=str(reason), stop_reason=reason))
@@ -31,15 +31,16 @@ def reconcile_stopped(snapshot: Snapshot, service: Service) -> Plan:
     return Plan(changes, why=str(reason) if changes else "")
 
 
-def _to_stop(attempts: Sequence[Task]) -> list[Task]:
+def _to_stop(snapshot: Snapshot, attempts: Sequence[Task]) -> list[Task]:
     """Return the tasks of a slot that get the stop as their reason.
 
     The newest records that the slot is to be filled again, even if it is a failed update's. An evicted task must not be
-    reinstated later.
+    reinstated later. A slot that is between two tasks gives up its room.
     """
-    if not any(task.is_live for task in attempts):
+    active = [task for task in attempts if task.is_live or booking_of(snapshot, task)]
+    if not active:
         return []
-    may_run = [task for task in attempts[:-1] if task.is_live or (was_evicted(task) and not is_dead(task))]
+    may_run = [task for task in attempts[:-1] if task in active or (was_evicted(task) and not is_dead(task))]
     return [*may_run, attempts[-1]]
 
 

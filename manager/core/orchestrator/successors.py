@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.restart_tracker import earlier_of
 from pyswarm.common.rules.slot_history import age_key
 from pyswarm.manager.core.tasks.attempts import earlier_attempts
+from pyswarm.manager.core.tasks.node_failures import inherited_failures
 from pyswarm.manager.core.tasks.placement import is_drained
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
@@ -22,6 +23,7 @@ def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Colle
     predecessors = sorted((other for other in others if other.desired_state < TaskState.REMOVE), key=age_key)
     if not predecessors:
         return task  # the slot was scaled away, and begins anew
+    task = replace(task, node_failures=inherited_failures(predecessors, task))
     earlier = earlier_attempts(service, predecessors, task)
     return replace(task, earlier=replace(earlier, drained_node_id=_drained_node_id(snapshot, predecessors)))
 

@@ -1,6 +1,6 @@
 """A task's room: the reservations, generic resources and host ports that it takes on its node (pure).
 
-orchestrator/bookings.py passes a slot's room from task to task, and scheduler/kept_rooms.py keeps other tasks out of it.
+orchestrator/bookings.py passes a slot's room from task to task, and scheduler/kept_rooms.py keeps others out of it.
 """
 
 from collections import Counter

@@ -1,8 +1,9 @@
-"""Prefetch: keep a task that must stop first running until its replacement's node has the images (pure).
+"""Prefetch: keep a task that must stop first running until its replacement has room and images (pure).
 
-The replacement is created beside the old task, but stays pending and so holds no port, reservation, address or volume.
-scheduler/prefetch.py chooses its node, and dispatcher/prefetch.py has that node pull. The update or move then stops the
-old task. Once the replacement is alone in its slot, for whatever reason, it is released to the scheduler.
+The replacement is created beside the old task, but stays pending and so needs nothing that the old task holds.
+scheduler/prefetch.py chooses its node, if one can take it, and dispatcher/prefetch.py has that node pull. The update or
+move then stops the old task. Once the replacement is alone in its slot, for whatever reason, it is released to the
+scheduler.
 
 A pull that fails or stalls rejects the replacement. The slot then looks like one whose start-first update has failed,
 and the same rules apply.
@@ -19,6 +20,7 @@ from pyswarm.common.rules.task_waits import current_update_config, stall_limit_s
 from pyswarm.manager.core.orchestrator.moves.drain import reason_to_move
 from pyswarm.manager.core.orchestrator.moves.drain_order import DrainOrder
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slot_key
+from pyswarm.manager.core.orchestrator.updates.capacity import ReplacementCapacity
 from pyswarm.manager.core.orchestrator.updates.progress import progress_of
 from pyswarm.manager.core.orchestrator.updates.rolling_update import Outdated
 from pyswarm.manager.core.orchestrator.updates.working_version import VersionPolicy
@@ -45,8 +47,17 @@ CHECKED_NODES_MAX: Final = 16
 class PrefetchPolicy:
     """The decisions of one pass over a service."""
 
-    def __init__(self, snapshot: Snapshot, service: Service, versions: VersionPolicy, *, now: float) -> None:
+    def __init__(
+        self,
+        snapshot: Snapshot,
+        service: Service,
+        versions: VersionPolicy,
+        capacity: ReplacementCapacity,
+        *,
+        now: float,
+    ) -> None:
         self._versions = versions
+        self._capacity = capacity
         self._snapshot = snapshot
         self._service = service
         self._drain_orders: dict[str, DrainOrder] = {}
@@ -64,7 +75,10 @@ class PrefetchPolicy:
         tasks = tasks or [
             task for task in slot.live if not task.is_prefetching and self._versions.is_held_back(slot.key, task)
         ]
-        return tasks[0] if tasks and self._may_lack_images(slot) and not self._is_stranded(tasks[0]) else None
+        if not tasks or self._is_stranded(tasks[0]):
+            return None
+        is_sure_to_start = not self._may_lack_images(slot) and self._capacity.is_sure_to_fit(tasks[0])
+        return None if is_sure_to_start else tasks[0]
 
     def reviewed(self, slot: Slot, task: Task) -> Task:
         """Return a prefetching task as it should be now: released, cancelled, rejected, or in need of another node."""

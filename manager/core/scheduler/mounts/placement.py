@@ -57,7 +57,7 @@ from pyswarm.manager.core.volumes.relocation import data_node, placed_at, reloca
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
 from pyswarm.proto.model.reasons import ReasonCode, StateReason
-from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
+from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of, reservations_of
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
 _STILL_STOPPING = "is still stopping the previous task"
@@ -496,6 +496,8 @@ def _data_node_refusal(task: Task, volume_node: VolumeNode, group: PlacementGrou
     if not reason and is_stopping and task.desired_state >= TaskState.RUNNING:
         # The old task was lost with its node and may still be running there. Two tasks must never use the same data.
         return _STILL_STOPPING
+    if not reason and is_stopping and reservations_of(revision.task_template).generic:
+        return _STILL_STOPPING  # its devices can be assigned only when they are free
     if reason != READY[0]:
         return f"does not take it ({reason})" if reason else ""
     return unready_state(info.node)
