@@ -39,11 +39,13 @@ from pyswarm.manager.core.scheduler.mounts.single_node import single_node_remedy
 from pyswarm.manager.core.scheduler.mounts.writers import exclusive_mount_remedy
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.scheduler.prefetch import active_predecessor
 from pyswarm.manager.core.tasks.constraints import matches
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.network_support import ENGINE_NO_OVERLAY, NO_ENCRYPTION, TOO_OLD
 from pyswarm.manager.core.tasks.node_support import CLUSTER_IMAGES, is_fixed_by_upgrade
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.prefetch import fits_nowhere
 from pyswarm.manager.core.tasks.rooms import host_ports, is_port_name
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.conditions import NodeCondition
@@ -100,6 +102,7 @@ class NodeGroup(Struct, frozen=True):
 def node_groups(snapshot: Snapshot, revision: Revision) -> tuple[NodeGroup, ...]:
     """Return the verdicts on every node for one more task of a revision, the groups with the fewest refusals first."""
     table = NodeTable(snapshot)
+    _free_room_of_replaced_tasks(snapshot, revision.service_id, table)
     affinity_filter = affinity_filter_for(snapshot, revision, table)
     nodes_by_verdicts: dict[tuple[Verdict, ...], list[str]] = {}
     for info in table.infos.values():
@@ -107,6 +110,15 @@ def node_groups(snapshot: Snapshot, revision: Revision) -> tuple[NodeGroup, ...]
         nodes_by_verdicts.setdefault(verdicts_on(info, revision, affinity_filter), []).append(name)
     groups = [NodeGroup(tuple(sorted(nodes)), verdicts) for verdicts, nodes in nodes_by_verdicts.items()]
     return tuple(sorted(groups, key=lambda group: (group.refusals, -len(group.nodes), group.nodes)))
+
+
+def _free_room_of_replaced_tasks(snapshot: Snapshot, service_id: str, table: NodeTable) -> None:
+    """A task that would stop first is no obstacle to its replacement. Of several on a node, each frees only its own."""
+    blocked = filter(fits_nowhere, snapshot.tasks_by_id(service_id).values())
+    predecessors = filter(None, (active_predecessor(snapshot, task, table) for task in blocked))
+    by_node = {task.node_id: (task, revision) for task, revision in predecessors}
+    for task, revision in by_node.values():
+        table.take_off_node(task, revision)
 
 
 def remedies(snapshot: Snapshot, revision: Revision, groups: Sequence[NodeGroup]) -> tuple[str, ...]:

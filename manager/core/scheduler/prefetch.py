@@ -136,7 +136,7 @@ class _Trial:
         """Free the room of the tasks' slots, and afterwards undo their placements."""
         with ExitStack() as undo:
             for task in tasks:
-                if (predecessor := _predecessor(self._snapshot, task, self._table)) is not None:
+                if (predecessor := active_predecessor(self._snapshot, task, self._table)) is not None:
                     undo.enter_context(self._table.assume_ended(*predecessor))
             undo.enter_context(self._table.claiming_rooms(tasks))
             undo.callback(self._table.roll_back, tasks)
@@ -156,7 +156,7 @@ class _Trial:
 
     def _address_refusal(self, task: Task, revision: Revision) -> Why:
         """Return why the task would get no address on a network that its predecessor is not on, or ""."""
-        predecessor = _predecessor(self._snapshot, task, self._table)
+        predecessor = active_predecessor(self._snapshot, task, self._table)
         if predecessor is None:
             return ""
         old_ids = {network.network_id for network in predecessor[1].task_template.networks}
@@ -193,7 +193,7 @@ class _Trial:
         return task
 
     def _old_node_id(self, task: Task) -> str:
-        predecessor = _predecessor(self._snapshot, task, self._table)
+        predecessor = active_predecessor(self._snapshot, task, self._table)
         return "" if predecessor is None else predecessor[0].node_id
 
     def _is_paused(self, revision: Revision) -> bool:
@@ -224,7 +224,7 @@ def _assume_moved(snapshot: Snapshot, task: Task, table: NodeTable, undo: ExitSt
     """Count a prefetching task on its node, so that the tasks of a drain do not all choose the emptiest one."""
     assert task.prefetch is not None
     info, revision = table.infos.get(task.prefetch.node_id), snapshot.revision_of(task)
-    predecessor = _predecessor(snapshot, task, table)
+    predecessor = active_predecessor(snapshot, task, table)
     if info is None or revision is None or predecessor is None or predecessor[0].node_id == info.node.id:
         return
     if not refusal(info, revision):
@@ -233,7 +233,7 @@ def _assume_moved(snapshot: Snapshot, task: Task, table: NodeTable, undo: ExitSt
         undo.callback(table.roll_back, [task])
 
 
-def _predecessor(snapshot: Snapshot, task: Task, table: NodeTable) -> tuple[Task, Revision] | None:
+def active_predecessor(snapshot: Snapshot, task: Task, table: NodeTable) -> tuple[Task, Revision] | None:
     """Return the task's predecessor and its revision, if the table counts it as active."""
     assert task.prefetch is not None
     old = snapshot.task(task.prefetch.predecessor_id)

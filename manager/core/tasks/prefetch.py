@@ -29,6 +29,11 @@ def awaits_scheduler(task: Task) -> bool:
     return prefetch_state(task) not in (PrefetchState.PULLING, PrefetchState.PULLED)
 
 
+def fits_nowhere(task: Task) -> bool:
+    """Whether the scheduler has found that a replacement could not start even after its predecessor's stop."""
+    return prefetch_state(task) is PrefetchState.NEEDS_NODE and bool(task.status.err)
+
+
 def pulled_node_id(task: Task) -> str:
     """Return the node that has pulled the task's images, or ""."""
     return "" if task.prefetch is None or task.prefetch.state is PrefetchState.PULLING else task.prefetch.node_id

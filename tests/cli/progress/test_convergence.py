@@ -21,7 +21,7 @@ from pyswarm.cli.progress.convergence import (
 from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.progress.watch import Watch
 from pyswarm.cli.records import ServiceRow, TaskList
-from pyswarm.proto.model.objects import ContainerStatus, Hold, JobStatus, Service, Task, UpdateStatus
+from pyswarm.proto.model.objects import ContainerStatus, Hold, JobStatus, Prefetch, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import GlobalJob, ReplicatedJob, RestartPolicy
 from pyswarm.proto.model.states import JobState, RestartCondition, TaskState, UpdateState
 
@@ -224,6 +224,18 @@ def test_an_unschedulable_task_gets_a_grace_period() -> None:
     assert first.recheck_at == 100 + UNPLACED_SECONDS_MAX
     last = evaluate_at(web, stuck, desired=1, now=100 + UNPLACED_SECONDS_MAX, timers=first.timers)
     assert (last.progress.outcome, last.progress.note) == (Convergence.FAILED, "no suitable node: 3 lack memory")
+
+
+@pytest.mark.parametrize("is_global", [False, True])
+def test_a_replacement_that_fits_nowhere_fails_the_command_although_the_old_task_runs(is_global: bool) -> None:
+    web = a_service("web", is_global=is_global)
+    old = a_task("old", service=web, slot=int(not is_global), node="n1", state=TaskState.RUNNING)
+    status = replace(old.status, state=TaskState.PENDING, err="no suitable node")
+    new = replace(old, id="new", node_id="n1" * is_global, spec_version=2, status=status, prefetch=Prefetch())
+    web = replace(web, spec_version=2)
+    first = evaluate_at(web, old, new, desired=1, now=100)
+    last = evaluate_at(web, old, new, desired=1, now=100 + UNPLACED_SECONDS_MAX, timers=first.timers)
+    assert (last.progress.outcome, last.progress.note) == (Convergence.FAILED, "no suitable node")
 
 
 def test_a_service_that_is_removed_meanwhile_ends_the_wait() -> None:

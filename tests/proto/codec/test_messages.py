@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from pyswarm.proto.codec.messages import NOT_SENT, check_match, check_understood, from_message, sent_values, to_message
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model import confinement, networks, objects, resources, spec, states, strict
+from pyswarm.proto.model import attempts, confinement, networks, objects, resources, spec, states, strict
+from pyswarm.proto.model.bookings import Booking, NodeFailure
 from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.notifications import Destination, Incident, Silence
@@ -52,9 +53,11 @@ IN_OTHER_FILES = {
     VolumeOperation: volumes_pb2.VolumeOperation,
 }
 ONLY_STORED = (
+    Booking,
     Destination,
     HostCertificate,
     Incident,
+    NodeFailure,
     Proxy,
     Reboots,
     RemovedUser,
@@ -64,7 +67,7 @@ ONLY_STORED = (
 )
 RECORDS: dict[str, type[Struct]] = {
     name: cls
-    for module in (resources, confinement, networks, spec, objects)
+    for module in (resources, confinement, networks, spec, attempts, objects)
     for name, cls in vars(module).items()
     if inspect.isclass(cls)
     and issubclass(cls, Struct)

@@ -52,7 +52,7 @@ def tasks_that_keep_draining(snapshot: Snapshot, service: Service, slots: Collec
 
 
 def stop_first_fallback_at(snapshot: Snapshot, service: Service, *, now: float) -> float:
-    """Return when a serving task may be stopped for a new one that fits nowhere (start_first_capacity.py).
+    """Return when a serving task may be stopped for a new one that fits nowhere (capacity.py).
 
     Behind the proxy, the already replaced tasks must stop first, and the scheduler gets time to reuse their resources.
     """

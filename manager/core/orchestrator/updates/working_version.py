@@ -2,7 +2,8 @@
 
 An update has *reached* a slot once the new version's program has had the slot to itself. Such a slot keeps the new
 version, which may have converted its data. Other slots, new ones included, get the working version while the update is
-paused, has canary steps, or cannot get its images.
+paused, has canary steps, or cannot get its images or a node. If the new version needs more room, only the update itself
+gives it to an existing slot, after a trial placement.
 """
 
 from collections.abc import Mapping
@@ -16,7 +17,8 @@ from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.tasks.attempts import has_rejected_update, version_in_use
 from pyswarm.manager.core.tasks.placement import satisfies
-from pyswarm.manager.core.tasks.prefetch import pulled_node_id
+from pyswarm.manager.core.tasks.prefetch import fits_nowhere, pulled_node_id
+from pyswarm.manager.core.tasks.rooms import room_of
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task, revision_id
@@ -73,7 +75,7 @@ class VersionPolicy:
     def _holds_back(self, slot: Slot | None) -> bool:
         if self._is_paused or current_update_config(self._service).canary:
             return True
-        return self._is_unavailable or (slot is not None and self._lacks_images(slot))
+        return self._is_unavailable or (slot is not None and (self._needs_more_room or self._lacks_images(slot)))
 
     def _earlier_revision(self, slot: Slot | None) -> Revision | None:
         """Return None if the update has reached the slot."""
@@ -91,9 +93,16 @@ class VersionPolicy:
         return is_pulling or has_rejected_update(self._service, slot.tasks)
 
     @cached_property
+    def _needs_more_room(self) -> bool:
+        current, working = self._revision(self._service.spec_version), self._revision(self._service.fallback_version)
+        return bool(room_of(current) - room_of(working))
+
+    @cached_property
     def _is_unavailable(self) -> bool:
-        """Whether the current version was rejected in one slot, and has started in none."""
+        """Whether the current version fits nowhere for one slot, or was rejected in one and has started in none."""
         service, slots = self._service, self._slots.values()
+        if any(fits_nowhere(task) for slot in slots for task in slot.live):
+            return True
         has_started = any(version_in_use(slot.tasks) == service.spec_version for slot in slots)
         return not has_started and any(has_rejected_update(service, slot.tasks) for slot in slots)
 

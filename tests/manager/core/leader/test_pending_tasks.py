@@ -150,7 +150,7 @@ def test_tasks_that_wait_for_data_start_elsewhere_once_their_service_can_do_with
     assert places(world) == {"new1": "n3", "new2": "n3"}
 
 
-def test_the_failures_of_removed_services_are_forgotten() -> None:
+def test_failures_are_forgotten_with_time_and_not_with_their_tasks() -> None:
     world = World()
     world.take("join", 0)
     for number in range(100):
@@ -160,10 +160,11 @@ def test_the_failures_of_removed_services_are_forgotten() -> None:
         world.write(Delete("task", task.id))
         if number:
             world.write(Delete("service", service.id), Delete("revision", revision.id))
-    table, existing = world.work.table, a_revision(a_service("preview0")).id
-    for by_revision in (table.failing, table.infos["n0"].failed_at, table.penalties.revisions):
-        assert existing in by_revision
-        assert len(by_revision) <= 3 * len(SERVICES)
+    penalties = world.work.table.penalties
+    assert len(penalties.failure_times) == len(penalties.revisions) == 100
+
+    schedule(world.snapshot, [a_task("new", state=TaskState.PENDING)], now=1e10, table=world.work.table)
+    assert penalties.failure_times == penalties.revisions == {}
 
 
 @pytest.mark.parametrize("node_id", ["", "n0"])

@@ -182,7 +182,7 @@ async def test_a_task_that_lacked_capacity_is_placed_when_another_one_ends(place
     await placed.until_placed("t1")
     await placed.wait(waiting("t2", BIG, slot=2))
     snapshot = await placed.until(lambda snapshot: "insufficient resources" in _task(snapshot, "t2").status.err)
-    ended = replace(_task(snapshot, "t1"), status=TaskStatus(TaskState.FAILED, 1.0))
+    ended = replace(_task(snapshot, "t1"), status=TaskStatus(TaskState.FAILED, 1.0), desired_state=TaskState.SHUTDOWN)
     await placed.write(Update(ended))
     assert await placed.until_placed("t2") == ["n1"]
 
@@ -349,6 +349,7 @@ def _table_state(table: NodeTable) -> object:
             for id, info in table.infos.items()
         },
         table.anti_affinities,
+        table.rooms.slots,
         {service: nodes for service, nodes in table.nodes_of_service.items() if nodes},
     )
 

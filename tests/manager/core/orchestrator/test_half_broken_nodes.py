@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.moves.overcommit import evict_overcommitted
 from pyswarm.manager.core.orchestrator.moves.rebalance import rebalance
+from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.conditions import (
     DAEMON_DEGRADED,
@@ -286,6 +287,20 @@ def test_a_node_that_rejected_two_services_is_ranked_last_for_all_until_its_pena
     world.clock.advance(120)
     deploy(world)
     assert world.nodes_running("web") == ["n1"]
+
+
+@pytest.mark.parametrize("history_limit", [0, -1])
+def test_a_new_leader_knows_where_a_replica_keeps_crashing_whatever_the_history_limit(history_limit: int) -> None:
+    world = GrayWorld(2)
+    world.limit_history(history_limit)
+    deploy(world, restart=RestartPolicy(delay_seconds=1, max_delay_seconds=1))
+    nodes = []
+    for _ in range(6):
+        nodes += world.nodes_running("web")
+        world.fail(world.running("web")[0])
+        world.run_for(5)
+    assert nodes == ["n1"] * 5 + ["n2"]
+    assert NodeTable(world.snapshot).failing_nodes(world.running("web")[0].revision_id, world.clock.now()) == ["n1"]
 
 
 def test_a_registry_outage_does_not_herd_the_replicas_onto_the_node_that_has_not_tried() -> None:

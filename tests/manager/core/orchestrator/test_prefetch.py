@@ -265,14 +265,15 @@ def test_a_drain_spreads_the_services_that_pull_at_the_same_time() -> None:
     assert Counter(node for name in "abcd" for node in world.nodes_of(name)) == {"n2": 2, "n3": 2}
 
 
-@pytest.mark.parametrize("obstacle", ["lost", "full"])
+@pytest.mark.parametrize("obstacle", ["lost", "shrunk"])
 def test_another_node_pulls_if_the_chosen_one_can_no_longer_take_the_task(obstacle: str) -> None:
     world = draining(mounting(exclusive(NFS), reserve_cpus=1))
     report_progress(world, 1)
     if obstacle == "lost":
         world.kill("n2")
     else:
-        world.create(mounting(name="other", on="n2", reserve_cpus=ALL_CPUS))
+        node, smaller = world.snapshot.node("n2"), a_node(cpus=0.5).description.resources
+        world.apply([Update(replace(node, description=replace(node.description, resources=smaller)))])
     world.run_for(50)
     assert world.nodes_of("db") == ["n1"]
     world.run_for(50)
@@ -312,7 +313,7 @@ def test_the_first_pass_stops_the_old_task_if_a_prefetch_is_needless_or_impossib
     world = VolumeWorld(nodes=1, old_agents=("n1",) if case == "old agents" else ())
     if case == "old managers":
         world.apply([Update(replace(world.snapshot.cluster, format=5))])
-    world.run(mounting(image=image))
+    world.run(mounting(image=image, reserve_cpus=2))
     world.update(mounting(image=image, reserve_cpus=1))
     world.round()
     assert [(task.is_wanted, task.prefetch) for task in world.tasks("db")] == [(False, None), (True, None)]

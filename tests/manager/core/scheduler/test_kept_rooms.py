@@ -5,11 +5,14 @@ from typing import Any
 
 import pytest
 from lib.specs.builders import GIB, a_node, a_port
+from lib.worlds.reboot_world import RebootWorld
 from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.verdicts import node_groups
+from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.store.changes import Change, Plan, Update
+from pyswarm.proto.model.networks import Subnet
 from pyswarm.proto.model.spec import PortConfig, RestartPolicy, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import FailureAction, NodeState, PublishMode, RestartCondition, TaskState, UpdateState
 
@@ -49,6 +52,7 @@ class RacingWorld(VolumeWorld):
 
     def _commit(self, changes: list[Change]) -> None:
         super()._commit(changes)
+        assert self._waiting.table.rooms.slots == NodeTable(self.snapshot).rooms.slots
         if self._changes_leader:
             self.elect()
 
@@ -118,6 +122,22 @@ def test_a_waiting_task_does_not_take_the_room_of_a_replica(
     assert new.assigned_generic == old.assigned_generic
     assert world.wait_reason("newcomer") == waiting[0].status.err
     assert not any(task.booking for task in world.snapshot.tasks())
+
+
+class RacingRebootWorld(RebootWorld):
+    def _decide(self, service_id: str) -> Plan:
+        self._schedule()
+        return super()._decide(service_id)
+
+
+@each_kind
+def test_a_rolling_reboot_keeps_the_room_although_it_drains_the_node(kind: str) -> None:
+    world = RacingRebootWorld(2)
+    world.run(KINDS[kind](on="n2", **NEEDS["memory"]))
+    world.run(memory(6, "newcomer", on="n2", priority=1))
+    world.start("n2")
+    world.finish()
+    assert world.rebooted == world.nodes_of("db") == ["n2"]
 
 
 def test_a_waiting_replica_of_the_same_service_does_not_take_it_either() -> None:
@@ -217,6 +237,48 @@ def test_nothing_is_stopped_for_a_task_that_fits_nowhere(
     status = world.service("db").update_status
     assert status.state is UpdateState.PAUSED
     assert ("port already in use" if need == "port" else "insufficient resources") in status.message
+
+
+@pytest.mark.parametrize(
+    "change", [{"reserve_memory_bytes": 9 * GIB}, {"affinities": ("service==none",)}, {"on": "n9"}]
+)
+def test_replicas_that_crash_during_a_blocked_update_restart_as_they_were(change: dict[str, Any]) -> None:
+    world = RacingWorld()
+    world.run(mounting(replicas=2))
+    world.update(mounting(replicas=2, image="db:2", **change))
+    world.run_for(5)
+    for task in world.running("db"):
+        world.fail(task)
+    world.run_for(30)
+    assert world.versions("db") == [1, 1]
+
+
+def test_a_task_in_its_restart_delay_is_not_given_up_for_one_that_fits_nowhere() -> None:
+    world = contested("volume")
+    crash(world)
+    world.run_for(1)
+    world.update(mounting(LOCAL, reserve_memory_bytes=9 * GIB))
+    world.run_for(30)
+    assert world.versions("db") == [1]
+
+
+def test_why_does_not_blame_the_task_that_would_stop_first() -> None:
+    world = contested("stateless", "port")
+    world.run(memory(9, **NEEDS["port"]))
+    (group,) = node_groups(world.snapshot, world.snapshot.revision_of(world.fresh("db")[0]))
+    assert [verdict.refusal for verdict in group.verdicts if verdict.refusal] == ["too little memory"]
+
+
+def test_nothing_is_stopped_for_a_task_whose_new_network_is_full() -> None:
+    world = RacingWorld()
+    networks = (world.create_network("small", subnets=(Subnet("10.9.0.0/29"),)).id,)
+    world.run(mounting(), mounting(name="other", replicas=8, networks=networks))
+    world.update(mounting(networks=networks, endpoint_mode="dnsrr"))
+    world.run_for(30)
+    assert world.versions("db") == [1]
+    world.remove("other")
+    world.settle()
+    assert world.versions("db") == [2]
 
 
 def test_room_on_another_node_does_not_help_a_task_that_is_bound_to_its_data() -> None:

@@ -132,10 +132,7 @@ def test_replicas_spread_over_the_values_of_a_label_before_nodes():
 def test_a_node_where_this_version_keeps_failing_comes_last():
     web = a_service("web")
     failed = [
-        a_task(
-            f"f{n}", service=web, slot=9, node="n1", state=TaskState.FAILED, desired=TaskState.SHUTDOWN, since=NOW - 10
-        )
-        for n in range(5)
+        a_task(f"f{n}", service=web, slot=9 + n, node="n1", state=TaskState.FAILED, since=NOW - 10) for n in range(5)
     ]
     after = place(web, a_revision(web), a_node("n1"), a_node("n2"), *failed, *(pending(web, s) for s in (1, 2)))
     assert [after[f"web-{s}"].node_id for s in (1, 2)] == ["n2", "n2"]
@@ -209,7 +206,9 @@ def test_constraints(text, holds):
 
 def test_nodes_where_a_version_fails_take_as_many_as_fit_when_there_are_no_others():
     web = a_service("web")
-    failed = [a_task(f"f{n}", service=web, node="n1", state=TaskState.FAILED, since=NOW - n) for n in range(5)]
+    failed = [
+        a_task(f"f{n}", service=web, slot=10 + n, node="n1", state=TaskState.FAILED, since=NOW - n) for n in range(5)
+    ]
     there = a_task("there", service=web, slot=9, node="n1")
     tasks = [pending(web, slot) for slot in range(1, 4)]
     after = place(web, a_revision(web), a_node("n1"), there, *failed, *tasks)

@@ -40,7 +40,9 @@ def test_a_new_version_is_not_punished_for_the_failures_of_the_old_one():  # swa
     old = a_service("web")
     new = replace(old, spec_version=2)
     failed = [
-        a_task(f"f{n}", service=old, slot=9, node="n1", state=TaskState.FAILED, desired=TaskState.SHUTDOWN, since=990.0)
+        a_task(
+            f"f{n}", service=old, slot=9 + n, node="n1", state=TaskState.FAILED, desired=TaskState.SHUTDOWN, since=990.0
+        )
         for n in range(5)
     ]
     both = [old, a_revision(old), a_revision(new), a_node("n1"), a_node("n2"), *failed]
