@@ -88,6 +88,7 @@ By = Literal[
     "digest",
     "volume",
     "routed",
+    "fallback",
     "challenge",
     "project",
     "stack",
@@ -331,6 +332,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         Service,
         name_of=_spec_name,
         indexes=(
+            Index("fallback", lambda service: YES if service.fallback_version else ""),
             Index("routed", lambda service: YES if service.spec.endpoint_spec.routes else ""),
             Index("project", lambda service: project_stack(service.spec)),
             _BY_STACK,

@@ -248,6 +248,8 @@ def _update_status(service: Service, now: float) -> dict[str, str]:
         "Started": ago(status.started_at, now) if status.started_at else "",
         "Completed": ago(status.completed_at, now) if status.completed_at else "",
         "Message": status.message,
+        "Target Version": str(service.spec_version) if service.fallback_version else "",
+        "Last Working Version": str(service.fallback_version or ""),
     }
 
 

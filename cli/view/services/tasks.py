@@ -37,7 +37,7 @@ def task_rows(task_list: TaskList, *, now: float, no_trunc: bool = False, no_res
         reason, update_wait = wait_reason(task, with_detail=no_trunc), update_waits.get(task.id, "")
         if reason and update_wait and is_retrying(task_list.services[task.service_id]):
             reason = f"{reason}; the update is {update_wait}"
-        if reason := reason or update_wait:
+        if reason := reason or update_wait or _version_note(task, task_list):
             row = {**row, "CurrentState": f"{row['CurrentState']} ({reason if no_trunc else _shortened(reason)})"}
         rows.append(row)
         previous = name
@@ -59,6 +59,12 @@ def _update_waits(task_list: TaskList) -> dict[str, str]:
         for service_id, tasks in live.items()
         if (reason := update_wait_reason(task_list.services[service_id], tasks))
     }
+
+
+def _version_note(task: Task, task_list: TaskList) -> str:
+    service = task_list.services.get(task.service_id)
+    is_fallback = service is not None and task.spec_version == service.fallback_version
+    return "last working version" if is_fallback and task.is_live else ""
 
 
 def _shortened(reason: str) -> str:

@@ -19,6 +19,7 @@ from pyswarm.common.specs.refusals import Refusal, raise_refusals
 from pyswarm.manager.api.access.scope import Labelled
 from pyswarm.manager.core.operations.defaults import restricting_users
 from pyswarm.manager.core.tasks.placement import satisfies
+from pyswarm.manager.core.tasks.revisions import fallback_revision
 from pyswarm.manager.store.changes import Change, Delete, Expect
 from pyswarm.manager.store.kinds import KIND_OF, Kind, stacks_of
 from pyswarm.manager.store.snapshot import Snapshot
@@ -46,6 +47,9 @@ FREE_DISK: Final = (
 )
 _APPLY_DEFAULTS: Final = (
     "Deploy its stack again, or add --force to `service update`: that applies the stack's defaults."
+)
+_UPDATE_FIRST: Final = (
+    "A service also counts with its last working version, so let its update complete before you add tasks."
 )
 _GAPS: Final = {
     "no_memory_limit": (
@@ -106,7 +110,8 @@ def check_quotas(snapshot: Snapshot, changes: Sequence[Change]) -> None:
         return
     users: dict[str, UserSpec] = {}
     growths: dict[str, dict[str, Usage]] = {}
-    for (kind, id), new in _counted_writes(changes).items():
+    writes = _counted_writes(changes)
+    for (kind, id), new in writes.items():
         for obj, add in ((snapshot.get(kind, id), Counter.subtract), (new, Counter.update)):
             if obj is None:
                 continue
@@ -115,7 +120,15 @@ def check_quotas(snapshot: Snapshot, changes: Sequence[Change]) -> None:
             for owner in owners:
                 growth = growths.setdefault(owner, {}).setdefault(f"{kind} {_name(obj)}", Counter())
                 add(growth, _usage(snapshot, obj))
-    raise_refusals(refusal for id, user in users.items() for refusal in _refusals(snapshot, user, growths[id]))
+
+    refusals = [refusal for id, user in users.items() for refusal in _refusals(snapshot, user, growths[id])]
+    if refusals and any(_has_larger_fallback(snapshot, obj) for obj in writes.values()):
+        refusals = [refusal._replace(remedy=f"{_UPDATE_FIRST} {refusal.remedy}") for refusal in refusals]
+    raise_refusals(refusals)
+
+
+def _has_larger_fallback(snapshot: Snapshot, obj: Object | None) -> bool:
+    return isinstance(obj, Service) and _usage(snapshot, obj) != _usage(snapshot, replace(obj, working_version=0))
 
 
 def _measured_disk_bytes(snapshot: Snapshot, spec: UserSpec) -> int:
@@ -177,6 +190,9 @@ def _usage(snapshot: Snapshot, obj: Object | None) -> Usage:
             if obj.previous_spec is not None and obj.update_status.state not in _SETTLED:
                 # Its old tasks still run, and the leader may roll it back without a check.
                 usage |= _task_usage(snapshot, obj.previous_spec)
+            if (fallback := fallback_revision(snapshot, obj)) is not None:
+                # If the update pauses, every slot may get this version, also one that is added with the update.
+                usage |= _task_usage(snapshot, replace(obj.spec, task_template=fallback.task_template))
             return usage + _stored(obj.spec)
         case Secret() | Config() | Network():
             return _stored(obj.spec)

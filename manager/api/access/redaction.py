@@ -21,6 +21,7 @@ from pyswarm.manager.api.access.values import without_substituted_values
 from pyswarm.manager.hidden_names import HIDDEN, VOLUME_ERROR
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.attempts import EarlierAttempts, TaskExit
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
@@ -178,7 +179,8 @@ def _without_other_stacks(subject: Object, scope: Scope) -> Object:
             stop_reason, stop_why = _masked_state(subject.stop_reason, subject.stop_why, scope)
             status = replace(status, message=message, err=err, reason=reason)
             why = mask(subject.why, scope)
-            return replace(subject, status=status, why=why, stop_why=stop_why, stop_reason=stop_reason)
+            earlier = subject.earlier and _masked_attempts(subject.earlier, scope)
+            return replace(subject, status=status, why=why, stop_why=stop_why, stop_reason=stop_reason, earlier=earlier)
         case Service(update_status=update):
             reason, message = _masked_state(update.reason, update.message, scope)
             return replace(subject, update_status=replace(update, message=message, reason=reason))
@@ -204,6 +206,14 @@ def _without_other_stacks(subject: Object, scope: Scope) -> Object:
             error = subject.error and VOLUME_ERROR
             return replace(subject, volumes=visible, error=error, remedy="", retry=_redact_retry(subject.retry))
     return subject
+
+
+def _masked_attempts(earlier: EarlierAttempts, scope: Scope) -> EarlierAttempts:
+    def masked(exit: TaskExit | None) -> TaskExit | None:
+        return exit and replace(exit, cause=mask(exit.cause, scope))
+
+    tracker = replace(earlier.tracker, last_exit=masked(earlier.tracker.last_exit))
+    return replace(earlier, tracker=tracker, update_failure=masked(earlier.update_failure))
 
 
 def _masked_state(reason: StateReason | None, text: str, scope: Scope) -> tuple[StateReason | None, str]:

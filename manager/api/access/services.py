@@ -148,18 +148,24 @@ class ServiceRules:
         return self._rights.scope is None or self._rights.scope.has_dependent(self._snapshot, dependent)
 
     def _first_restriction(self, service: Service) -> Refusal | None:
-        """Return why a service is restricted. Running tasks of old revisions count, as they get updated files too."""
+        """Return why a service is restricted. Old revisions that can still run count, as they get updated files too."""
         if restrictions := self.restrictions(service.spec, service.ports):
             return restrictions[0]
+
         for revision in self._snapshot.revisions_of_service(service.id):
             if revision.spec_version == service.spec_version:
                 continue
-            if (restrictions := self.restrictions(spec_of_revision(self._snapshot, revision))) and any(
-                task.spec_version == revision.spec_version and may_still_run(self._snapshot, task)
-                for task in self._snapshot.tasks_of_service(service.id)
-            ):
-                return restrictions[0]._replace(message=f"in tasks that still run, {restrictions[0].message}")
+            restrictions = self.restrictions(spec_of_revision(self._snapshot, revision))
+            if restrictions and (use := self._remaining_use(service, revision.spec_version)):
+                return restrictions[0]._replace(message=f"in {use}, {restrictions[0].message}")
         return None
+
+    def _remaining_use(self, service: Service, spec_version: int) -> str:
+        """Describe what can still run an earlier version; "" if nothing can."""
+        tasks = self._snapshot.tasks_of_service(service.id)
+        if any(task.spec_version == spec_version and may_still_run(self._snapshot, task) for task in tasks):
+            return "tasks that still run"
+        return "its last working version" if spec_version == service.fallback_version else ""
 
     def _rollback_refusals(self, service: Service) -> Iterator[Refusal]:
         """Refuse a change that could roll back to a restricted spec: the operator could force that rollback."""

@@ -17,6 +17,7 @@ from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.specs.image_mounts import describe_written_files
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.common.values.human import iso_time, plural
+from pyswarm.common.values.image_reference import without_digest
 from pyswarm.manager.api.explain.conditions import conditions_of_node, conditions_of_tasks, down_node_remedies
 from pyswarm.manager.api.explain.history import (
     Commits,
@@ -53,6 +54,7 @@ from pyswarm.manager.core.tasks.names import service_name_of, task_name
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import is_drained
 from pyswarm.manager.core.tasks.prefetch import awaits_scheduler
+from pyswarm.manager.core.tasks.revisions import active_fallback_revision, fallback_revision
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
 from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.store.changes import Delete
@@ -154,6 +156,7 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
         return Explanation("service", service.id, service.spec.name, "stopped", tuple(facts), remedies=(start,))
     if status.state is not UpdateState.UNSET:
         facts.append(": ".join(filter(None, update_step_text(status))))
+    facts += _working_version_facts(snapshot, service, tasks)
     if service.spec.mode.is_job:
         run = service.job_status
         summary = f"run {run.iteration} {enum_text(run.state)}{': ' + run.message if run.message else ''}"
@@ -186,7 +189,7 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
     empty = list(empty_slots(snapshot, service, tasks).values())
     facts += _empty_slot_facts(empty) or (restart_limit_fact(service) if failed else [])
     advice += list(dict.fromkeys(slot.remedy for slot in empty if slot.remedy))[:WAITING_MAX]
-    revision = snapshot.revision(revision_id(service.id, service.spec_version))
+    revision = _revision_to_place(snapshot, service, waiting)
     if service.hold is not None:
         advice += _dependency_remedies(service)
     elif revision is not None and has_cluster_mount(revision.task_template):
@@ -297,7 +300,8 @@ def explained_tasks(snapshot: Snapshot, explanation: Explanation) -> tuple[Revis
         if service is None or service.hold is None:
             return _desired_revision(snapshot, task), (task,)
     elif (service := snapshot.service(explanation.id)) is not None and service.hold is None:
-        return snapshot.revision(revision_id(service.id, service.spec_version)), snapshot.tasks_of_service(service.id)
+        tasks = snapshot.tasks_of_service(service.id)
+        return _revision_to_place(snapshot, service, tasks), tasks
     return None, ()
 
 
@@ -333,10 +337,29 @@ def _dependency_remedies(service: Service) -> tuple[str, ...]:
 
 
 def _desired_revision(snapshot: Snapshot, task: Task) -> Revision | None:
-    """Return the service's current revision, so that the advice does not cover problems that are already fixed."""
     service = snapshot.service(task.service_id)
-    current = None if service is None else snapshot.revision(revision_id(service.id, service.spec_version))
-    return current if current is not None else snapshot.revision_of(task)
+    return (service and _revision_to_place(snapshot, service, (task,))) or snapshot.revision_of(task)
+
+
+def _revision_to_place(snapshot: Snapshot, service: Service, tasks: Iterable[Task]) -> Revision | None:
+    """Return the revision that the waiting tasks will run, so that advice omits problems that are already fixed."""
+    fallback = active_fallback_revision(snapshot, service)
+    if fallback is not None and {task.spec_version for task in tasks if _is_waiting(task)} == {fallback.spec_version}:
+        return fallback
+    return snapshot.revision(revision_id(service.id, service.spec_version))
+
+
+def _working_version_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> list[str]:
+    fallback = fallback_revision(snapshot, service)
+    if fallback is None:
+        return []
+
+    image = without_digest(fallback.task_template.container_spec.image)
+    count = sum(task.is_live and task.spec_version == fallback.spec_version for task in tasks)
+    facts = [f"its last working version is {fallback.spec_version} ({image}), with {plural(count, 'task')}"]
+    if active_fallback_revision(snapshot, service) is not None:
+        facts.append(f"new tasks get that version in the slots that version {service.spec_version} has not reached")
+    return facts
 
 
 def _empty_slot_facts(slots: Sequence[EmptySlot]) -> list[str]:

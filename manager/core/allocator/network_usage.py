@@ -3,8 +3,10 @@
 from collections.abc import Iterator
 
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.revisions import fallback_revision
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Network, Revision, Task
+from pyswarm.proto.model.networks import PROXY_NETWORK_ID, NetworkReference
+from pyswarm.proto.model.objects import Network, Revision, Service, Task
 from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import TaskState
 
@@ -17,6 +19,18 @@ def present_networks(snapshot: Snapshot) -> Iterator[Network]:
 def networks_of(snapshot: Snapshot, template: TaskSpec) -> list[Network]:
     """Return the stored networks that a template names and that are still there, in its order."""
     return [network for ref in template.networks if (network := snapshot.find(Network, ref.network_id)) is not None]
+
+
+def networks_being_left(snapshot: Snapshot, service: Service) -> list[NetworkReference]:
+    """Return the networks that only the last working version has. The service keeps its names and virtual IPs there.
+
+    The proxy's network is not among them: routes belong to the service, not to a version.
+    """
+    fallback = fallback_revision(snapshot, service)
+    if fallback is None:
+        return []
+    excluded_ids = {PROXY_NETWORK_ID, *(reference.network_id for reference in service.spec.task_template.networks)}
+    return [reference for reference in fallback.task_template.networks if reference.network_id not in excluded_ids]
 
 
 def tasks_on(snapshot: Snapshot, network_id: str) -> Iterator[Task]:

@@ -16,6 +16,7 @@ from pyswarm.manager.core.dispatcher.assignments import AssignedTask
 from pyswarm.manager.core.dispatcher.prefetch import prefetches_on
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images
 from pyswarm.manager.core.operations.cluster_images import is_cluster_only
+from pyswarm.manager.core.tasks.revisions import fallback_revision
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidReference
 from pyswarm.proto.model.objects import ClusterImage, Task
@@ -59,8 +60,8 @@ def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask])
         presences[image] = max(NodeImageState.NEEDED, presences.get(image, NodeImageState.NEEDED))
     needs: dict[str, ImageNeed] = {}
     for service in filter(None, map(snapshot.service, services)):
-        if service.previous_spec is not None:
-            for image in images_of(without_seeds(service.previous_spec.task_template)):
+        for earlier in filter(None, (service.previous_spec, fallback_revision(snapshot, service))):
+            for image in images_of(without_seeds(earlier.task_template)):
                 needs[_key(image)] = ImageNeed(image, FOR_A_ROLLBACK, NodeImageState.UNKNOWN)
     for image, presence in presences.items():
         other = needs.get(_key(image))

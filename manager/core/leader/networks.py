@@ -1,6 +1,6 @@
 """The leader's loop that deletes removed networks, and the attachments of containers that have ended.
 
-It watches networks and attachments, and only those tasks and nodes that a deletion waits for.
+It watches networks and attachments, and only those services, tasks and nodes that a deletion waits for.
 """
 
 import asyncio
@@ -8,9 +8,10 @@ import asyncio
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.manager.core.leader.steps import log_decision
 from pyswarm.manager.core.operations.network_removal import plan_cleanup
+from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.store import Selector, Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.model.objects import Attachment
+from pyswarm.proto.model.objects import Attachment, Task
 
 PAUSE_SECONDS = 0.1
 """The interval between passes. Each scans the tasks of the networks being removed, which may be thousands."""
@@ -29,8 +30,8 @@ async def _round(store: Store, writer: Writer) -> None:
         await writer.write_batch(plan.changes)
         log_decision(plan, subject="networks")
         return
-    selectors = [Selector("task", "id", task.id) for task in awaited]
-    selectors += [Selector("node", "id", task.node_id) for task in awaited if task.node_id]
+    selectors = [Selector(KIND_OF[type(user)].name, "id", user.id) for user in awaited]
+    selectors += [Selector("node", "id", user.node_id) for user in awaited if isinstance(user, Task) and user.node_id]
     nodes = {item.node_id for item in snapshot.all(Attachment) if is_standalone_id(item.container_id)}
     selectors += [Selector("node", "id", node_id) for node_id in sorted(nodes)]
     await store.wait_for_change(snapshot.version, ("network", "attachment"), selectors=selectors)

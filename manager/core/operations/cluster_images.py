@@ -18,6 +18,7 @@ from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.common.values.image_reference import parse_reference, pinned
 from pyswarm.manager.core.tasks.conditions import is_short_of_space
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.revisions import active_fallback_revision
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -305,6 +306,8 @@ def _images_in_use(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str
             earlier = [revision.task_template for revision in snapshot.revisions_of_service(service.id)]
             earlier += [service.previous_spec.task_template] if service.previous_spec else []
             templates += map(without_seeds, earlier)
+        elif (fallback := active_fallback_revision(snapshot, service)) is not None:
+            templates.append(without_seeds(fallback.task_template))
         used |= {_familiar(image): service.spec.name for template in templates for image in images_of(template)}
     for stack in snapshot.stacks() if with_rollbacks else ():
         used |= {

@@ -1,7 +1,8 @@
 """Plan the removal and pruning of networks, and the cleanup of stale attachments (pure).
 
-Only long-lived users prevent a network's removal. Tasks that are stopping still need the network, so until they have
-ended it is marked `is_going`: its name is free but its subnet is not. The leader then deletes it (leader/networks.py).
+Only long-lived users prevent a network's removal. Tasks that are stopping still need the network, and so does a
+service's last working version until its update has completed. Meanwhile the network is marked `is_going`: its name is
+free but its subnet is not. The leader then deletes it (leader/networks.py).
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -17,13 +18,14 @@ from pyswarm.manager.core.ownership.dependents import Dependents
 from pyswarm.manager.core.ownership.references import Dependent, Need
 from pyswarm.manager.core.references.proxy_network import has_routes
 from pyswarm.manager.core.tasks.managed_objects import MANAGED_REMEDY
+from pyswarm.manager.core.tasks.revisions import is_fallback
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.kinds import KIND_OF, YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
-from pyswarm.proto.model.objects import Attachment, Network, Service, Task
+from pyswarm.proto.model.objects import Attachment, Network, Revision, Service, Task
 
 NAMES_MAX: Final = 10
 
@@ -106,20 +108,20 @@ def prune_networks(snapshot: Snapshot, ids: Iterable[str]) -> tuple[Plan, tuple[
 
 
 def network_removal_changes(snapshot: Snapshot, network: Network) -> tuple[Change, ...]:
-    """Return the changes that remove a network: immediately, or once its tasks have ended."""
-    if _last_task(snapshot, network) is not None:
+    """Return the changes that remove a network: immediately, or once no task can need it."""
+    if _last_user(snapshot, network) is not None:
         return (Update(replace(network, is_going=True)),)
     return _deletions(snapshot, network)
 
 
-def plan_cleanup(snapshot: Snapshot) -> tuple[Plan, tuple[Task, ...]]:
+def plan_cleanup(snapshot: Snapshot) -> tuple[Plan, tuple[Task | Service, ...]]:
     """Delete removed networks that nothing runs on any more, and the attachments of containers that have ended.
 
-    Also returns the awaited tasks: nothing more can be deleted until one of them, or its node, changes. The end of a
-    standalone container is reported by its node; its attachment is also deleted with that node.
+    Also returns the awaited tasks and services: nothing more can be deleted until one of them, or a task's node,
+    changes. The end of a standalone container is reported by its node; its attachment also goes with that node.
     """
     changes: dict[Change, None] = {}
-    awaited: list[Task] = []
+    awaited: list[Task | Service] = []
     for attachment in snapshot.all(Attachment):
         task = snapshot.task(attachment.container_id)
         has_ended = task.state.is_terminal if task is not None else not is_standalone_id(attachment.container_id)
@@ -128,7 +130,7 @@ def plan_cleanup(snapshot: Snapshot) -> tuple[Plan, tuple[Task, ...]]:
         elif task is not None:
             awaited.append(task)
     for network in snapshot.found_by(Network, "going", YES):
-        if (last := _last_task(snapshot, network)) is not None:
+        if (last := _last_user(snapshot, network)) is not None:
             awaited.append(last)
         else:
             changes.update(dict.fromkeys(_deletions(snapshot, network)))
@@ -147,8 +149,12 @@ def describe_names(kind: str, names: Sequence[str]) -> str:
     return f"{kind}{'s' if len(names) > 1 else ''} {mask_names(*islice(names, NAMES_MAX))}{more}"
 
 
-def _last_task(snapshot: Snapshot, network: Network) -> Task | None:
-    """Return a task that still needs the network: the last one, since they are stopped in slot order."""
+def _last_user(snapshot: Snapshot, network: Network) -> Task | Service | None:
+    """Return a service or task that still needs the network. Of tasks it is the last, since they stop in slot order."""
+    for revision in snapshot.found_by(Revision, "network", network.id):
+        if is_fallback(snapshot, revision):
+            return snapshot.service(revision.service_id)
+
     connected = (snapshot.task(item.container_id) for item in snapshot.found_by(Attachment, "network", network.id))
     tasks = [task for task in chain(connected, tasks_on(snapshot, network.id)) if task is not None]
     return next((task for task in reversed(tasks) if may_still_run(snapshot, task)), None)

@@ -1,19 +1,21 @@
 """Plan the removal of a secret or config, and find those that pruning may remove (pure).
 
-Only current users prevent a removal by name, as in SwarmKit (controlapi/secret.go, config.go). Pruning also keeps what
-a rollback would restore and what a task may still need.
+Only current users prevent a removal by name, as in SwarmKit (controlapi/secret.go, config.go), and a last working
+version that new tasks get now. Pruning also keeps what a rollback would restore and what a task may still need.
 """
 
 from collections.abc import Sequence
 
 from pyswarm.manager.core.operations.secrets import kind_of_payload
+from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.core.ownership.dependents import Dependents
 from pyswarm.manager.core.ownership.references import Need
 from pyswarm.manager.core.references.payloads import Payload
 from pyswarm.manager.core.tasks.managed_objects import check_unmanaged, is_managed
+from pyswarm.manager.core.tasks.revisions import active_fallback_revision
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Delete, Plan
-from pyswarm.manager.store.kinds import KIND_OF
+from pyswarm.manager.store.kinds import KIND_OF, YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, Reason
 from pyswarm.proto.model.object_union import Object
@@ -28,6 +30,8 @@ def remove_payload(snapshot: Snapshot, payload: Payload) -> Plan:
     check_unmanaged(payload)
     if holders := [dependent.holder for dependent in Dependents(snapshot).of(payload, Need.NOW)]:
         raise _in_use_error(payload, holders)
+    _check_working_versions(snapshot, payload)
+
     delete = Delete(KIND_OF[type(payload)].name, payload.id, payload.version)
     return Plan((delete,), why=f"{delete.kind} {payload.spec.name} was removed")
 
@@ -35,6 +39,18 @@ def remove_payload(snapshot: Snapshot, payload: Payload) -> Plan:
 def unused_versions(snapshot: Snapshot, candidates: Sequence[Payload]) -> list[Payload]:
     dependents = Dependents(snapshot)
     return [p for p in candidates if not is_managed(p.spec) and not any(dependents.of(p, Need.ROLLBACK))]
+
+
+def _check_working_versions(snapshot: Snapshot, payload: Payload) -> None:
+    for service in snapshot.found_by(Service, "fallback", YES):
+        revision = active_fallback_revision(snapshot, service)
+        if revision is not None and payload.id in payload_ids_of(effective_template(service, revision)):
+            kind, name = kind_of_payload(payload.spec), mask_names(service.spec.name)
+            raise FailedPrecondition(
+                f"{kind} {payload.spec.name} is in use by the last working version of service {name}",
+                remedy=f"Complete the service's update first. `pyswarm why {name}` shows its state.",
+                reason=Reason.IN_USE_BY_SERVICES,
+            )
 
 
 def _in_use_error(payload: Payload, holders: Sequence[Object]) -> FailedPrecondition:

@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
+from pyswarm.manager.core.tasks.revisions import revisions_in_use
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -92,8 +93,7 @@ def _images_of(snapshot: Snapshot, service: Service) -> set[str]:
     if (stack := snapshot.stack(service.stack)) is not None:
         specs += [spec for spec in (*stack.services, *stack.rollback_specs) if spec.name == service.spec.name]
     templates = [spec.task_template for spec in specs]
-    live = {task.revision_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
-    templates += [revision.task_template for revision in filter(None, map(snapshot.revision, live))]
+    templates += [revision.task_template for revision in revisions_in_use(snapshot, service)]
     return {image for template in templates for image in images_of(template)}
 
 

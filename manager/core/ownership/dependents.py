@@ -15,6 +15,7 @@ from pyswarm.manager.core.references.payloads import Payload, newest_config, new
 from pyswarm.manager.core.references.proxy_network import routed_services
 from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.revisions import is_fallback
 from pyswarm.manager.store.kinds import YES, name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.object_union import Object
@@ -88,6 +89,8 @@ class Dependents:
         holder = dependent.holder
         if isinstance(holder, Attachment) and is_standalone_id(holder.container_id):
             return not is_lost(self._snapshot.node(holder.node_id))
+        if isinstance(holder, Revision) and is_fallback(self._snapshot, holder):
+            return True
         return not isinstance(holder, Attachment | Revision) or bool(self.tasks_of(dependent))
 
     def _resolves(self, kind: Referent, name: str, subject: Secret | Config | Network) -> bool:

@@ -34,7 +34,7 @@ class Need(IntEnum):
     ROLLBACK = 1
     """Rolling a service or a stack back would use the object again."""
     TASK = 2
-    """Tasks that have not ended use it."""
+    """Tasks that have not ended use it, or new tasks of a service's last working version would."""
     NOW = 3
 
 

@@ -6,12 +6,13 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.allocator.network_usage import networks_of, present_networks
 from pyswarm.manager.core.references.proxy_network import joins_proxy_network, with_proxy_network, without_proxy_network
+from pyswarm.manager.core.tasks.revisions import revisions_in_use
 from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.networks import BUILT_IN, PROXY_NETWORK_ID, NetworkReference
-from pyswarm.proto.model.objects import Network, Revision, Service
+from pyswarm.proto.model.objects import Network, Service
 from pyswarm.proto.model.spec import ServiceSpec
 
 SHORT_ID_LENGTH: Final = 12
@@ -60,7 +61,7 @@ def _with_own_networks(snapshot: Snapshot, spec: ServiceSpec, *, is_rollback: bo
 def restore_removed_networks(
     snapshot: Snapshot, service: Service, spec: ServiceSpec
 ) -> tuple[Snapshot, tuple[Change, ...]]:
-    """Restore removed networks of an earlier spec that tasks still use. Return the new snapshot and the changes.
+    """Restore removed networks of an earlier spec that are still in use. Return the new snapshot and the changes.
 
     A deploy prunes a network before it is known whether the update that stops using it will succeed.
     """
@@ -68,9 +69,9 @@ def restore_removed_networks(
     removed = [n for n in networks_of(snapshot, template) if n.is_going and not snapshot.named(Network, n.spec.name)]
     if not removed:
         return snapshot, ()
-    live = {task.revision_id for task in snapshot.tasks_of_service(service.id) if task.is_live}
-    needed = [network for network in removed if not live.isdisjoint(snapshot.ids_by(Revision, "network", network.id))]
-    changes = tuple(Update(replace(network, is_going=False)) for network in needed)
+    revisions = revisions_in_use(snapshot, service)
+    needed_ids = {reference.network_id for revision in revisions for reference in revision.task_template.networks}
+    changes = tuple(Update(replace(network, is_going=False)) for network in removed if network.id in needed_ids)
     return snapshot.with_changes(changes, version=snapshot.version + 1), changes
 
 

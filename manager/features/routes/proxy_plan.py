@@ -20,6 +20,7 @@ from pyswarm.manager.core.orchestrator.updates.in_place import effective_templat
 from pyswarm.manager.core.references.payloads import Payload, newest_secret
 from pyswarm.manager.core.references.proxy_network import attached_services, backend_address, ensure_proxy_network
 from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL, proxy_service
+from pyswarm.manager.core.tasks.revisions import revisions_in_use
 from pyswarm.manager.features.routes.certificates.pem import inspect_pem
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.features.routes.checks import check_proxy_can_run
@@ -237,10 +238,8 @@ def _needed_ids(snapshot: Snapshot) -> set[str]:
     service = proxy_service(snapshot)
     assert service is not None
     needed = set(payload_ids_of(service.spec.task_template))
-    versions = {task.spec_version for task in snapshot.tasks_of_service(service.id) if task.is_live}
-    for revision in snapshot.revisions_of_service(service.id):
-        if revision.spec_version in versions:
-            needed.update(payload_ids_of(effective_template(service, revision)))
+    for revision in revisions_in_use(snapshot, service):
+        needed.update(payload_ids_of(effective_template(service, revision)))
     return needed
 
 

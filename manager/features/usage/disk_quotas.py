@@ -86,7 +86,7 @@ def _bytes_by_user(snapshot: Snapshot, answers: Iterable[NodeStorageAnswer]) -> 
 def _obsolete_full_layers(snapshot: Snapshot, service: Service, disposable_ids: Collection[str]) -> Iterator[Delete]:
     """Yield the tasks that failed with a full layer, in slots where a later version runs.
 
-    Failures of the current version stay, because crash loops are detected from the task history. So does a task
+    Failures of the current version stay, because their logs explain a problem that remains. So does a task
     with an anonymous volume, which may be the only copy of a database. Only its node knows of an image's `VOLUME`.
     """
     tasks = snapshot.tasks_of_service(service.id)

@@ -20,6 +20,7 @@ from pyswarm.manager.core.dispatcher.networks.slot_names import SlotNames
 from pyswarm.manager.core.dispatcher.networks.topics import Topics
 from pyswarm.manager.core.dispatcher.networks.views import (
     is_placed,
+    possible_service_ids,
     reachable_peer,
     services_on,
     settings_of,
@@ -179,7 +180,7 @@ class NetworkTable:
         elif isinstance(changed, Network):
             if not (isinstance(old, Network) and new is not None and settings_of(old) == settings_of(changed)):
                 affected.networks.add(changed.id)
-                affected.services.update(snapshot.ids_by(Service, "network", changed.id))
+                affected.services.update(possible_service_ids(snapshot, changed.id))
                 affected.attachments.update(snapshot.ids_by(Attachment, "network", changed.id))
                 revisions = snapshot.found_by(Revision, "network", changed.id)
                 affected.tasks.update(chain.from_iterable(map(self._tasks_of, revisions)))
@@ -210,7 +211,9 @@ class NetworkTable:
 
     def _sync_service(self, previous: Snapshot, service_id: str) -> None:
         old, new = previous.service(service_id), self.snapshot.service(service_id)
-        self.topics.swap_service(services_on(old) if old else {}, services_on(new) if new else {})
+        self.topics.swap_service(
+            services_on(previous, old) if old else {}, services_on(self.snapshot, new) if new else {}
+        )
         self.topics.count_publishers(_publishes(new) - _publishes(old))
 
     def _sync_task(self, previous: Snapshot, task_id: str) -> StoppingTask | None:

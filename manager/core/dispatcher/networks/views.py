@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from pyswarm.common.rules.served_ports import routed_ports
 from pyswarm.common.rules.slot_health import is_ready
+from pyswarm.manager.core.allocator.network_usage import networks_being_left
 from pyswarm.manager.core.dispatcher.networks.task_names import (
     NAME_MAX,
     alias_patterns,
@@ -63,7 +64,8 @@ def full_network_update(snapshot: Snapshot, network: Network) -> NetworkViewUpda
     """Return the complete state of a network. The cost is proportional to the number of its services' tasks."""
     on_nodes = [*_tasks_on(snapshot, network.id), *_attachments_on(snapshot, network.id)]
     peers = {peer.number: peer for _, peer in on_nodes}
-    services = (services_on(service)[network.id] for service in snapshot.found_by(Service, "network", network.id))
+    candidates = filter(None, map(snapshot.service, sorted(possible_service_ids(snapshot, network.id))))
+    services = filter(None, (services_on(snapshot, service).get(network.id) for service in candidates))
     return NetworkViewUpdate(
         network.id,
         settings_of(network),
@@ -71,6 +73,12 @@ def full_network_update(snapshot: Snapshot, network: Network) -> NetworkViewUpda
         services=tuple(services),
         peers=tuple(peers[number] for number in sorted(peers)),
     )
+
+
+def possible_service_ids(snapshot: Snapshot, network_id: str) -> set[str]:
+    """Return the ids of the services that have the network in any of their versions."""
+    revisions = snapshot.found_by(Revision, "network", network_id)
+    return {*snapshot.ids_by(Service, "network", network_id), *(revision.service_id for revision in revisions)}
 
 
 def _tasks_on(snapshot: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, Peer]]:
@@ -181,7 +189,7 @@ def attached_endpoint(attachment: Attachment, node_number: int) -> Endpoint:
     )
 
 
-def services_on(service: Service) -> dict[str, NetworkService]:
+def services_on(snapshot: Snapshot, service: Service) -> dict[str, NetworkService]:
     """Return a service's entry for each of its networks, by network id."""
     virtual = {vip.network_id: vip.address for vip in service.virtual_addresses}
     return {
@@ -195,5 +203,5 @@ def services_on(service: Service) -> dict[str, NetworkService]:
             alias_patterns(service, net),
             tuple(sorted(routed_ports(service))) if net.network_id == PROXY_NETWORK_ID else (),
         )
-        for net in service.spec.task_template.networks
+        for net in (*service.spec.task_template.networks, *networks_being_left(snapshot, service))
     }

@@ -9,6 +9,7 @@ from pyswarm.common.validation.routes import uses_dns
 from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.core.references.proxy_network import proxy_settings
+from pyswarm.manager.core.tasks.revisions import revisions_in_use
 from pyswarm.manager.features.routes.certificates.challenge_records import credentials_of, needed_record, with_record
 from pyswarm.manager.features.routes.certificates.jobs import (
     AcmeAccount,
@@ -37,7 +38,6 @@ from pyswarm.proto.model.routes import (
     is_private_host,
 )
 from pyswarm.proto.model.spec import SecretSpec, payload_ids_of
-from pyswarm.proto.model.states import TaskState
 
 RETENTION_SECONDS: Final = 7 * 86400.0
 """How long a record outlives its routes, so that removing and deploying a stack does not run into rate limits."""
@@ -191,11 +191,5 @@ def _delete_unused_secrets(snapshot: Snapshot, now: float) -> Plan:
 
 def _mounted_by_proxy_tasks(snapshot: Snapshot) -> set[str]:
     service = snapshot.service_by_name(PROXY_NAME)
-    tasks = snapshot.tasks_of_service(service.id) if service is not None else ()
-    revision_ids = {task.revision_id for task in tasks if task.desired_state <= TaskState.RUNNING}
-    return {
-        id
-        for revision in map(snapshot.revision, revision_ids)
-        if revision is not None
-        for id in payload_ids_of(effective_template(service, revision))
-    }
+    revisions = revisions_in_use(snapshot, service) if service is not None else ()
+    return {id for revision in revisions for id in payload_ids_of(effective_template(service, revision))}
