@@ -27,7 +27,7 @@ from pyswarm.proto.v1 import types_pb2
 from pyswarm.proto.version import VERSION
 
 FORMAT_1_RELEASE, FORMAT_2_RELEASE, FORMAT_3_RELEASE = "7de8cba", "7e450e6c", "f4c4e27c"
-FORMAT_4_RELEASE, FORMAT_5_RELEASE = "6106a13d", "1ea9e419"
+FORMAT_4_RELEASE, FORMAT_5_RELEASE, FORMAT_6_RELEASE = "6106a13d", "1ea9e419", "5497112b"
 MANAGERS_FIRST, WORKER_FIRST = "m1 m2 m3 w1", "w1 m3 m2 m1"
 IMAGE = f"{REGISTRY}/web:1"
 NEW = ("pyswarm",)
@@ -300,11 +300,11 @@ def test_a_cluster_with_networks_and_volumes_keeps_serving_during_the_upgrade(
     [
         *(
             (commit, order)
-            for commit in (FORMAT_3_RELEASE, FORMAT_4_RELEASE)
+            for commit in (FORMAT_3_RELEASE, FORMAT_4_RELEASE, FORMAT_5_RELEASE)
             for order in (MANAGERS_FIRST, WORKER_FIRST)
         ),
-        pytest.param(FORMAT_5_RELEASE, MANAGERS_FIRST, marks=pytest.mark.journey("upgrade")),
-        (FORMAT_5_RELEASE, WORKER_FIRST),
+        pytest.param(FORMAT_6_RELEASE, MANAGERS_FIRST, marks=pytest.mark.journey("upgrade")),
+        (FORMAT_6_RELEASE, WORKER_FIRST),
     ],
     indirect=["versions"],
 )
@@ -340,6 +340,55 @@ def test_a_route_and_a_cluster_volume_keep_serving_during_the_upgrade(walk: Upgr
     assert [client.get(ROWS_URL).body for client in clients] == [rows] * len(hosts)
     assert walk.containers() == before, walk.typed(NEW, "stack", "ps", "--no-trunc", "web")
     wait_for_standby(cluster, "vault_data")
+
+
+@pytest.mark.parametrize("versions", [FORMAT_6_RELEASE], indirect=True)
+def test_a_paused_update_and_the_volume_of_a_down_node_outlast_the_upgrade(walk: UpgradeScenario) -> None:
+    """The release has both facts only in old tasks: which version works, and where the previous volume is."""
+    cluster = walk.cluster
+
+    def old(words: str) -> str:
+        return walk.typed(walk.old, *words.split())
+
+    def new(words: str) -> str:
+        return walk.typed(NEW, *words.split())
+
+    def containers() -> list[dict[str, int]]:
+        return [cluster.containers(host) for host in cluster.up()]
+
+    create = "service create -q --update-monitor 100ms --rollback-monitor 100ms"
+    old(f"{create} --name ledger --constraint node.hostname==w1 --mount src=first,dst=/data {IMAGE}")
+    old("service exec ledger busybox touch /data/first-row")
+    old("service update -q --constraint-rm node.hostname==w1 ledger")  # only the volume leads back to w1
+    old("service update -q --constraint-add node.hostname==m1 --mount-add src=second,dst=/data ledger")
+    old(f"{create} --name typo --replicas 2 --constraint node.role==manager {IMAGE}")
+    mistyped = f"service update -q --no-resolve-image --image {REGISTRY}/web:missing typo"
+    assert "the update is paused" in _refusal(walk, *walk.old, *mistyped.split())
+    cluster.lab.kill("w1")
+    cluster.until(lambda: "Down" in old("node ls"), "w1 to be down")
+    before = containers()
+
+    for name in ("m1", "m2", "m3"):
+        if name == "m3":
+            _end_leadership(cluster, name)
+        release.upgrade(walk.new, cluster, name)
+        cluster.until(lambda: "(3 of 3 managers in reach" in new("raft status"), "all managers")
+        cluster.until(lambda: new("node ls").count("Ready") == 3, "the managers' agents")
+        assert containers() == before
+    cluster.until(lambda: "Last Working Version" in new("service inspect --pretty typo"), "format 7")
+    new("update --task-history-limit 0")
+    cluster.until(lambda: len(cluster.replicas("ledger")) == 1, "the history to be deleted")
+    assert containers() == before
+
+    assert "its update is paused" in new("service scale typo=4")
+    assert [task.image.partition("@")[0] for task in cluster.running("typo")] == [IMAGE] * 4
+    assert old("service ps --filter desired-state=running typo").count("Running") == 8
+
+    new("service rollback -d ledger")
+    cluster.until(lambda: any("w1" in task.error for task in cluster.replicas("ledger")), "the task to wait for w1")
+    cluster.recover()  # w1 still runs the release
+    cluster.until(lambda: [task.host for task in cluster.running("ledger")] == ["w1"], "the rollback")
+    assert new("service exec ledger busybox ls /data") == "first-row\n"
 
 
 @pytest.mark.parametrize("versions", [FORMAT_4_RELEASE], indirect=True)
@@ -550,15 +599,21 @@ def _all_report_allocatable(walk: UpgradeScenario) -> bool:
 def _check_new_leader_beside(walk: UpgradeScenario, old_manager: str) -> None:
     """The last manager of the release can read what an upgraded leader writes."""
     cluster, host = walk.cluster, walk.cluster.lab.host(old_manager)
-    while cluster.leader() == old_manager:
-        pid = daemon_pid(host, "pyswarm-manager")
-        host.run("kill", str(pid))
-        cluster.until(lambda pid=pid: daemon_pid(host, "pyswarm-manager") != pid, "the manager to restart")
-        cluster.recover()
+    _end_leadership(cluster, old_manager)
+    cluster.recover()
     pid = daemon_pid(host, "pyswarm-manager")
     walk.use(NEW, cluster.leader())
     assert "(3 of 3 managers in reach" in walk.typed(NEW, "raft", "status")
     assert daemon_pid(host, "pyswarm-manager") == pid
+
+
+def _end_leadership(cluster: Cluster, name: str) -> None:
+    host = cluster.lab.host(name)
+    while cluster.leader() == name:
+        pid = daemon_pid(host, "pyswarm-manager")
+        host.run("kill", str(pid))
+        cluster.until(lambda pid=pid: daemon_pid(host, "pyswarm-manager") != pid, "the manager to restart")
+        cluster.until(lambda: all(cluster.nodes(on=each) for each in cluster.managers()), "every manager to answer")
 
 
 def _manager(hosts: Sequence[str]) -> str:

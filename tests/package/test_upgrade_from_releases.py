@@ -1,4 +1,4 @@
-"""Each released package, which ran on Debian's Python, is upgraded in place while its containers run."""
+"""Each released package is upgraded in place while its containers run. Up to 0.5.0 they ran on Debian's Python."""
 
 from pathlib import Path
 
@@ -15,7 +15,7 @@ from lib.installation.packages import (
     to_install,
     until_ready,
 )
-from lib.installation.released_packages import PYTHON, RELEASES, released_packages
+from lib.installation.released_packages import PYTHON, RELEASES, SYSTEM_PYTHON_RELEASES, released_packages
 from lib.runtime.own_node import IMAGE
 from lib.vm.vm_image import ADDRESS
 from lib.vm.vm_node import until
@@ -27,7 +27,7 @@ pytestmark = [
 ]
 
 SAVED_FILE = f"{VOLUMES}/data/_data/saved"
-PATTERNS = {"deb": "*.deb", "tarball": "*-py3.11-*.tar.gz"}
+PATTERNS = {"deb": "*.deb", "tarball": "pyswarm-*-*.tar.gz"}
 
 
 @pytest.mark.parametrize("kind", PATTERNS)
@@ -42,7 +42,8 @@ def test_a_released_node_is_upgraded_and_outlives_its_python(
             {to_install(released)}
             apt-mark auto python3 restic libnftables1 libseccomp2""")
         containers = start_containers(machine, packages)
-        if commit == RELEASES[-1]:  # with Debian's restic
+        is_backed_up = commit in (SYSTEM_PYTHON_RELEASES[-1], RELEASES[-1])  # with Debian's restic, or a bundled one
+        if is_backed_up:
             back_up(machine)
 
         output = machine.shell(f"exec 2>&1; {to_install(packages.of_kind(kind))}")
@@ -55,7 +56,7 @@ def test_a_released_node_is_upgraded_and_outlives_its_python(
         # The spawner is still the release's, and runs on the deleted Python.
         assert machine.check("pyswarm", "exec", "box", "echo", "inside") == "inside\n"
         machine.check("pyswarm", "restart", "box")
-        if commit != RELEASES[-1]:
+        if not is_backed_up:
             back_up(machine)
         machine.shell(f"rm {SAVED_FILE}; pyswarm volume restore --yes data")
         assert machine.check("cat", SAVED_FILE) == "saved\n"

@@ -23,7 +23,7 @@ from lib.installation.packages import (
     to_install,
     until_ready,
 )
-from lib.installation.released_packages import PYTHON, RELEASES, released_packages
+from lib.installation.released_packages import PYTHON, SYSTEM_PYTHON_RELEASES, released_packages
 from lib.labs import release
 from lib.runtime.own_node import IMAGE
 from lib.vm import vm_image
@@ -149,8 +149,8 @@ def test_the_tarball_starts_a_node_with_no_open_port_and_uninstalls_cleanly(node
 
 
 @pytest.mark.skipif(not PYTHON.exists(), reason=f"the release is built with Debian 12's {PYTHON}")
-def test_the_last_released_package_is_upgraded_and_its_python_removed(node: Machine, packages: BuiltPackages):
-    node.shell(to_install(packages.add(BuiltPackages(released_packages(RELEASES[-1])).deb)))
+def test_a_package_for_debians_python_is_upgraded_and_that_python_removed(node: Machine, packages: BuiltPackages):
+    node.shell(to_install(packages.add(BuiltPackages(released_packages(SYSTEM_PYTHON_RELEASES[-1])).deb)))
     task = a_cluster_with_a_task(node, packages)
     install_deb(node, packages)
     node.shell(f"{APT} purge python3.11-minimal libpython3.11-minimal")

@@ -1,7 +1,4 @@
-"""The Debian packages and tarballs of earlier releases, built from the repository's history by their own code.
-
-They run on the system's Python, and are built for Debian 12's.
-"""
+"""The Debian packages and tarballs of earlier releases, built from the repository's history by their own code."""
 
 import os
 import subprocess
@@ -12,7 +9,11 @@ from pathlib import Path
 from lib.labs import release
 from lib.util.cache import cached
 
-RELEASES = ("7e450e6c", "f4c4e27c", "6106a13d", "1ea9e419")
+from pyswarm.deploy.package.bundle.targets import host_architecture
+
+SYSTEM_PYTHON_RELEASES = ("7e450e6c", "f4c4e27c", "6106a13d", "1ea9e419")
+"""These run on the system's Python, and are built for Debian 12's. Later ones contain their own."""
+RELEASES = (*SYSTEM_PYTHON_RELEASES, "5497112b")
 """The release before these had no packages."""
 PYTHON = Path("/usr/bin/python3.11")
 
@@ -30,5 +31,6 @@ def _build(commit: str, out: Path) -> None:
         archive = subprocess.check_output(["git", "-C", release.REPOSITORY, "archive", commit])
         subprocess.run(["tar", "-xf", "-", "-C", sources], input=archive, check=True)
         environment = os.environ | {"PYTHONPATH": str(release.importable(sources, Path(directory, "importable")))}
-        for step in (["proto/generate.py"], ["-m", "pyswarm.deploy.package", "--out", out, PYTHON]):
+        target = [PYTHON] if commit in SYSTEM_PYTHON_RELEASES else ["--arch", host_architecture().name]
+        for step in (["proto/generate.py"], ["-m", "pyswarm.deploy.package", "--out", out, *target]):
             subprocess.run([sys.executable, *step], cwd=sources, env=environment, check=True)
