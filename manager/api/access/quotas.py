@@ -17,15 +17,16 @@ from pyswarm.common.specs.log_settings import log_bytes_beyond_defaults
 from pyswarm.common.specs.quotas import FIGURES
 from pyswarm.common.specs.refusals import Refusal, raise_refusals
 from pyswarm.manager.api.access.scope import Labelled
+from pyswarm.manager.core.legacy.tasks import with_working_version
 from pyswarm.manager.core.operations.defaults import restricting_users
 from pyswarm.manager.core.tasks.placement import satisfies
-from pyswarm.manager.core.tasks.revisions import fallback_revision
+from pyswarm.manager.core.tasks.revisions import fallback_versions
 from pyswarm.manager.store.changes import Change, Delete, Expect
 from pyswarm.manager.store.kinds import KIND_OF, Kind, stacks_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.confinement import AUTO
 from pyswarm.proto.model.object_union import Object
-from pyswarm.proto.model.objects import Config, Network, Secret, Service, Stack
+from pyswarm.proto.model.objects import Config, Network, Secret, Service, Stack, revision_id
 from pyswarm.proto.model.resources import ResourceRequirements, combine
 from pyswarm.proto.model.spec import Companion, ServiceSpec, TaskSpec, reservations_of
 from pyswarm.proto.model.states import Concurrency, UpdateState
@@ -128,7 +129,7 @@ def check_quotas(snapshot: Snapshot, changes: Sequence[Change]) -> None:
 
 
 def _has_larger_fallback(snapshot: Snapshot, obj: Object | None) -> bool:
-    return isinstance(obj, Service) and _usage(snapshot, obj) != _usage(snapshot, replace(obj, working_version=0))
+    return isinstance(obj, Service) and bool(_fallback_usage(snapshot, obj) - _task_usage(snapshot, obj.spec))
 
 
 def _measured_disk_bytes(snapshot: Snapshot, spec: UserSpec) -> int:
@@ -190,9 +191,7 @@ def _usage(snapshot: Snapshot, obj: Object | None) -> Usage:
             if obj.previous_spec is not None and obj.update_status.state not in _SETTLED:
                 # Its old tasks still run, and the leader may roll it back without a check.
                 usage |= _task_usage(snapshot, obj.previous_spec)
-            if (fallback := fallback_revision(snapshot, obj)) is not None:
-                # If the update pauses, every slot may get this version, also one that is added with the update.
-                usage |= _task_usage(snapshot, replace(obj.spec, task_template=fallback.task_template))
+            usage |= _fallback_usage(snapshot, obj)
             return usage + _stored(obj.spec)
         case Secret() | Config() | Network():
             return _stored(obj.spec)
@@ -202,6 +201,15 @@ def _usage(snapshot: Snapshot, obj: Object | None) -> Usage:
             limit_bytes = cluster_options(obj.cluster.options).limit_bytes
             return Counter(disk_bytes=limit_bytes, no_volume_limit=int(not limit_bytes), store_bytes=_BLOCK_BYTES)
     return Counter()
+
+
+def _fallback_usage(snapshot: Snapshot, service: Service) -> Usage:
+    """If an update pauses, every slot may get an earlier version, also a slot that is added with the update."""
+    usage: Usage = Counter()
+    for version in fallback_versions(snapshot, with_working_version(snapshot, service)):
+        if (revision := snapshot.revision(revision_id(service.id, version))) is not None:
+            usage |= _task_usage(snapshot, replace(service.spec, task_template=revision.task_template))
+    return usage
 
 
 def _stored(value: object) -> Usage:

@@ -23,6 +23,7 @@ from pyswarm.manager.api.access.rights import Rights, storable_as_sent
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.access.volumes import VolumeRules
 from pyswarm.manager.core.allocator.network_usage import may_still_run
+from pyswarm.manager.core.legacy.tasks import with_working_version
 from pyswarm.manager.core.operations.services import IN_PROGRESS
 from pyswarm.manager.core.ownership.dependents import Dependents
 from pyswarm.manager.core.ownership.references import Dependent, Need, Referent, spec_of_revision
@@ -30,6 +31,7 @@ from pyswarm.manager.core.ownership.volume_names import volumes_used
 from pyswarm.manager.core.references.networks import find_network
 from pyswarm.manager.core.references.payloads import Payload, newest_config, newest_secret
 from pyswarm.manager.core.references.proxy_network import PROXY_NETWORK
+from pyswarm.manager.core.tasks.revisions import fallback_versions
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
 from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Secret, Service, Stack
@@ -165,7 +167,8 @@ class ServiceRules:
         tasks = self._snapshot.tasks_of_service(service.id)
         if any(task.spec_version == spec_version and may_still_run(self._snapshot, task) for task in tasks):
             return "tasks that still run"
-        return "its last working version" if spec_version == service.fallback_version else ""
+        versions = fallback_versions(self._snapshot, with_working_version(self._snapshot, service))
+        return "a version that new tasks may still get" if spec_version in versions else ""
 
     def _rollback_refusals(self, service: Service) -> Iterator[Refusal]:
         """Refuse a change that could roll back to a restricted spec: the operator could force that rollback."""

@@ -43,6 +43,7 @@ from pyswarm.manager.api.explain.volume_waits import (
 from pyswarm.manager.core.allocator.addresses import full_network_name
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
+from pyswarm.manager.core.legacy.tasks import with_working_version
 from pyswarm.manager.core.orchestrator.moves.drain import disruption_budget, drain_deadline, starts_first
 from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling
@@ -156,7 +157,7 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
         return Explanation("service", service.id, service.spec.name, "stopped", tuple(facts), remedies=(start,))
     if status.state is not UpdateState.UNSET:
         facts.append(": ".join(filter(None, update_step_text(status))))
-    facts += _working_version_facts(snapshot, service, tasks)
+    facts += _working_version_facts(snapshot, with_working_version(snapshot, service), tasks)
     if service.spec.mode.is_job:
         run = service.job_status
         summary = f"run {run.iteration} {enum_text(run.state)}{': ' + run.message if run.message else ''}"

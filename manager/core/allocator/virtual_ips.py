@@ -1,7 +1,9 @@
 """Allocate a service's virtual IP on each of its networks (pure)."""
 
+from msgspec.structs import replace
+
 from pyswarm.manager.core.allocator.hosts import NETWORK_FULL_REMEDY, address_for, no_address_reason
-from pyswarm.manager.core.allocator.network_usage import networks_of
+from pyswarm.manager.core.allocator.network_usage import networks_being_left, networks_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import ResourceExhausted
 from pyswarm.proto.model.networks import VirtualAddress, virtual_address_key
@@ -24,6 +26,17 @@ def allocate_virtual_ips(snapshot: Snapshot, spec: ServiceSpec, service: Service
             raise ResourceExhausted(f"service {spec.name}: {no_address_reason(network)}", remedy=NETWORK_FULL_REMEDY)
         addresses.append(VirtualAddress(network.id, address))
     return tuple(addresses)
+
+
+def with_retained_virtual_ips(snapshot: Snapshot, service: Service, *, stored: Service) -> Service:
+    """Keep the `stored` virtual IPs that only the last working version needs, and release them with that version."""
+    if not stored.virtual_addresses:
+        return service
+    own_ids = {reference.network_id for reference in service.spec.task_template.networks}
+    retained_ids = {reference.network_id for reference in networks_being_left(snapshot, service)}
+    own = [vip for vip in service.virtual_addresses if vip.network_id in own_ids]
+    retained = [vip for vip in stored.virtual_addresses if vip.network_id in retained_ids]
+    return replace(service, virtual_addresses=(*own, *retained))
 
 
 def _new_address(snapshot: Snapshot, network: Network, service_name: str) -> str:

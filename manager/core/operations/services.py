@@ -17,7 +17,7 @@ from pyswarm.common.specs.image_mounts import service_without_seeds
 from pyswarm.common.specs.volume_options import CLUSTER
 from pyswarm.common.values.image_reference import parse_reference, without_digest
 from pyswarm.manager.core.allocator.ports import allocate_ports
-from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
+from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips, with_retained_virtual_ips
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.defaults import with_defaults
 from pyswarm.manager.core.operations.secrets import with_preconditions
@@ -345,6 +345,7 @@ def changed_service(
         runs=() if runs_again else service.runs,
         cron=service.cron if keeps_schedule else CronStatus(forced=_last_force_update(service)),
     )
+    changed = with_retained_virtual_ips(snapshot, changed, stored=service)
     revisions = (Create(revision_for(snapshot, changed)),) if affects_tasks else ()
     return (Update(changed), *revisions, *scale_changes(snapshot, changed))
 

@@ -23,6 +23,7 @@ from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.rules.task_ends import was_interrupted
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.human import plural
+from pyswarm.manager.core.allocator.virtual_ips import with_retained_virtual_ips
 from pyswarm.manager.core.health.current_tasks import current_among
 from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.legacy import tasks as legacy
@@ -192,7 +193,7 @@ class _Pass:
         changes: list[Change] = [*self.extra, *changed]
         changes += [Create(task) for task in sorted(self.created.values(), key=lambda t: (t.slot, t.node_id, t.id))]
         if self.service_after != self.service:
-            changes.insert(0, Update(self.service_after))
+            changes.insert(0, Update(with_retained_virtual_ips(self.snapshot, self.service_after, stored=self.service)))
         if not changes:
             changes += self._rebalance()
         later = [at for at in (*self.recheck_times, *self.prefetches.recheck_times) if at > self.now]

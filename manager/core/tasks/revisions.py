@@ -1,14 +1,18 @@
 """The revisions from which a service's tasks may still start, and whose secrets, networks and images must stay."""
 
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES
+from pyswarm.common.rules.slot_history import attempts_by_slot
 from pyswarm.common.rules.task_waits import current_update_config
+from pyswarm.manager.core.tasks.attempts import version_in_use
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Revision, Service, revision_id
+from pyswarm.proto.model.networks import BUILT_IN
+from pyswarm.proto.model.objects import Network, Revision, Service, revision_id
+from pyswarm.proto.model.spec import TaskSpec, payload_ids_of
 
 
 def revisions_in_use(snapshot: Snapshot, service: Service) -> list[Revision]:
-    """Return the current revision, the last working one, and those of live tasks."""
-    versions = {service.spec_version, service.fallback_version}
+    """Return the current revision, those that new tasks may get instead, and those of live tasks."""
+    versions = {service.spec_version, *fallback_versions(snapshot, service)}
     versions.update(task.spec_version for task in snapshot.tasks_of_service(service.id) if task.is_live)
     return [revision for revision in snapshot.revisions_of_service(service.id) if revision.spec_version in versions]
 
@@ -21,7 +25,23 @@ def fallback_revision(snapshot: Snapshot, service: Service) -> Revision | None:
 
 def is_fallback(snapshot: Snapshot, revision: Revision) -> bool:
     service = snapshot.service(revision.service_id)
-    return service is not None and service.fallback_version == revision.spec_version
+    return service is not None and revision.spec_version in fallback_versions(snapshot, service)
+
+
+def fallback_versions(snapshot: Snapshot, service: Service) -> set[int]:
+    """Return the last working version, and those of later updates that reached a slot before they were replaced."""
+    if not service.fallback_version:
+        return set()
+    replaced = range(service.fallback_version + 1, service.spec_version)
+    slots = attempts_by_slot(service, snapshot.tasks_of_service(service.id)) if replaced else ()
+    return {service.fallback_version, *(version for version in map(version_in_use, slots) if version in replaced)}
+
+
+def has_dependencies(snapshot: Snapshot, template: TaskSpec) -> bool:
+    """Whether the secrets, configs and networks of an earlier template still exist."""
+    has_payloads = all(snapshot.secret(id) or snapshot.config(id) for id in payload_ids_of(template))
+    network_ids = (reference.network_id for reference in template.networks)
+    return has_payloads and all(id in BUILT_IN or snapshot.find(Network, id) for id in network_ids)
 
 
 def active_fallback_revision(snapshot: Snapshot, service: Service) -> Revision | None:

@@ -14,10 +14,12 @@ from pyswarm.common.rules.restart_tracker import tracker_of
 from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, PAUSED_UPDATES, stable_at
 from pyswarm.common.rules.task_waits import current_update_config
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
+from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.tasks.attempts import has_rejected_update, version_in_use
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.prefetch import fits_nowhere, pulled_node_id
+from pyswarm.manager.core.tasks.revisions import has_dependencies
 from pyswarm.manager.core.tasks.rooms import room_of
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
@@ -112,7 +114,9 @@ class VersionPolicy:
         return has_same_placement and differs_only_in_placement(revision, self._service)
 
     def _may_run(self, revision: Revision, key: SlotKey) -> bool:
-        """The update of a global service may have added nodes."""
+        """A secret may have been removed during the update, and that of a global service may have added nodes."""
+        if not has_dependencies(self._snapshot, effective_template(self._service, revision)):
+            return False
         node = self._snapshot.node(key) if isinstance(key, str) else None
         return node is None or satisfies(node, revision.task_template.placement.constraints)
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
 from lib.managers.features import FEATURES
-from lib.specs.builders import a_node
+from lib.specs.builders import a_node, a_task
 from lib.specs.elevated import port, template
 from lib.worlds.volume_world import LOCAL, VolumeWorld, mounting
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from pyswarm.manager.store.conflict import Conflict
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.errors import AlreadyExists, SwarmError
+from pyswarm.proto.model.attempts import EarlierAttempts, RestartTracker, TaskExit
 from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.reasons import OWNER_ARGUMENT, ReasonCode
@@ -162,3 +163,10 @@ def test_why_hides_the_owner_in_the_state_and_the_history_of_a_node() -> None:
         assert name in explanation.state
         assert name in explanation.steps[-1].cause
         assert ("blog" in str(explanation)) == (rights is UNRESTRICTED)
+
+
+def test_the_errors_that_a_task_remembers_are_masked_like_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()  # these errors have no structured reason
+    exit = TaskExit(cause="port 80/tcp is already published by service blog_web")
+    task = replace(a_task(), earlier=EarlierAttempts(RestartTracker(last_exit=exit), update_failure=exit))
+    assert "blog_web" not in repr(SHOP.redact(task))

@@ -148,7 +148,7 @@ async def test_a_secret_that_a_rollback_would_give_to_an_elevated_service_cannot
     assert api.store.view.secret_by_name("shop_key")
 
 
-async def test_a_service_stays_elevated_until_its_elevated_tasks_have_ended() -> None:
+async def test_a_service_stays_elevated_until_no_elevated_task_runs_or_can_start() -> None:
     api = await with_agent()
     api.act_as(None)
     task = a_task(service=api.service("shop_agent"), node="n1", version=0)
@@ -161,6 +161,11 @@ async def test_a_service_stays_elevated_until_its_elevated_tasks_have_ended() ->
     api.act_as(None)
     stored = api.store.view.task(task.id)
     await api.writer.write((Update(replace(stored, status=replace(task.status, state=TaskState.SHUTDOWN))),))
+    api.act_as(OPERATOR)
+    with pytest.raises(PermissionDenied, match="in a version that new tasks may still get"):
+        await api.update(changed)
+    api.act_as(None)
+    await api.writer.write((Update(replace(api.service("shop_agent"), working_version=0)),))
     api.act_as(OPERATOR)
     await api.update(changed)
 

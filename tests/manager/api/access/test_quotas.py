@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from typing import Any
 
 import pytest
+from lib.specs.builders import a_revision
 from msgspec.structs import replace
 
 from pyswarm.common.specs.quotas import default_warnings
@@ -95,6 +96,19 @@ def test_sidecars_add_up_init_containers_count_at_their_peak_and_volumes_count_a
     snapshot = Snapshot.of(web, volume("shop_a_b", limit="1m"), volume("blog_a", limit="1m"))
     usage = scope_usage(snapshot, user().spec)
     assert (usage.memory_bytes, usage.nano_cpus, usage.disk_bytes) == (300, 10, 60 + 1024**2)
+
+
+def test_added_replicas_count_with_a_larger_last_working_version():
+    """After two failed updates, that version is not the previous spec."""
+    small, large = TaskSpec(resources=memory(10)), TaskSpec(resources=memory(90))
+    web = replace(service(small), previous_spec=service(small).spec, spec_version=3, working_version=1)
+    snapshot = Snapshot.of(user(memory_bytes=100), web, a_revision(service(large)))
+    scaled = replace(web, spec=service(small, replicas=2).spec)
+
+    with pytest.raises(PermissionDenied, match="exceeds the quota") as refusal:
+        check_quotas(snapshot, [Update(scaled)])
+    assert "last working version" in refusal.value.remedy
+    check_quotas(snapshot, [Update(replace(scaled, working_version=0))])
 
 
 def test_an_unfinished_update_counts_with_its_larger_version():

@@ -81,6 +81,8 @@ def test_a_change_of_networks_replaces_tasks_and_keeps_the_virtual_ip_of_the_one
     assert virtual(world)[0] == address
     assert [task.addresses for task in world.running("web")] == [("10.232.0.3", "10.232.16.2")]
     world.update(a_service_spec(networks=("b",)))
+    assert address in virtual(world), "the old task still serves there"
+    world.settle()
     assert (len(virtual(world)), world.snapshot.holder_of(address)) == (1, "")
 
 
