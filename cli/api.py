@@ -10,6 +10,8 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from pyswarm.cli.client import control, event_following
 from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.commands.deployed_routes import echo_overview, wait_until_served
@@ -96,7 +98,7 @@ class Client(control.ControlClient):
             ),
         )
         if wait:
-            await wait_for_goals(self, [goal], quiet=True)
+            await wait_for_goals(self, [replace(goal, accepts_paused_update=True)], quiet=True)
 
     async def service_logs(
         self, name: str, *, follow: bool = False, tail: int | None = None

@@ -18,17 +18,21 @@ from msgspec.structs import replace
 
 from pyswarm.cli.progress.watch import Watch, is_checked, is_listening, unchecked_warning, watched_until
 from pyswarm.cli.view.table import natural_key
-from pyswarm.common.rules.health import Assessment, assess, exit_cause
+from pyswarm.common.rules.health import Assessment, assess
 from pyswarm.common.rules.host_folders import awaited_folder
+from pyswarm.common.rules.restart_tracker import tracker_of
 from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem
-from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, STABLE_SECONDS, is_ready
+from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, PAUSED_UPDATES, STABLE_SECONDS, SlotHealth, is_ready
+from pyswarm.common.rules.slot_history import SlotKey, age_key, slot_key, without_history
 from pyswarm.common.rules.state_reasons import update_reason
+from pyswarm.common.rules.task_ends import has_exited
 from pyswarm.common.rules.task_waits import (
     current_update_config,
     is_pulling_ahead,
     task_error,
     waits_for_volume_operation,
 )
+from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode
@@ -45,11 +49,14 @@ BLOCKED_SECONDS_MAX = 3.0
 
 FAILING_STATES = (HealthState.CRASH_LOOP, HealthState.DOWN)
 
+ExitCounts = Mapping[tuple[SlotKey, int], int]
+"""How many tasks have exited, by slot and spec version."""
+
 
 class Goal(Struct, frozen=True):
     """The service to wait for.
 
-    `baseline` and `previously_ended_ids` hold its update status and its ended tasks from before the request.
+    `baseline`, `previously_ended_ids` and `previous_exits` describe it before the request.
     """
 
     service_id: str
@@ -65,6 +72,9 @@ class Goal(Struct, frozen=True):
     """Whether it is a one-time step, whose tasks are done only when they have exited."""
     has_timeout: bool = False
     """Whether the caller limits the wait, and wants a program to have all that time to open its ports."""
+    previous_exits: ExitCounts = {}
+    accepts_paused_update: bool = False
+    """Whether the request only scales or starts the service, so that tasks of its last working version fulfil it."""
 
 
 class Observation(Struct, frozen=True):
@@ -149,6 +159,7 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     update, facts = _update_since_request(service, goal), observation.assessment()
     # An update that ended before the request may also have kept tasks of an earlier version.
     is_up_to_date = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
+    is_up_to_date |= goal.accepts_paused_update and service.update_status.state in PAUSED_UPDATES
     slots = _slots(service, observation, facts, goal, is_up_to_date=is_up_to_date)
     # Stable slots above the replica count are removed one at a time, and do not count towards the desired number.
     surplus = [slot for slot in slots if int(slot.name) > observation.desired] if service.spec.stable_slots else []
@@ -173,13 +184,19 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     is_updating = update.is_in_progress
     is_waiting_for_update = is_updating and not _has_passed_its_checks(service, observation, goal)
     is_settled = progress.done >= observation.desired and not is_waiting_for_update
-    if not is_settled and _was_already_paused(service, observation, slots):
+    if not (is_settled or is_up_to_date) and _was_already_paused(service, observation, slots):
         pause_reason = _update_failure(service.update_status.state, service.update_status.message, goal)
-        return _failed(progress, pause_reason, f"Resume it: `pyswarm service update --resume {goal.name}`.")
+        return _failed(progress, pause_reason, _pause_remedy(service, goal))
     if not is_settled or surplus:
         note = _rollback_note(update, service.update_status.message) or _slot_order_note(service, progress, surplus)
         return Verdict(_with_note(progress, note), Timers())
     return _verify(progress, goal, observation, facts, timers, now)
+
+
+def exit_counts(service: Service, tasks: Sequence[Task]) -> ExitCounts:
+    """Return a goal's `previous_exits`."""
+    oldest_first = sorted(without_history(service, tasks), key=age_key)
+    return {(slot_key(service, t), t.spec_version): tracker_of(t).restarts + has_exited(t) for t in oldest_first}
 
 
 def _has_passed_its_checks(service: Service, observation: Observation, goal: Goal) -> bool:
@@ -229,6 +246,8 @@ def _verify(
         progress = replace(progress, warning=f"service {goal.name}: {problem.text}")
     elif health.state in FAILING_STATES:
         progress = replace(progress, warning=failing_warning(goal.name, health))
+    elif goal.accepts_paused_update and service.update_status.state in PAUSED_UPDATES:
+        progress = replace(progress, warning=_pause_warning(service, goal))
     elif unchecked is not None:
         progress = replace(progress, warning=unchecked_warning(goal.name, unchecked, watch))
     return Verdict(_with_note(progress, note, Convergence.CONVERGED), Timers(since))
@@ -410,12 +429,23 @@ def _update_since_request(service: Service, goal: Goal) -> UpdateState:
 
 def _was_already_paused(service: Service, observation: Observation, slots: Sequence[Slot]) -> bool:
     """Whether the only remaining work belongs to an update that was paused before our request."""
-    is_paused = service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+    is_paused = service.update_status.state in PAUSED_UPDATES
     return (
         is_paused
         and len(slots) >= observation.desired
         and all(s.is_done or s.state is TaskState.RUNNING for s in slots)
     )
+
+
+def _pause_warning(service: Service, goal: Goal) -> str:
+    effect = ", so the slots that it has not reached run the last working version" if service.fallback_version else ""
+    return f"service {goal.name}: its update is paused{effect}\n{_pause_remedy(service, goal)}"
+
+
+def _pause_remedy(service: Service, goal: Goal) -> str:
+    resume = f"Resume it: `pyswarm service update --resume {goal.name}`."
+    can_go_back = service.update_status.state is UpdateState.PAUSED and service.previous_spec is not None
+    return f"{resume} {rollback_advice(goal.name)}" if can_go_back else resume
 
 
 def _update_failure(update: UpdateState, message: str, goal: Goal) -> str:
@@ -474,34 +504,45 @@ def _last_failure(service: Service, observation: Observation, goal: Goal) -> str
 
 def _task_failure(service: Service, observation: Observation, facts: Assessment, goal: Goal) -> str:
     """Return why tasks will never run, or "" while they still may."""
-    tolerates_crashes = goal.tolerates_crashes or current_update_config(service).failure_action is FailureAction.RETRY
-    is_updated = _update_since_request(service, goal) is UpdateState.COMPLETED
     for slot in sorted(facts.slots, key=lambda slot: natural_key(slot_name(slot.task, observation))):
         subject = f"task {goal.name}.{slot_name(slot.task, observation)}"
         if slot.reason is HealthReason.EXITED and _should_have_kept_running(service, observation, slot.task, goal):
             return f"{subject} exited with status 0 and is not restarted, but the previous version was a server"
-        exits = [task for task in slot.restarts.exits if task.spec_version == service.spec_version]
+
+        # An update that runs will replace the tasks of other versions.
+        is_final = slot.task.spec_version == service.spec_version or service.update_status.state in PAUSED_UPDATES
+        last_exit = slot.restarts.last
+        if last_exit is None or not is_final or is_ready(slot.task):
+            continue
+
         is_given_up = slot.reason is HealthReason.GIVEN_UP and facts.health.missing
-        was_looping = (
-            sum(task.id in goal.previously_ended_ids for task in exits[: slot.restarts.crashes]) >= CRASH_LOOP_EXITS
-        )
-        if not is_given_up:
-            exits = [task for task in exits if task.id not in goal.previously_ended_ids]
-            # Waiting does not fix a task that is rejected, for example for a missing image.
-            exits = [task for task in exits if not tolerates_crashes or task.state is TaskState.REJECTED]
-        # In a crash loop that began before the request, each further attempt comes only after a long delay.
-        limit = (
-            1
-            if is_given_up or (was_looping and goal.watch.is_thorough)
-            else CRASH_LOOP_EXITS
-            if is_updated
-            else FAILURES_MAX
-        )
-        if len(exits) >= limit and not is_ready(slot.task):
-            times = f"{len(exits)} times" if len(exits) > 1 else "once and is not restarted" if is_given_up else "again"
-            cause = exit_cause(exits[0]) or exits[0].status.message or f"it is {exits[0].state.name.lower()}"
-            return f"{subject} failed {times}: {cause}"
+        count = slot.restarts.count if is_given_up else _exits_since_request(service, slot, goal)
+        if is_given_up or (count >= _exits_max(service, slot, goal) and not _is_tolerated(service, last_exit, goal)):
+            times = f"{count} times" if count > 1 else "once and is not restarted" if is_given_up else "again"
+            return f"{subject} failed {times}: {last_exit.cause or f'it is {last_exit.state.name.lower()}'}"
     return ""
+
+
+def _exits_since_request(service: Service, slot: SlotHealth, goal: Goal) -> int:
+    """Count those in a row. Up to 0.6.0, managers store no count, so only the history shows them."""
+    if slot.task.earlier is None:
+        return sum(task.id not in goal.previously_ended_ids for task in slot.restarts.exits)
+    previous = goal.previous_exits.get((slot_key(service, slot.task), slot.task.spec_version), 0)
+    return min(slot.restarts.count, slot.restarts.tracker.restarts - previous)
+
+
+def _exits_max(service: Service, slot: SlotHealth, goal: Goal) -> int:
+    # In a crash loop that began before the request, each further attempt comes only after a long delay.
+    was_looping = slot.restarts.crashes - _exits_since_request(service, slot, goal) >= CRASH_LOOP_EXITS
+    if was_looping and goal.watch.is_thorough:
+        return 1
+    return CRASH_LOOP_EXITS if _update_since_request(service, goal) is UpdateState.COMPLETED else FAILURES_MAX
+
+
+def _is_tolerated(service: Service, exit: TaskExit, goal: Goal) -> bool:
+    """Waiting does not fix a task that is rejected, for example for a missing image."""
+    tolerates_crashes = goal.tolerates_crashes or current_update_config(service).failure_action is FailureAction.RETRY
+    return tolerates_crashes and exit.state is not TaskState.REJECTED
 
 
 def _should_have_kept_running(service: Service, observation: Observation, task: Task, goal: Goal) -> bool:

@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Observation, ServiceProgress, Verdict, is_stopping, slot_name
+from pyswarm.common.rules.restart_tracker import replayed_tracker
 from pyswarm.common.rules.served_ports import is_awaiting_ports
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import (
@@ -159,8 +160,10 @@ def _update_slot_clock(clock: SlotClock, task: Task, now: float) -> SlotClock:
 
 def _may_run_long(service: Service, tasks: Sequence[Task]) -> bool:
     """Whether a task's run time is exempt from the deadline: a job's is, unless it has failed and retries forever."""
-    earlier_failed = any(task.state.is_failure for task in tasks[:-1])
-    return service.spec.mode.is_job and not (earlier_failed and _retries_forever(service))
+    if not service.spec.mode.is_job:
+        return False
+    has_failed = replayed_tracker(service, tasks).restarts > 0
+    return not (has_failed and _retries_forever(service))
 
 
 def _is_job_busy(service: Service, slots: Mapping[str, Sequence[Task]]) -> bool:

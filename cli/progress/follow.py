@@ -10,7 +10,15 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, ServiceProgress, Timers, evaluate
+from pyswarm.cli.progress.convergence import (
+    Convergence,
+    Goal,
+    Observation,
+    ServiceProgress,
+    Timers,
+    evaluate,
+    exit_counts,
+)
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.progress.watch import Watch, is_listening
@@ -33,7 +41,8 @@ async def prepare_goal(client: ControlClient, service_id: str, name: str, *, is_
     dead = frozenset(task.id for task in task_list.tasks if task.state.is_terminal)
     running = frozenset(task.id for task in task_list.tasks if task.state is TaskState.RUNNING)
     watch = Watch(was_listening=is_listening(task_list.tasks), exempt_ids=running)
-    return Goal(service_id, name, row.service.update_status, dead, is_rollback, watch=watch)
+    exits = exit_counts(row.service, task_list.tasks)
+    return Goal(service_id, name, row.service.update_status, dead, is_rollback, watch=watch, previous_exits=exits)
 
 
 async def follow(client: ControlClient, goals: Sequence[Goal], reporter: Reporter, *, stack: str = "") -> list[str]:

@@ -1,14 +1,19 @@
 """Tell which containers of a project have exited, and with which status (pure)."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
+from operator import itemgetter
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.cli.projects.members import Member
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.project_containers import current_task, exit_code, replica_name, replicas_of
+from pyswarm.common.rules.restart_tracker import tracker_of
+from pyswarm.common.rules.task_ends import exit_of
 from pyswarm.common.rules.task_waits import task_error
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import container_names
 from pyswarm.proto.model.states import NodeState, TaskState
@@ -31,17 +36,32 @@ class ContainerExit(Struct, frozen=True, kw_only=True):
         return f"{self.name} exited with code {self.code}" + (f": {self.cause}" if self.cause else "")
 
 
-def exits_of(members: Iterable[Member], tasks: TaskList) -> list[ContainerExit]:
-    """Return the exits of the members' main containers, oldest first."""
+def exits_of(members: Iterable[Member], tasks: TaskList, *, ignored_ids: Container[str] = ()) -> list[ContainerExit]:
+    """Return the exits of the members' main containers, oldest first.
+
+    A short history loses a restarted task at once, so its exit is also read from its successor.
+    """
     mains = {member.row.service.id: member for member in members if is_main_container(member)}
-    ended = (task for task in tasks.tasks if task.service_id in mains and _has_exited(task, mains[task.service_id]))
-    return [_exit_of(mains[t.service_id].key, t, tasks) for t in sorted(ended, key=lambda task: task.status.timestamp)]
+    exits: dict[str, tuple[float, ContainerExit]] = {}
+    for task in (task for task in tasks.tasks if task.service_id in mains):
+        member = mains[task.service_id]
+        own_exit = replace(exit_of(task), cause=task_error(task)) if _has_exited(task, member) else None
+        for exit in (tracker_of(task).last_exit, own_exit):
+            if exit is not None and exit.task_id not in ignored_ids:
+                exits[exit.task_id] = exit.ended_at, _container_exit(member.key, replica_name(task, tasks), exit)
+    return [exit for _, exit in sorted(exits.values(), key=itemgetter(0))]
+
+
+def restarted_ids(tasks: Iterable[Task]) -> set[str]:
+    """Return the tasks whose exits these remember. The history may no longer have them."""
+    return {exit.task_id for task in tasks if (exit := tracker_of(task).last_exit) is not None}
 
 
 def superseded_ids(members: Iterable[Member], tasks: TaskList) -> set[str]:
     """Return the tasks that no longer stand for their replica."""
     histories = (history for member in members for history in replicas_of(tasks, member.row.service.id).values())
-    return {task.id for task in tasks.tasks if not task.is_live} - {current_task(history).id for history in histories}
+    ended_ids = {task.id for task in tasks.tasks if not task.is_live} | restarted_ids(tasks.tasks)
+    return ended_ids - {current_task(history).id for history in histories}
 
 
 def has_pending_exit(member: Member, tasks: TaskList, exits: Mapping[str, ContainerExit]) -> bool:
@@ -83,13 +103,14 @@ def _has_exited(task: Task, member: Member) -> bool:
     return task.state in (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED) and not task.status.node_condition
 
 
-def _exit_of(key: str, task: Task, tasks: TaskList) -> ContainerExit:
-    code = exit_code(task)
+def _container_exit(key: str, replica: str, exit: TaskExit) -> ContainerExit:
+    code = exit.exit_code or int(exit.state.is_failure)
+    cause = "" if exit.state is TaskState.COMPLETE else exit.cause
     return ContainerExit(
-        task_id=task.id,
+        task_id=exit.task_id,
         key=key,
-        name=f"{key}-{replica_name(task, tasks)}",
+        name=f"{key}-{replica}",
         code=code,
-        was_stopped=task.state is TaskState.SHUTDOWN,
-        cause=task_error(task).removesuffix(f"task: non-zero exit ({code})").removesuffix(": "),
+        was_stopped=exit.state is TaskState.SHUTDOWN,
+        cause=cause.removesuffix(f"task: non-zero exit ({code})").removesuffix(": "),
     )

@@ -5,10 +5,12 @@ from collections.abc import Collection, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate
+from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate, exit_counts
 from pyswarm.cli.progress.watch import Watch, is_listening, watched_until
 from pyswarm.common.rules.health import Assessment
+from pyswarm.common.rules.restart_tracker import earlier_of, tracker_of
 from pyswarm.common.rules.slot_health import STABLE_SECONDS, is_periodic, is_ready, stable_at
+from pyswarm.common.rules.slot_history import without_history
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
@@ -48,7 +50,9 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
     service, tasks, facts = observation.service, observation.tasks, observation.assessment()
     assert service is not None
     health, update = facts.health, service.update_status
-    current = [task for task in tasks if task.spec_version == service.spec_version]
+    # Up to 0.6.0, only the history shows what a slot's earlier tasks did.
+    relevant = without_history(service, tasks) if any(task.earlier for task in tasks) else tasks
+    current = [task for task in relevant if task.spec_version == service.spec_version]
     ready = {task.id: watched_until(service, task, THOROUGH) for task in tasks if is_ready(task)}
     passed = frozenset(id for id, until in ready.items() if until <= observation.assessed_at)
     is_proven = any(task.id in passed or _has_worked(service, task, observation.assessed_at) for task in current)
@@ -56,8 +60,8 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
     exempt = frozenset(ready) if is_proven and not facts.is_restarting else passed
     goal = Goal(service.id, service.spec.name, watch=replace(THOROUGH, exempt_ids=exempt), must_complete=must_complete)
     # The managers complete an update after its monitor period, which a program may outlast and still crash.
-    has_first_task = any(task.created_at <= update.completed_at for task in current)
-    is_unproven = update.state is UpdateState.COMPLETED and has_first_task and not is_proven
+    is_from_update = any(_goes_back_to(task, update) for task in current)
+    is_unproven = update.state is UpdateState.COMPLETED and is_from_update and not is_proven
     is_under_way = is_unproven or update.state is UpdateState.UPDATING
     # An update that is under way is followed like a new one.
     goal = replace(goal, baseline=UpdateStatus() if is_under_way else update)
@@ -68,6 +72,7 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
         replace(
             goal,
             previously_ended_ids=frozenset(task.id for task in tasks if task.state.is_terminal),
+            previous_exits=exit_counts(service, tasks),
             watch=replace(goal.watch, was_listening=is_listening(tasks), min_seconds=_crash_seconds(facts)),
         ),
         health,
@@ -107,13 +112,28 @@ def were_rolled_back(
 
 def _crash_seconds(facts: Assessment) -> float:
     """Return how long a new task must run to outlive those of a crash loop, which a new version always ends."""
-    loops = (slot.restarts for slot in facts.slots if slot.state is HealthState.CRASH_LOOP)
-    ends = (task.status for loop in loops for task in loop.exits[: loop.crashes] if task.status.running_at)
-    return max((end.timestamp - end.running_at + _CRASH_MARGIN_SECONDS for end in ends), default=0.0)
+    exits = (slot.restarts.last for slot in facts.slots if slot.state is HealthState.CRASH_LOOP)
+    return max((exit.ran_seconds + _CRASH_MARGIN_SECONDS for exit in exits if exit and exit.ran_seconds), default=0.0)
+
+
+def _goes_back_to(task: Task, update: UpdateStatus) -> bool:
+    """Whether the update has created this task, or the first of the crash loop that it continues."""
+    has_crashed_since = 0 < tracker_of(task).crashing_since <= update.completed_at + STABLE_SECONDS
+    return task.created_at <= update.completed_at or has_crashed_since
+
+
+def _follows_working_task(task: Task) -> bool:
+    """Whether an earlier task of its slot and version has ended without a crash: by itself, or by being stopped."""
+    tracker = tracker_of(task)
+    if tracker.restarts:
+        return tracker.restarts > tracker.crashes
+    return earlier_of(task).version_in_use == task.spec_version
 
 
 def _has_worked(service: Service, task: Task, now: float) -> bool:
-    """Whether a task has run for long, even if it is not ready now, or until it was meant to end."""
+    """Whether a task or a predecessor has run for long, even if it is not ready now, or until it was meant to end."""
+    if _follows_working_task(task):
+        return True
     if not task.status.running_at:
         return False
     if task.is_live:

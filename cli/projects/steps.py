@@ -15,7 +15,7 @@ from pyswarm.cli.records import StackDeploy, TaskList
 from pyswarm.common.rules.mount_claims import writes_data
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
-from pyswarm.proto.model.states import StartCondition, TaskState
+from pyswarm.proto.model.states import StartCondition, TaskState, UpdateState
 
 
 def awaited_steps(specs: Sequence[ServiceSpec]) -> frozenset[str]:
@@ -104,14 +104,23 @@ def _stage_numbers(
 
 
 def _template_at(service: Service, tasks: TaskList, at: float) -> TaskSpec:
-    """Return what the service ran at that time or, if the task history does not reach so far back, soon after it."""
+    """Return what the service ran at that time or, if the task history does not reach so far back, the oldest known."""
     known = [task for task in tasks.tasks if task.service_id == service.id and task.revision_id in tasks.revisions]
     earlier = [task for task in known if task.created_at <= at]
     # A failed update may have left the old task running, although its own task is newer.
     present = [task for task in earlier if task.is_live or task.status.timestamp > at]
     age = attrgetter("created_at")
-    task = max(present or earlier, key=age, default=None) or min(known, key=age, default=None)
-    return service.spec.task_template if task is None else tasks.revisions[task.revision_id].task_template
+    if earlier:
+        return tasks.revisions[max(present or earlier, key=age).revision_id].task_template
+    if not known:
+        return service.spec.task_template
+
+    oldest = tasks.revisions[min(known, key=age).revision_id]
+    was_updated_since = oldest.spec_version == service.spec_version and oldest.created_at > at
+    was_undone = service.update_status.state is UpdateState.ROLLBACK_COMPLETED
+    if was_updated_since and not was_undone and service.previous_spec is not None:
+        return service.previous_spec.task_template
+    return oldest.task_template
 
 
 def _data_of(template: TaskSpec) -> set[tuple[str, str, str]]:

@@ -3,7 +3,7 @@
 from pyswarm.common.rules.state_reasons import stop_reason
 from pyswarm.common.rules.task_waits import task_error
 from pyswarm.proto.model.attempts import TaskExit
-from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.objects import ContainerStatus, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import TaskState
 
@@ -47,6 +47,7 @@ def ran_seconds(ended: Task) -> float:
 
 
 def exit_of(task: Task) -> TaskExit:
+    container = task.status.container_status or ContainerStatus()
     return TaskExit(
         task_id=task.id,
         spec_version=task.spec_version,
@@ -54,6 +55,9 @@ def exit_of(task: Task) -> TaskExit:
         created_at=task.created_at,
         ended_at=task.status.timestamp,
         cause=exit_cause(task),
+        ran_seconds=ran_seconds(task),
+        exit_code=container.exit_code,
+        layer_full=container.layer_full,
     )
 
 

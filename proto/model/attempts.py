@@ -15,6 +15,9 @@ class TaskExit(Struct, frozen=True, omit_defaults=True, gc=False):
     created_at: float = 0.0
     ended_at: float = 0.0
     cause: str = ""
+    ran_seconds: float = 0.0
+    exit_code: int = 0
+    layer_full: bool = False
 
 
 class RestartTracker(Struct, frozen=True, omit_defaults=True, gc=False):

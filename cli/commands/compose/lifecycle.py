@@ -216,6 +216,6 @@ async def _start_again(client: ControlClient, service: Service) -> None:
 
 async def _wait(client: ControlClient, selection: Selection, before: DeployedStack, names: Sequence[str]) -> None:
     """Wait as `up` does. Raises FailedPrecondition if a service does not come up."""
-    if goals := [before.states[name].goal for name in names]:
+    if goals := [replace(before.states[name].goal, accepts_paused_update=True) for name in names]:
         with continues_in_background():
             echo_warnings(await follow(client, goals, Reporter(sys.stdout, is_quiet=False), stack=selection.stack))

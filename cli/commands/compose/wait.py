@@ -48,7 +48,7 @@ async def _wait_for_exits(client: ControlClient, *, selection: Selection) -> lis
         require_deployed(selection, members, verb="wait for")
         members = main_members(selection, members, verb="wait")
         tasks = replace(tasks, tasks=tuple(task for task in tasks.tasks if task.id not in earlier_ids))
-        for exit in exits_of(members, tasks):
+        for exit in exits_of(members, tasks, ignored_ids=earlier_ids):
             if exit.name not in exits:
                 exits[exit.name] = exit
                 click.echo(escape_line(f'container "{exit.name}" exited with status code {exit.code}'))

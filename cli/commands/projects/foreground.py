@@ -27,7 +27,7 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import container_name_of, running_services
 from pyswarm.cli.output import discard_output
 from pyswarm.cli.progress.convergence import BLOCKED_SECONDS_MAX, UNPLACED_SECONDS_MAX
-from pyswarm.cli.projects.exits import ContainerExit, exits_of
+from pyswarm.cli.projects.exits import ContainerExit, exits_of, restarted_ids
 from pyswarm.cli.projects.foreground import (
     ForegroundOptions,
     aborts,
@@ -137,6 +137,7 @@ class ForegroundRun:
         await stop_services(client, stack.services, [row.spec.name for row in rows if not row.service.is_stopped])
         ids, tasks = {row.service.id for row in rows}, (await client.tasks(stack=self._stack)).tasks
         self._ended_ids = {task.id for task in tasks if task.service_id in ids or not task.is_live}
+        self._ended_ids |= restarted_ids(tasks)
         deploy = replace(with_reruns(deploy, [row.spec for row in rows]), unchanged_since=0)
         # The managers would take a step's earlier success for this run's, so its dependents get a later stage.
         changed = deploy.recreated_services | (self._specs.keys() - stack.specs.keys())
@@ -182,7 +183,7 @@ class ForegroundRun:
         """Follow the new tasks. Print the new exits after their last lines, and return them."""
         members = [m for key in self._keys if (m := member_by_name(self._stack, stack.rows, key, self._owners[key]))]
         logs.follow(members, stack.tasks)
-        exits = [exit for exit in exits_of(members, stack.tasks) if exit.task_id not in self._exits]
+        exits = exits_of(members, stack.tasks, ignored_ids={*self._ended_ids, *self._exits})
         for exit in exits:
             self._exits[exit.task_id] = exit
             await logs.drain(exit.task_id)

@@ -67,12 +67,20 @@ def update_service(
             status_command=f"pyswarm service ps {name}",
         )
         return
+    only_scales = flags["replicas"] is not None and flags["image"] is None
     flags["security_opt"] = inline_seccomp_profiles(flags["security_opt"], read_text)
     echo_warnings(preference_warnings(map(parse_preference, flags["placement_pref_add"])))
     changes = {name: lambda row: changed_spec(row.service.spec, flags, os.environ, current_replicas=row.desired)}
     run_and_follow(
         _update(
-            settings, changes, click.echo, resolve=resolve, with_logins=with_registry_auth, detach=detach, quiet=quiet
+            settings,
+            changes,
+            click.echo,
+            resolve=resolve,
+            with_logins=with_registry_auth,
+            only_scales=only_scales,
+            detach=detach,
+            quiet=quiet,
         ),
         status_command=f"pyswarm service ps {name}",
     )
@@ -87,7 +95,12 @@ def scale(settings: Settings, detach: bool, scales: Sequence[str]) -> None:
     changes = {name: scale_to(count) for name, count in counts.items()}
     run_and_follow(
         _update(
-            settings, changes, lambda name: click.echo(f"{name} scaled to {counts[name]}"), detach=detach, quiet=False
+            settings,
+            changes,
+            lambda name: click.echo(f"{name} scaled to {counts[name]}"),
+            only_scales=True,
+            detach=detach,
+            quiet=False,
         ),
         status_command=f"pyswarm service ps {' '.join(counts)}",
     )
@@ -113,6 +126,7 @@ async def _update(
     *,
     resolve: str = NEVER,
     with_logins: bool = False,
+    only_scales: bool,
     detach: bool,
     quiet: bool,
 ) -> None:
@@ -129,7 +143,7 @@ async def _update(
             on_written(name)
             if has_changed_routes:
                 routed_services.add(goal.name)
-            return goal
+            return replace(goal, accepts_paused_update=only_scales)
 
         goals, failures = await run_for_each(tuple(changes), write)
         try:

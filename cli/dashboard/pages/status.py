@@ -106,7 +106,7 @@ def task_status(task: Task, node: Node | None, restarts: Restarts | None = None)
 
 
 def _restart_status(tone: Tone, label: str, restarts: Restarts, wait: str = "") -> Status:
-    """Describe a restart loop. The task history caps the restart count, so long loops also show the attempt number."""
+    """Describe a restart loop. Older managers cap the restart count, so long loops also show the attempt number."""
     summary = plural(restarts.count, "restart")
     if restarts.is_minimum:
         summary = f"{restarts.count}+ restarts in a row, attempt {restarts.attempt + 1:,}"

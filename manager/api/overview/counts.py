@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from pyswarm.common.rules.health import Assessment, exit_cause
+from pyswarm.common.rules.health import Assessment
 from pyswarm.common.rules.task_waits import task_error
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.core.health.assessor import Assessor
@@ -67,16 +67,16 @@ class TaskCounter:
         """Return the restarts of the live tasks that replace exited ones and have yet to prove stable, by task id."""
         return {
             slot.task.id: pb.Restarts(
-                count=len(slot.restarts.exits),
+                count=slot.restarts.count,
                 is_minimum=slot.restarts.is_minimum,
                 attempt=slot.task.attempt,
-                cause=self._rights.mask(exit_cause(slot.restarts.exits[0])),
-                ended_task_id=slot.restarts.exits[0].id,
+                cause=self._rights.mask(slot.restarts.last.cause),
+                ended_task_id=slot.restarts.last.task_id,
                 is_running=slot.task.state is _RUNNING,
                 is_crash_loop=slot.state is HealthState.CRASH_LOOP,
             )
             for slot in assessment.slots
-            if slot.live and slot.restarts.exits and slot.reason is not HealthReason.READY
+            if slot.live and slot.restarts.last and slot.reason is not HealthReason.READY
         }
 
     def _count(self, id: str, tasks: Iterable[Task]) -> pb.TaskCounts:

@@ -112,6 +112,7 @@ class Detector:
         self._standbys = StandbyChecks(sources.clock)
         self._responses: dict[str, tuple[float, _FindingList]] = {}
         self._failures: CounterWindow[str] = CounterWindow(WINDOW_SECONDS)
+        self._fatal_oom_kills: CounterWindow[str] = CounterWindow(WINDOW_SECONDS)
         self._oom_kills: CounterWindow[str] = CounterWindow(WINDOW_SECONDS)
         self._journal_writes: CounterWindow[tuple[str, bool]] = CounterWindow(RATE_WINDOW_SECONDS)
         self._requests: CounterWindow[tuple[str, bool]] = CounterWindow(RATE_WINDOW_SECONDS)
@@ -178,9 +179,9 @@ class Detector:
         usage = await sources.usage.collector.summary()
         monotonic = sources.clock.monotonic()
         self._failures.record({"leader": dict(sources.counters.outcomes.failures)}, now=monotonic)
+        self._fatal_oom_kills.record({"leader": dict(sources.counters.outcomes.oom_kills)}, now=monotonic)
         self._oom_kills.record({"leader": dict(sources.usage.collector.oom_kills.totals)}, now=monotonic)
         changes = sources.counters.leader_changes_within(WINDOW_SECONDS)
-        failures, oom_kills = self._failures, self._oom_kills
         return chain(
             _isolated("the nodes", _NODE_RULES, lambda: cluster.node_alerts(snapshot, metrics, usage.nodes, now=now)),
             _isolated(
@@ -197,13 +198,19 @@ class Detector:
             _isolated(
                 "the leader changes",
                 _rules("LeaderChanges"),
-                lambda: cluster.leader_change_alerts(changes, is_window_full=failures.is_full),
+                lambda: cluster.leader_change_alerts(changes, is_window_full=self._failures.is_full),
             ),
             _isolated(
                 "the services",
                 _SERVICE_RULES,
                 lambda: service_alerts(
-                    snapshot, metrics, failures=failures, survived_oom_kills=oom_kills, firing=firing, now=now
+                    snapshot,
+                    metrics,
+                    failures=self._failures,
+                    fatal_oom_kills=self._fatal_oom_kills,
+                    survived_oom_kills=self._oom_kills,
+                    firing=firing,
+                    now=now,
                 ),
             ),
         )

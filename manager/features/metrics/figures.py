@@ -5,7 +5,7 @@ The caller yields to the event loop between steps, so that 150,000 tasks do not 
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
-from itertools import islice
+from itertools import chain, islice
 from operator import attrgetter
 from typing import Final
 
@@ -18,6 +18,7 @@ from pyswarm.manager.features.metrics.cron_runs import overdue_run
 from pyswarm.manager.features.metrics.outcomes import Outcomes
 from pyswarm.manager.features.usage.summary import Steps
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.health import FAILURE_WINDOW_SECONDS
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.states import JobState, NodeState, TaskState, UpdateState
 from pyswarm.proto.v1 import metrics_pb2 as pb
@@ -75,7 +76,7 @@ def fill_cluster_metrics(
             tasks_by_state.update(by_service[service.id])
             counts = service_counts(snapshot, service)
             assessment = yield from assessor.assess_in_steps(service, desired=counts.desired)
-            metrics.services.append(_service_row(service, counts, assessment, by_service[service.id], outcomes))
+            metrics.services.append(_service_row(service, counts, assessment, by_service[service.id], outcomes, now))
         yield
     metrics.tasks_by_state.update(tasks_by_state)
 
@@ -86,6 +87,7 @@ def _service_row(
     assessment: Assessment,
     tasks_by_state: Mapping[str, int],
     outcomes: Outcomes,
+    now: float,
 ) -> pb.ServiceMetrics:
     health, problem, autoscale = assessment.health, assessment.port_problem, service.spec.autoscale
     return pb.ServiceMetrics(
@@ -101,7 +103,7 @@ def _service_row(
         tasks_pending=tasks_by_state.get("new", 0) + tasks_by_state.get("pending", 0),
         task_failures=outcomes.failures[service.id],
         oom_killed_tasks=outcomes.oom_kills[service.id],
-        has_layer_failures=any(map(failed_with_full_layer, assessment.recent_failures)),
+        has_layer_failures=_has_layer_failures(service, assessment, now),
         is_update_paused=service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED),
         is_autoscale_at_max=None if autoscale is None else counts.desired >= autoscale.max_replicas,
         job_succeeded_at=outcomes.succeeded_at(service),
@@ -111,6 +113,17 @@ def _service_row(
         cron_run_overdue_at=overdue.at if (overdue := overdue_run(service)) else None,
         is_cron_run_failed=_is_cron_run_failed(service),
     )
+
+
+def _has_layer_failures(service: Service, assessment: Assessment, now: float) -> bool:
+    """A task that has left the history counts through its successor."""
+    if any(map(failed_with_full_layer, assessment.recent_failures)):
+        return True
+    tasks = chain(assessment.steady, (slot.task for slot in assessment.slots))
+    exits = filter(None, (task.earlier.tracker.last_exit for task in tasks if task.earlier is not None))
+    failures = (exit for exit in exits if exit.layer_full and exit.state.is_failure)
+    since = now - FAILURE_WINDOW_SECONDS
+    return any(exit.spec_version == service.spec_version and exit.ended_at > since for exit in failures)
 
 
 def _rolled_back_at(service: Service) -> float | None:

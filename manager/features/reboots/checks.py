@@ -13,6 +13,7 @@ from pyswarm.common.rules.slot_health import STABLE_SECONDS, SlotHealth, is_read
 from pyswarm.common.rules.task_waits import waits_for_volume_operation
 from pyswarm.common.specs.cluster_volumes import cluster_options, has_cluster_mount
 from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.orchestrator.moves.drain_order import DrainOrder
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot
@@ -165,7 +166,7 @@ def stability_obstacles(
     for service in snapshot.services():
         slots = () if service.spec.mode.is_job or service.id in excused_ids else assessor.assess(service).slots
         # Tasks that were created later count only if they follow an exit.
-        tasks = (t for slot in slots for t in slot.live if t.created_at < created_before or slot.restarts.exits)
+        tasks = (t for slot in slots for t in slot.live if t.created_at < created_before or slot.restarts.count)
         if any(task.state is TaskState.RUNNING and 0 < stable_at(task) - now <= STABLE_SECONDS for task in tasks):
             yield service_obstacle(service, "has tasks that have not kept running for a minute")
 
@@ -173,14 +174,17 @@ def stability_obstacles(
 def has_stranded_task(snapshot: Snapshot, node: Node, excused_ids: Container[str], *, now: float) -> bool:
     """Whether a task of the drained node has ended, and its slot stays empty until the node takes tasks again."""
     order, assessor = DrainOrder(snapshot, node, now=now), Assessor(snapshot, now=now)
-    ended = [(service, task) for service, task in order.tasks() if not task.is_live and service.id not in excused_ids]
-    for service, task in {s.id: (s, task) for s, task in ended if s.spec.mode.replicated}.values():
-        if has_cluster_mount(service.spec.task_template) or order.is_bound(service, task):
+    services = {service.id: service for service, task in order.tasks() if not task.is_live}
+    for service in (service for id, service in services.items() if id not in excused_ids):
+        ended = [task for task in current_tasks(snapshot, service) if task.node_id == node.id and not task.is_live]
+        if service.spec.mode.is_per_node:
+            if any(task.state.is_failure and task.status.timestamp >= node.availability_since for task in ended):
+                return True
+        elif ended and (has_cluster_mount(service.spec.task_template) or order.is_bound(service, ended[-1])):
             empty = (s.task for s in assessor.assess(service).slots if s.node_id == node.id and not s.is_filled)
             if any(t.state is TaskState.PENDING and t.status.err and not waits_for_volume_operation(t) for t in empty):
                 return True
-    failed = (task for service, task in ended if service.spec.mode.is_per_node and task.state.is_failure)
-    return any(task.status.timestamp >= node.availability_since for task in failed)
+    return False
 
 
 def service_obstacle(service: Service, state: str) -> Obstacle:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.host_data import host_data_paths
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.operations.nodes import volume_operation_on
 from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline, starts_first, tasks_left_on
 from pyswarm.manager.core.orchestrator.moves.drain_order import DrainOrder
@@ -320,7 +321,8 @@ class _Turn:
 
     def _is_quiet(self) -> bool:
         service_ids = {*self._operation.moved_service_ids} - {*self._operation.degraded_service_ids}
-        tasks = chain.from_iterable(map(self._snapshot.tasks_of_service, service_ids))
+        services = filter(None, map(self._snapshot.service, service_ids))
+        tasks = (task for service in services for task in current_tasks(self._snapshot, service))
         changed_at = max(self._node.availability_since, self._leader_since, *(task.updated_at for task in tasks))
         return self._now - changed_at >= QUIET_SECONDS
 

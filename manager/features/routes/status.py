@@ -9,6 +9,7 @@ from pyswarm.common.values.human import iso_time
 from pyswarm.common.values.routes import format_address, format_route
 from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.core.health.assessor import Assessor
+from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.references.proxy_network import backend_address, has_routes
 from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
@@ -78,7 +79,7 @@ def reload_seconds(snapshot: Snapshot, *, now: float) -> float:
     if proxy is None:
         return 0.0
     # A task that has just started may have done so with older files.
-    changed_at = max([proxy.updated_at, *(task.status.running_at for task in snapshot.tasks_of_service(proxy.id))])
+    changed_at = max([proxy.updated_at, *(task.status.running_at for task in current_tasks(snapshot, proxy))])
     return max(0.0, _RELOAD_SECONDS - max(0.0, now - changed_at))
 
 

@@ -102,3 +102,13 @@ def test_a_step_runs_between_its_dependencies_and_its_dependents(changed, others
 def test_each_service_is_restarted_in_one_stage_only():
     names = ["db", "migrate", "web"]
     assert [stage.recreated_services for stage in stages(names, recreated=names)] == [{name} for name in names]
+
+
+@pytest.mark.parametrize(("updated_at", "expected"), [(200, {"migrate": "db has other data"}), (50, {})])
+def test_a_change_of_volume_is_found_without_a_task_history(updated_at, expected):
+    db = replace(a_service("db", spec=database("new"), spec_version=2), previous_spec=database())
+    deployed = {"db": db, **{spec.name: a_service(spec.name, spec=spec) for spec in OTHERS}}
+    migration = a_task("m", service="migrate", state=TaskState.COMPLETE, since=MIGRATED_AT)
+    revision = replace(a_revision(db), created_at=updated_at)
+    tasks = TaskList((migration, a_task(service=db, created_at=300)), {revision.id: revision}, {}, {})
+    assert outdated_steps(["migrate"], [db.spec, *OTHERS], deployed, tasks) == expected

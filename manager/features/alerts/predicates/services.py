@@ -36,6 +36,7 @@ from pyswarm.manager.features.alerts.predicates.findings import (
 from pyswarm.manager.features.usage.summary import ServiceSummary
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert, alert_key
+from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.health import FAILURES_MAX, HealthReason
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
@@ -63,6 +64,7 @@ def service_alerts(
     metrics: pb.ClusterMetrics,
     *,
     failures: CounterWindow[str],
+    fatal_oom_kills: CounterWindow[str],
     survived_oom_kills: CounterWindow[str],
     firing: Collection[str],
     now: float,
@@ -70,17 +72,20 @@ def service_alerts(
     """The windows are keyed by service id. `firing` has the keys of the alerts that were already due."""
     assessor = Assessor(snapshot, now=now)
     history_limit = snapshot.cluster.spec.task_history_retention_limit if snapshot.cluster else -1
+    # With a short history, the reaper deletes the failed tasks before there are enough of them.
     uncounted = failures.increase if 0 <= history_limit <= FAILURES_MAX else Counter()
+    uncounted_kills = fatal_oom_kills.increase if 0 <= history_limit <= OOM_KILLS_MAX else Counter()
     for row in metrics.services:
         service = snapshot.service(row.id)
         assert service is not None, "the metrics are of this snapshot"
         if service.is_stopped or service.spec.task_template.one_off is not None:
             continue
         assessment = yield from assessor.assess_in_steps(service, desired=service_counts(snapshot, service).desired)
-        # With a short history, the reaper deletes the failed tasks before there are enough of them.
         failure_count = max(len(assessment.recent_failures), uncounted[service.id])
         is_failing = _is_failing(service, assessment, failure_count, firing)
-        yield from _failure_alerts(service, assessment, is_failing, survived_oom_kills, firing)
+        if is_failing:
+            yield _failure_alert(service, assessment)
+        yield from _memory_alerts(service, assessment, uncounted_kills[service.id], survived_oom_kills, firing)
         yield from _replica_alerts(snapshot, service, assessment, is_failing, now)
         yield from _operation_alerts(service, row, assessment, now)
         yield None
@@ -114,26 +119,36 @@ def absent_node_key(snapshot: Snapshot, service: Service, assessment: Assessment
 
 def _is_failing(service: Service, assessment: Assessment, failure_count: int, firing: Collection[str]) -> bool:
     # A long back-off leaves few failures in the window, so the alert ends only when there are none.
-    is_unrecovered = failure_count or (assessment.failed and (assessment.health.missing or assessment.is_restarting))
+    has_failed = assessment.failed or _last_failures(assessment)
+    is_unrecovered = failure_count or (has_failed and (assessment.health.missing or assessment.is_restarting))
     was_failing = alert_key("PyswarmTasksFailing", service.id) in firing
     return failure_count > FAILURES_MAX or (was_failing and bool(is_unrecovered))
 
 
-def _failure_alerts(
+def _failure_alert(service: Service, assessment: Assessment) -> Alert:
+    cause = _last_error(assessment.failed) or next((exit.cause for exit in _last_failures(assessment)), "")
+    is_scheduled = service.spec.schedule is not None
+    caused_by = alert_key("PyswarmCronRunFailed", service.id) if is_scheduled else route_down_key(service.id)
+    return replace(service_alert("PyswarmTasksFailing", service, cause=cause), caused_by=caused_by)
+
+
+def _last_failures(assessment: Assessment) -> list[TaskExit]:
+    """Return the failures from which slots have yet to recover. Their tasks may have left the history."""
+    exits = (slot.restarts.last for slot in assessment.slots)
+    return [exit for exit in exits if exit is not None and exit.state.is_failure]
+
+
+def _memory_alerts(
     service: Service,
     assessment: Assessment,
-    is_failing: bool,
+    fatal_kills_min: int,
     survived_oom_kills: CounterWindow[str],
     firing: Collection[str],
 ) -> Findings:
     failing_key = alert_key("PyswarmTasksFailing", service.id)
-    if is_failing:
-        alert = service_alert("PyswarmTasksFailing", service, cause=_last_error(assessment.failed))
-        is_scheduled = service.spec.schedule is not None
-        caused_by = alert_key("PyswarmCronRunFailed", service.id) if is_scheduled else route_down_key(service.id)
-        yield replace(alert, caused_by=caused_by)
     containers = filter(None, (task.status.container_status for task in assessment.recent_failures))
-    oom_kills = sum(container.oom_killed for container in containers) + survived_oom_kills.increase[service.id]
+    fatal_kills = max(sum(container.oom_killed for container in containers), fatal_kills_min)
+    oom_kills = fatal_kills + survived_oom_kills.increase[service.id]
     if oom_kills > OOM_KILLS_MAX or (oom_kills and alert_key("PyswarmOutOfMemory", service.id) in firing):
         yield replace(service_alert("PyswarmOutOfMemory", service), caused_by=failing_key)
     elif not survived_oom_kills.is_full and not assessment.failed:

@@ -19,6 +19,7 @@ from pyswarm.manager.features.alerts.servicer import AlertsServicer
 from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.usage.summary import TASKS_PER_STEP
 from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.model.attempts import EarlierAttempts, RestartTracker, TaskExit
 from pyswarm.proto.model.conditions import DISK_READ_ONLY, NodeCondition
 from pyswarm.proto.model.objects import STACK_LABEL, JobStatus, Listeners, TaskStatus, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode
@@ -141,6 +142,20 @@ async def test_a_crash_loop_is_detected_without_a_task_history(world: AlertWorld
     world.change("cluster1", spec=replace(world.view.cluster.spec, task_history_retention_limit=1))
     await crash_loop(world)
     assert world.firing == {"TasksFailing"}
+
+
+async def test_tasks_that_run_out_of_memory_are_detected_without_a_task_history(world: AlertWorld):
+    world.change("cluster1", spec=replace(world.view.cluster.spec, task_history_retention_limit=0))
+    for _ in range(2):
+        await world.run(30)
+        world.crash(is_oom=True)
+    assert "OutOfMemory" in await world.run(120)
+
+
+async def test_a_full_layer_is_detected_from_the_successor_of_a_deleted_task(world: AlertWorld):
+    exit = TaskExit("deleted", 1, TaskState.FAILED, ended_at=world.now, layer_full=True)
+    world.change("t0", earlier=EarlierAttempts(RestartTracker(last_exit=exit)))
+    assert "WritableLayerFull" in await world.run(360)
 
 
 async def test_a_service_that_exited_with_0_and_is_not_restarted_is_no_incident(world: AlertWorld):
@@ -348,7 +363,11 @@ async def test_few_proxies_are_asked_at_a_time_and_an_outdated_one_is_still_foun
 def test_a_large_service_is_examined_in_small_steps():
     web, count = a_service("web"), 4 * TASKS_PER_STEP
     snapshot = snapshot_of([web], replicas(web, count, nodes_for(count)))
-    windows = {"failures": CounterWindow(1), "survived_oom_kills": CounterWindow(1)}
+    windows = {
+        "failures": CounterWindow(1),
+        "fatal_oom_kills": CounterWindow(1),
+        "survived_oom_kills": CounterWindow(1),
+    }
     metrics = metrics_pb2.ClusterMetrics(services=[{"id": "web"}])
     assert list(service_alerts(snapshot, metrics, firing=(), now=START, **windows)).count(None) > 4
 
