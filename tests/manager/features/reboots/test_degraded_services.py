@@ -104,8 +104,10 @@ def test_the_final_rebalance_does_not_interrupt_a_single_replica_again():
 
 
 @pytest.mark.parametrize("crash_seconds", [3.0, 25.0, 50.0])
-def test_a_crash_loop_that_the_turn_began_stops_the_operation(crash_seconds: float):
+@pytest.mark.parametrize("history_limit", [0, 5])
+def test_a_crash_loop_that_the_turn_began_stops_the_operation(crash_seconds: float, history_limit: int):
     world = RebootWorld(2)
+    world.limit_history(history_limit)
     world.create(a_service_spec("web", image="web", constraints=("node.id==n2",)))
     world.start()
     world.run_to(RebootPhase.REBOOTING)

@@ -127,8 +127,10 @@ def test_a_drain_does_not_wait_for_a_replica_that_crashes_on_another_node():
     assert world.clock.now() - drained_at < 60
 
 
-def test_a_reboot_whose_replacement_keeps_crashing_stops_with_the_database_untouched():
+@pytest.mark.parametrize("history_limit", [0, 5])
+def test_a_reboot_whose_replacement_keeps_crashing_stops_with_the_database_untouched(history_limit: int):
     world = shop()
+    world.limit_history(history_limit)
     database = world.running("db")
     world.start("n2")
     world.broken.add("app")
@@ -179,8 +181,10 @@ def test_a_database_that_crashes_on_the_paused_node_restarts(name: str):
 
 
 @pytest.mark.parametrize("name", DATABASES)
-def test_a_database_that_crashes_on_the_drained_node_restarts(name: str):
+@pytest.mark.parametrize("history_limit", [0, 5])
+def test_a_database_that_crashes_on_the_drained_node_restarts(name: str, history_limit: int):
     world = shop(DATABASES[name])
+    world.limit_history(history_limit)
     world.start("n2")
     world.run_to(RebootPhase.DRAINING)
     world.fail(world.running("db")[0])

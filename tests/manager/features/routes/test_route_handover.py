@@ -78,9 +78,9 @@ def target(snapshot: Snapshot, key: str = "shop.test/", *, protocol: str = "http
 
 
 def test_a_route_moves_once_the_new_services_tasks_have_joined_and_moves_back_at_once(world: World) -> None:
-    blue_tasks, green_tasks = world.running("shop_blue"), set(world.running("shop_green"))
+    blue_tasks, green_tasks = world.running("shop_blue"), world.running("shop_green")
     deploy(world, IDLE_BLUE, GREEN)
-    while green_tasks.intersection(world.running("shop_green")):
+    while any(task in green_tasks for task in world.running("shop_green")):
         assert target(world.snapshot) == "shop_blue:8000"
         world.round()
         update_proxy(world)
