@@ -187,7 +187,8 @@ class RuntimeService(rpc.RuntimeServicer):
         self._inventory.events.emit_for("image", action, actor_id, {"name": name})
 
     async def ListVolumes(self, request: pb.ListVolumesRequest, context: Any) -> pb.ListVolumesResponse:
-        return pb.ListVolumesResponse(volumes=await self._volumes.all())
+        removed = await self._volumes.removals() if request.with_removed else ()
+        return pb.ListVolumesResponse(volumes=await self._volumes.all(), removed=removed)
 
     async def CreateVolume(self, request: pb.CreateVolumeRequest, context: Any) -> pb.Volume:
         return await self._volumes.create(request)

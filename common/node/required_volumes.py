@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from pyswarm.common.atomic_file import Sync, atomic_write
-from pyswarm.common.stored_paths import path_exists, remove_oldest_files
+from pyswarm.common.stored_paths import is_directory, path_exists, remove_oldest_files
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.proto.paths import NodePaths
 
@@ -50,6 +50,9 @@ class RequiredVolumes:
     def write(self, volumes: Mapping[str, RequiredVolume]) -> None:
         """Raises OSError."""
         atomic_write(self._file, msgspec.json.encode(volumes), sync=Sync.CONTENT)
+
+    def removals(self) -> list[str]:
+        return sorted(path.name for path in self._removals.iterdir()) if is_directory(self._removals) else []
 
     def forget_removal(self, name: str) -> None:
         """Call this when a volume with this name exists again. Raises OSError."""

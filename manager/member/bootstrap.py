@@ -56,7 +56,9 @@ def bootstrap(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: 
     root_ca = _root_ca(options, clock.now(), entropy)
     node_id, cluster_id = entropy.new_id(), entropy.new_id()
     unlock_key = entropy.bytes(UNLOCK_KEY_BYTES) if spec.autolock else b""
-    cluster = Cluster(id=cluster_id, spec=spec, root_ca=root_ca, unlock_key=unlock_key, format=FORMAT)
+    cluster = Cluster(
+        id=cluster_id, spec=spec, root_ca=root_ca, unlock_key=unlock_key, format=FORMAT, has_data_locations=True
+    )
     certificates = certify_first_manager(paths, cluster, node_id=node_id, clock=clock)
     objects: list[Object] = [
         with_certificate_until(cluster, expiry_of(certificates.certificate), now=clock.now()),

@@ -3,16 +3,16 @@
 from typing import Any
 
 from pyswarm.common.stored_paths import is_directory
-from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.common.template.placeholders import has_placeholder
+from pyswarm.manager.core.tasks.task_data import data_node
 from pyswarm.manager.core.volumes.locations import (
     is_pinned_to_data,
-    local_volumes,
+    location_records,
     reattach_command,
-    volumes_of,
+    services_needing,
 )
-from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation, StorageKind
 from pyswarm.proto.paths import NodePaths
 
 
@@ -25,20 +25,17 @@ def stranded_volumes(snapshot: Snapshot, paths: NodePaths, own_node_id: str) -> 
     hostnames: dict[str, str] = {}
     services: dict[str, set[str]] = {}
     volumes: dict[str, set[str]] = {}
-    for location in snapshot.all(VolumeHome):
-        name, _, slot = location.id.rpartition(".")
-        service = snapshot.service_by_name(name)
-        if service is None or not is_pinned_to_data(snapshot, service) or data_node(snapshot, location.node_id):
+    for location in location_records(snapshot).all(DataLocation):
+        if location.storage.kind is not StorageKind.VOLUME or data_node(snapshot, location.node_id) is not None:
             continue
-        template = service.spec.task_template
-        if not volumes_of(template).isdisjoint(location.volumes):
-            hostnames[location.node_id] = location.hostname or location.node_id
-            services.setdefault(location.node_id, set()).add(name)
-            volumes.setdefault(location.node_id, set()).update(local_volumes(template, name, int(slot)))
+        for service, _ in services_needing(snapshot, location):
+            if is_pinned_to_data(snapshot, service):
+                hostnames[location.node_id] = location.node_name or location.node_id
+                services.setdefault(location.node_id, set()).add(service.spec.name)
+                volumes.setdefault(location.node_id, set()).add(location.name_on_node)
     report = []
     for node_id in sorted(hostnames, key=hostnames.__getitem__):
-        values = {".Node.ID": node_id, ".Node.Hostname": hostnames[node_id]}
-        names = sorted(expand_placeholders(volume, values) for volume in volumes[node_id])
+        names = sorted(name for name in volumes[node_id] if not has_placeholder(name))
         is_here = bool(names) and all(is_directory(paths.volumes / name) for name in names)
         report.append(
             {

@@ -14,6 +14,7 @@ from pyswarm.common.rules.mount_claims import claims_of, slot_values
 from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL, is_named_volume
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.store.interning import intern_spec, intern_template
+from pyswarm.proto.model.data_locations import DataLocation, StorageKind
 from pyswarm.proto.model.notifications import Destination, Incident, Silence
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import (
@@ -68,6 +69,7 @@ Kind = Literal[
     "incident",
     "silence",
     "folders",
+    "location",
 ]
 
 By = Literal[
@@ -208,7 +210,7 @@ def _storage_written(service: Service) -> frozenset[str]:
     return frozenset([claim.key for claim in claims_of(mounts, slot_values(service.spec.name))]) if mounts else _NO_KEYS
 
 
-def _volumes_at_location(location: VolumeHome) -> frozenset[str]:
+def _volumes_at_home(location: VolumeHome) -> frozenset[str]:
     """Return the volumes' names both with and without the node's placeholders filled in."""
     service_name, _, slot = location.id.rpartition(".")
     for_slot = {".Service.Name": service_name, ".Task.Slot": slot}
@@ -216,6 +218,15 @@ def _volumes_at_location(location: VolumeHome) -> frozenset[str]:
     return frozenset(
         [expand_placeholders(volume, values) for volume in location.volumes for values in (for_slot, on_node)]
     )
+
+
+def _volume_names(location: DataLocation) -> frozenset[str]:
+    is_volume = location.storage.kind in (StorageKind.VOLUME, StorageKind.SHARED_VOLUME)
+    return frozenset([location.storage.name, location.name_on_node]) if is_volume else _NO_KEYS
+
+
+def _service_names(location: DataLocation) -> frozenset[str]:
+    return frozenset([use.service_name for use in location.uses if use.service_name])
 
 
 def _text_before_placeholder(owner: VolumeOwner) -> str:
@@ -375,7 +386,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
         "home",
         VolumeHome,
         indexes=(Index("node", attrgetter("node_id")),),
-        multi_indexes=(MultiIndex("volume", _volumes_at_location),),
+        multi_indexes=(MultiIndex("volume", _volumes_at_home),),
         since=2,
     ),
     StoredKind(
@@ -437,6 +448,17 @@ KINDS: Final[tuple[StoredKind, ...]] = (
     StoredKind("incident", Incident, since=4),
     StoredKind("silence", Silence, since=4),
     StoredKind("folders", FolderHome, indexes=(Index("project", attrgetter("stack")),), since=5),
+    StoredKind(
+        "location",
+        DataLocation,
+        indexes=(
+            Index("base", attrgetter("storage.key")),
+            Index("node", attrgetter("node_id")),
+            Index("project", attrgetter("storage.stack")),
+        ),
+        multi_indexes=(MultiIndex("volume", _volume_names), MultiIndex("service", _service_names)),
+        since=7,
+    ),
 )
 """In serialization order: an object comes after those that it refers to."""
 

@@ -49,6 +49,7 @@ NOT_SENT: Final[Mapping[str, frozenset[str]]] = {
             "logins",
             "restored_at",
             "is_floating_address_paused",
+            "has_data_locations",
         }
     ),
     "Service": frozenset({"logins"}),

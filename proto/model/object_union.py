@@ -3,6 +3,7 @@
 It is apart from objects.py because it imports the records of every feature, which would slow the CLI's startup.
 """
 
+from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.notifications import Destination, Incident, Silence
 from pyswarm.proto.model.objects import (
     Attachment,
@@ -36,6 +37,7 @@ Object = (
     | Stack
     | VolumeHome
     | FolderHome
+    | DataLocation
     | Network
     | Attachment
     | ClusterImage

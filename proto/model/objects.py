@@ -601,6 +601,8 @@ class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
     """From a restore until an admin sets the address again, only nodes that have reported on it take part."""
     default_user_namespace: str = ""
     """AUTO if services get a user namespace unless they opt out. Not in `spec`, like `floating_address`."""
+    has_data_locations: bool = False
+    """Whether the `DataLocation` records are complete. After an upgrade to format 7, storing them takes many writes."""
 
 
 class Secret(Struct, frozen=True, omit_defaults=True, gc=False, tag="secret"):
@@ -658,7 +660,7 @@ class Stack(Struct, frozen=True, omit_defaults=True, gc=False, tag="stack"):
 
 
 class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
-    """The volume location of a service's slot: the node on which its task with these volumes last ran.
+    """In formats 2 to 6, the node on which a slot last ran with these volumes. `DataLocation` has replaced it.
 
     It outlives the tasks and the service, so that a service of the same name finds its data again. `hostname` names the
     node in case it is gone.
@@ -679,7 +681,7 @@ class VolumeHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="home"):
 
 
 class FolderHome(Struct, frozen=True, omit_defaults=True, gc=False, tag="folders"):
-    """Where a slot of a Compose project has last had its host folders. It has a `VolumeHome`'s id and lifetime."""
+    """In formats 5 and 6, where a slot of a Compose project last had its host folders. See `VolumeHome`."""
 
     id: str
     version: int = 0

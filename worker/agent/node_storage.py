@@ -55,6 +55,10 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     request = pb.GetNodeStorageRequest.FromString(query)
     if request.kept_files:
         return pb.NodeStorageReport(kept_files=await _kept_files(stub)).SerializeToString()
+    if request.removed_volumes:
+        listed = await stub.ListVolumes(runtime_pb2.ListVolumesRequest(with_removed=True))
+        present = describe_volumes(listed.volumes, (), {})
+        return pb.NodeStorageReport(volumes=present, removed_volumes=listed.removed).SerializeToString()
     volumes = (await stub.ListVolumes(runtime_pb2.ListVolumesRequest())).volumes
     containers = (await stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
     usage = runtime_pb2.DiskUsage()

@@ -5,24 +5,26 @@ from the objects that are known to be visible: a new kind is absent until it is 
 """
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
+from pyswarm.manager.core.legacy.volume_homes import visible_homes
 from pyswarm.manager.core.ownership.references import spec_of_revision
 from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.tables import Tables, positions_of
 from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.data_locations import DataLocation, StorageKind
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
     Attachment,
     ClusterImage,
     Config,
-    FolderHome,
     Network,
     Node,
     Revision,
@@ -31,7 +33,6 @@ from pyswarm.proto.model.objects import (
     Service,
     Stack,
     Task,
-    VolumeHome,
 )
 from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.volumes import ManagedVolume
@@ -64,13 +65,31 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     yield from filter(scope.can_see, snapshot.configs())
     yield from filter(scope.can_see, snapshot.all(Network))
     yield from (stack for stack in snapshot.stacks() if scope.has_stack(stack.id))
-    yield from (home for home in snapshot.all(VolumeHome) if scope.has_service(snapshot, home.id.rpartition(".")[0]))
-    yield from (home for home in snapshot.all(FolderHome) if scope.has_stack(home.stack))
+    yield from visible_homes(snapshot, partial(scope.has_service, snapshot), scope.has_stack)
+    yield from _visible_locations(snapshot, scope)
     yield from (volume for volume in snapshot.all(ManagedVolume) if scope.has_volume(snapshot, volume.name))
     yield from (attachment for attachment in snapshot.all(Attachment) if attachment.container_id in tasks)
     for image in snapshot.all(ClusterImage):
         if scope.has_stack(image.stack) or image.id in images or (not image.stack and image.name in images):
             yield image
+
+
+def _visible_locations(snapshot: Snapshot, scope: Scope) -> Iterator[DataLocation]:
+    """Yield the copies that the scope's services have used, without the uses of other services."""
+    for location in snapshot.all(DataLocation):
+        if location.storage.kind is StorageKind.FOLDER:
+            if scope.has_stack(location.storage.stack):
+                yield location
+            continue
+
+        names = {use.service_name for use in location.uses if use.service_name}
+        names = {name for name in names if scope.has_service(snapshot, name)}
+        if location.is_relocated and scope.has_volume(snapshot, location.name_on_node):
+            names.add("")
+        if names:
+            tasks = tuple(use for use in location.tasks if use.service_name in names)
+            slots = tuple(use for use in location.slots if use.service_name in names)
+            yield replace(location, tasks=tasks, slots=slots)
 
 
 def _is_revision_visible(snapshot: Snapshot, scope: Scope, revision: Revision) -> bool:

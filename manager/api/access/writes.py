@@ -4,7 +4,7 @@
 alike. A change is refused unless a rule below allows its kind of object and its kind of change.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import cache, cached_property, partial
 from typing import Final
 
@@ -16,6 +16,7 @@ from pyswarm.manager.api.access.networks import network_refusals
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Labelled, is_reserved_stack, stack_of
 from pyswarm.manager.api.access.services import ServiceRules
+from pyswarm.manager.core.legacy.volume_homes import edit_of_home
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.core.references.payloads import Payload
 from pyswarm.manager.core.tasks.managed_objects import is_managed
@@ -25,6 +26,7 @@ from pyswarm.manager.core.volumes.records import with_current_node
 from pyswarm.manager.store.changes import Change, Create, Delete, Expect, Update
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.data_locations import DataLocation, StorageKind
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import (
@@ -33,7 +35,6 @@ from pyswarm.proto.model.objects import (
     Attachment,
     ClusterImage,
     Config,
-    FolderHome,
     Network,
     Node,
     Revision,
@@ -42,7 +43,6 @@ from pyswarm.proto.model.objects import (
     Service,
     Stack,
     Task,
-    VolumeHome,
 )
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
@@ -115,15 +115,17 @@ class PlanCheck:
                 yield from self._stack_network_refusals(before, after)
             case Stack() as before, None if self._rights.has_stack(before.id):
                 pass
-            case (VolumeHome() | FolderHome()) as before, None if self._is_orphaned(before):
-                pass
             case (_, ManagedVolume() as volume) | (ManagedVolume() as volume, None) if self._is_from_mounts(
                 volume.id, new
             ):
                 pass
-            case (VolumeHome() | ManagedVolume()) as before, _ if self._forgets_own_volume(before, new):
+            case ManagedVolume() as before, _ if self._forgets_own_volume(before, new):
                 pass
-            case (VolumeHome() | None) as before, VolumeHome() as after if self._adds_own_volume(before, after):
+            case DataLocation() as before, None if self._owns_copy(before):
+                pass
+            case (DataLocation() | None) as before, DataLocation() as after if self._adopts_volume(before, after):
+                pass
+            case _ if kind == "home" and self._owns(*edit_of_home(old, new)):
                 pass
             case (ManagedVolume() | None) as before, ManagedVolume() as after if self._edits_copies(before, after):
                 pass
@@ -227,24 +229,27 @@ class PlanCheck:
     def _mounted_volumes(self) -> set[str]:
         return {name for s in self._written_services.values() for name, _ in named_mounts(self._snapshot, s)}
 
-    def _forgets_own_volume(self, old: VolumeHome | ManagedVolume, new: Object | None) -> bool:
-        """Whether a change only drops the records of removed `local` volumes that the caller's stacks own."""
-        if isinstance(old, ManagedVolume):
-            is_forgotten = new == only_copies(old) if old.copies else new is None
-            names = {old.name} if old.cluster is None and is_forgotten else set()
-        else:
-            remaining = set(new.volumes if isinstance(new, VolumeHome) else ())
-            names = set(old.volumes) - remaining if remaining.issubset(old.volumes) else set()
-        scope = self._rights.scope
-        return bool(names) and (scope is None or all(scope.has_volume(self._snapshot, name) for name in names))
+    def _forgets_own_volume(self, old: ManagedVolume, new: Object | None) -> bool:
+        """Whether a change only drops the record of a removed `local` volume that the caller's stacks own."""
+        is_forgotten = new == only_copies(old) if old.copies else new is None
+        return old.cluster is None and is_forgotten and self._owns([old.name], ())
 
-    def _adds_own_volume(self, old: VolumeHome | None, new: VolumeHome) -> bool:
-        """Whether a slot of one of the caller's services gains a volume, as when it adopts an anonymous one."""
-        service = self._snapshot.service_by_name(new.id.rpartition(".")[0])
-        names, scope = set(new.volumes).difference(() if old is None else old.volumes), self._rights.scope
-        if service is None or not names:
-            return False
-        return scope is None or (scope.owns(service) and all(scope.has_volume(self._snapshot, name) for name in names))
+    def _adopts_volume(self, old: DataLocation | None, new: DataLocation) -> bool:
+        """Whether a change only gives slots of the caller's services a volume, as when they adopt an anonymous one."""
+        before = old or replace(new, tasks=(), slots=())
+        added = new.slots[len(before.slots) :]
+        only_adds = replace(before, slots=before.slots + added) == new
+        return bool(added) and only_adds and self._owns_copy(new, [use.service_name for use in added])
+
+    def _owns_copy(self, location: DataLocation, service_names: Collection[str] = ()) -> bool:
+        is_volume = location.storage.kind in (StorageKind.VOLUME, StorageKind.SHARED_VOLUME)
+        return is_volume and self._owns([location.storage.name], service_names)
+
+    def _owns(self, volumes: Collection[str], service_names: Collection[str]) -> bool:
+        scope, services = self._rights.scope, map(self._snapshot.service_by_name, service_names)
+        owns_services = all(service is not None and (scope is None or scope.owns(service)) for service in services)
+        owns_volumes = scope is None or all(scope.has_volume(self._snapshot, name) for name in volumes)
+        return bool(volumes) and owns_services and owns_volumes
 
     def _edits_copies(self, old: ManagedVolume | None, new: ManagedVolume) -> bool:
         """Whether a change concerns only the retained copies of one of the caller's project folders."""
@@ -263,11 +268,6 @@ class PlanCheck:
             and all((part.volume_id, part.name) in records for part in operation.volumes)
             and all(self._rights.has_folder_volume(self._snapshot, part.name) for part in operation.volumes)
         )
-
-    def _is_orphaned(self, location: VolumeHome | FolderHome) -> bool:
-        """Whether the location's service is gone. Removing any service also prunes the oldest such locations."""
-        service = self._snapshot.service_by_name(location.id.rpartition(".")[0])
-        return service is None or ("service", service.id) in self._deleted
 
     @cached_property
     def _written_services(self) -> dict[str, Service]:

@@ -57,7 +57,7 @@ _WORD: Final = re.compile(r"[A-Z][a-z]+|[A-Z]+(?![a-z])")
 _GENERIC_NOUNS: Final = frozenset({"", "payload"})
 """In an action, these nouns are replaced by the kind of the written object."""
 
-_DERIVED_KINDS: Final = frozenset({"revision", "task", "home", "folders", "scale", "owner", "removed_user"})
+_DERIVED_KINDS: Final = frozenset({"revision", "task", "home", "folders", "location", "scale", "owner", "removed_user"})
 """Kinds that are only written as a side effect of other changes, and are left out of records."""
 
 _UNLISTED_FIELDS: Final = frozenset(

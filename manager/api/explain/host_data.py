@@ -7,13 +7,12 @@ from pyswarm.common.rules.host_data import movable_host_paths
 from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.manager.api.explain.volume_waits import TASKS_MAX
 from pyswarm.manager.core.scheduler.filters import READY, refusal
-from pyswarm.manager.core.scheduler.mounts.placement import unready_state
+from pyswarm.manager.core.scheduler.mounts.data_nodes import unready_state
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.names import name_of_node
-from pyswarm.manager.core.tasks.rooms import holds_resources
-from pyswarm.manager.core.volumes.host_data import HostData, HostDataLocations
-from pyswarm.manager.core.volumes.locations import name_list
-from pyswarm.manager.core.volumes.relocation import data_node
+from pyswarm.manager.core.tasks.task_data import data_node
+from pyswarm.manager.core.volumes.host_data import HostData, host_data_left_behind, host_data_of
+from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
@@ -23,6 +22,7 @@ from pyswarm.proto.model.states import MountType, UpdateOrder
 class HostPathWarnings:
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
+        self._locations = VolumeLocations(snapshot)
 
     def of(self, spec: ServiceSpec) -> Iterator[str]:
         """Yield a warning for each node that has data of the service but would reject its next task."""
@@ -30,11 +30,12 @@ class HostPathWarnings:
             return
         deployed = self._snapshot.service_by_name(spec.name)
         service_id, ports = ("", ()) if deployed is None else (deployed.id, deployed.ports)
-        locations = HostDataLocations(self._snapshot, service_id, spec)
         revision = Revision("", service_id=service_id, task_template=spec.task_template, ports=ports)
-        slots = sorted(locations.of_last_tasks) or range(1, (spec.replicas_max or 1) + 1)
-        for data in filter(None, map(locations.of, slots[:TASKS_MAX])):
-            if state := self._obstacle(spec, revision, data):
+        live_slots = {task.slot for task in self._snapshot.tasks_of_service(service_id) if task.is_live}
+        slots = sorted(live_slots) or range(1, (spec.replicas_max or 1) + 1)
+        for slot in slots[:TASKS_MAX]:
+            data = host_data_of(self._locations, spec, slot)
+            if data is not None and (state := self._obstacle(spec, revision, slot, data)):
                 yield (
                     f"service {spec.name}: host path {name_list(data.paths)} was written on node "
                     f"{name_of_node(self._snapshot, data.node_id)}, which {state}. The next task starts on another "
@@ -42,13 +43,13 @@ class HostPathWarnings:
                     "service is scaled to 0. A rollback does not move the task back; a constraint does."
                 )
 
-    def _obstacle(self, spec: ServiceSpec, revision: Revision, data: HostData) -> str:
+    def _obstacle(self, spec: ServiceSpec, revision: Revision, slot: int, data: HostData) -> str:
         if (node := data_node(self._snapshot, data.node_id)) is None:
             return "was removed"
-        table, last = self._table, data.last
+        table, last = self._table, self._locations.predecessor_on(revision.service_id, slot, node.id)
         stops_first = spec.update_config.order is not UpdateOrder.START_FIRST
         old = self._snapshot.revision_of(last) if last is not None and holds_resources(last) and stops_first else None
-        if last is None or old is None or last.node_id != node.id:
+        if last is None or old is None:
             reason = refusal(table.infos[node.id], revision, is_bound_to_node=True)
         else:
             table.take_off_node(last, old)
@@ -75,12 +76,13 @@ def host_path_remedies(snapshot: Snapshot, service: Service, failed: Sequence[Ta
 
 
 def host_path_facts(snapshot: Snapshot, service: Service) -> list[str]:
-    """List the replicas that have moved to another node, for as long as the task history records the move."""
-    locations = HostDataLocations(snapshot, service.id, service.spec)
-    writes = locations.writes() if locations.paths else ()
-    left_behind = {slot: data for slot, data in writes if data.node_id != locations.of_last_tasks[slot].node_id}
-    return [
-        f"slot {slot} has moved to node {name_of_node(snapshot, locations.of_last_tasks[slot].node_id)}; what it "
-        f"wrote to host path {name_list(data.paths)} before is on node {name_of_node(snapshot, data.node_id)}"
-        for slot, data in sorted(left_behind.items())[:TASKS_MAX]
-    ]
+    """List the replicas that have left data on another node."""
+    locations, spec, facts = VolumeLocations(snapshot), service.spec, []
+    for slot in sorted(locations.of_service(spec.name)):
+        current, left = host_data_of(locations, spec, slot), host_data_left_behind(locations, spec, slot)
+        if current is not None and left is not None and current.node_id != left.node_id:
+            facts.append(
+                f"slot {slot} has moved to node {name_of_node(snapshot, current.node_id)}; what it wrote to "
+                f"host path {name_list(left.paths)} before is on node {name_of_node(snapshot, left.node_id)}"
+            )
+    return facts[:TASKS_MAX]

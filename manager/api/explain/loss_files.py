@@ -18,8 +18,8 @@ from pyswarm.manager.api.explain.loss_scenario import LossScenario
 from pyswarm.manager.core.operations.cluster_images import is_up, may_be_in_registry
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_drained, satisfies
+from pyswarm.manager.core.tasks.task_data import has_run
 from pyswarm.manager.core.volumes.host_folders import project_folders
-from pyswarm.manager.core.volumes.locations import has_run
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.node_loss import DataImpact, NodeLoss, Outcome, ServiceImpact
 from pyswarm.proto.model.objects import ClusterImage, Service, Task

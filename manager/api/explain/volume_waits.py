@@ -9,8 +9,7 @@ from itertools import islice
 from pyswarm.common.rules.task_waits import lost_volumes, waits_for_volume_operation
 from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedies
-from pyswarm.manager.core.scheduler.mounts.holds import start_holds
-from pyswarm.manager.core.scheduler.mounts.placement import (
+from pyswarm.manager.core.scheduler.mounts.destination import (
     Destination,
     VolumeNode,
     awaited_destination,
@@ -18,6 +17,7 @@ from pyswarm.manager.core.scheduler.mounts.placement import (
     merge_by_node,
     move_command,
 )
+from pyswarm.manager.core.scheduler.mounts.holds import start_holds
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.data_sources import recovery_steps
@@ -49,10 +49,10 @@ def operation_remedies(snapshot: Snapshot, revision: Revision, tasks: Iterable[T
 
 
 def single_node_remedies(snapshot: Snapshot, revision: Revision, tasks: Sequence[Task]) -> tuple[str, ...]:
-    """Return what can be done if `tasks` wait because their single-node volumes are on several nodes."""
-    if not tasks or not single_node_volumes(revision.task_template):
-        return ()
-    return split_remedies(snapshot, awaited_destination(snapshot, tasks[0], VolumeLocations(snapshot)))
+    """Return what can be done if `tasks` wait because volumes that must be on one node are on several."""
+    destination = awaited_destination(snapshot, tasks[0], VolumeLocations(snapshot)) if tasks else Destination()
+    must_be_on_one_node = destination.duplicate or single_node_volumes(revision.task_template)
+    return split_remedies(snapshot, destination) if must_be_on_one_node else ()
 
 
 def split_remedies(snapshot: Snapshot, destination: Destination) -> tuple[str, ...]:

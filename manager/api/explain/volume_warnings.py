@@ -8,6 +8,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
+from msgspec.structs import replace
+
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.mount_claims import (
     EXCLUSIVE_MOUNTS,
@@ -24,28 +26,22 @@ from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
 from pyswarm.manager.api.explain.host_data import HostPathWarnings
 from pyswarm.manager.api.explain.volume_waits import split_remedies, volume_recovery_steps
-from pyswarm.manager.core.scheduler.mounts.placement import (
+from pyswarm.manager.core.scheduler.mounts.destination import (
     Destination,
     VolumeNode,
     destination_of,
     duplicate_text,
     follows_other_services,
-    last_tasks_by_slot,
     locations_text,
 )
 from pyswarm.manager.core.scheduler.mounts.single_node import VolumeGroups, groups_of
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
+from pyswarm.manager.core.tasks.task_data import local_volumes, volumes_of
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
-from pyswarm.manager.core.volumes.locations import (
-    Evidence,
-    VolumeLocations,
-    local_volumes,
-    name_list,
-    volumes_of,
-)
+from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Revision, Service
+from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 from pyswarm.proto.model.states import Availability, Concurrency, MountType, UpdateOrder, VolumePolicy
 
@@ -244,14 +240,14 @@ def _data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[st
     data_nodes = {
         volume: location.node_names
         for volume in local_volumes(spec.task_template, spec.name, 1)
-        if (location := locations.of(volume)) is not None and location.evidence > Evidence.READER
+        if (location := locations.of(volume)) is not None and location.is_written
     }
     is_single_node = bool(single_node_volumes(spec.task_template))
     if not follows_other_services(spec) and not is_single_node:
         yield from _replica_warnings(snapshot, spec, data_nodes)
         return
     destination = _destination(locations, spec)
-    if is_single_node and (destination.split or not destination.volume_nodes):
+    if destination.duplicate or (is_single_node and (destination.split or not destination.volume_nodes)):
         yield from _group_warnings(locations, spec, destination)
         return
     if destination.split:
@@ -294,7 +290,7 @@ def _group_warnings(locations: VolumeLocations, spec: ServiceSpec, destination: 
     snapshot = locations.snapshot
     if destination.split:
         split = f"no node has all of its volumes ({locations_text(destination.split)})"
-        problem = duplicate_text(destination) if destination.duplicate else split
+        problem = duplicate_text(destination, spec.task_template) if destination.duplicate else split
         remedies = split_remedies(snapshot, destination) or [f"`pyswarm why {spec.name}` lists the ways to continue."]
         yield f"service {spec.name}: {problem}. Its tasks will wait. {' '.join(remedies)}"
         return
@@ -377,13 +373,7 @@ def _destination(locations: VolumeLocations, spec: ServiceSpec) -> Destination:
     deployed = snapshot.service_by_name(spec.name)
     tasks = () if deployed is None else snapshot.tasks_of_service(deployed.id)
     slot = min((task.slot for task in tasks if task.is_live), default=1)
-    last = (
-        None
-        if deployed is None
-        else last_tasks_by_slot(snapshot, deployed.id, volumes_of(spec.task_template)).get(slot)
-    )
-    revision = Revision("", task_template=spec.task_template, service_name=spec.name)
-    return destination_of(locations, Service("", spec=spec), revision, slot, last)
+    return destination_of(locations, replace(deployed or Service(""), spec=spec), spec.task_template, slot)
 
 
 def _obstacle(snapshot: Snapshot, spec: ServiceSpec, volume_node: VolumeNode) -> tuple[str, str] | None:

@@ -12,16 +12,21 @@ from msgspec.structs import replace
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.core.dispatcher.prefetch import prefetches_on, pull_id
-from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on, with_required_folders
+from pyswarm.manager.core.dispatcher.required_volumes import (
+    required_volumes_on,
+    unrecorded_task_ids,
+    with_required_folders,
+)
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images, relocated_volumes_on
 from pyswarm.manager.core.operations.registry_logins import logins_for
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
-from pyswarm.manager.core.volumes.locations import volumes_of
+from pyswarm.manager.core.volumes.locations import locations_on, services_needing
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.data_locations import StorageKind
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.networks import FloatingAssignment
-from pyswarm.proto.model.objects import Cluster, Config, Node, Revision, Secret, Service, Task, VolumeHome
+from pyswarm.proto.model.objects import Cluster, Config, Node, Revision, Secret, Service, Task
 from pyswarm.proto.model.spec import (
     ConfigReference,
     SecretReference,
@@ -125,12 +130,13 @@ def assignments_of(
     assigned_tasks = {}
     needs: dict[tuple[str, str], Dependency] = {}
     tasks = snapshot.tasks_of_node(node_id)
+    unrecorded = unrecorded_task_ids(snapshot, node_id, [task for task in tasks if task.id not in sent.tasks])
     for task in [_without_stop(task) if task.id in held else task for task in tasks] if held else tasks:
         previous = sent.tasks.get(task.id)
         if previous is not None and previous.task is task and not _has_files(previous):
             assigned_tasks[task.id] = previous
             continue
-        if not _is_assigned(task):
+        if not _is_assigned(task) or task.id in unrecorded:
             continue
         # Dead tasks in the task history stay assigned, so that the agent keeps their resources.
         revision = snapshot.revision_of(task)
@@ -188,27 +194,23 @@ def service_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, 
     The list is sent to the node, so that pruning there does not treat these volumes as unused.
     """
     node = snapshot.node(node_id)
-    for location in snapshot.found_by(VolumeHome, "node", node_id):
-        name, _, slot = location.id.rpartition(".")
-        service = snapshot.service_by_name(name)
-        if service is None or node is None:
+    for location in locations_on(snapshot, node_id):
+        if node is None or location.storage.kind is not StorageKind.VOLUME:
             continue
-        for volume in sorted(volumes_of(service.spec.task_template).intersection(location.volumes)):
-            volume_name = expand_placeholders(volume, _placeholder_values(service, slot, node))
+        for service, _ in services_needing(snapshot, location):
+            volume_name = expand_placeholders(location.storage.name, _placeholder_values(service, node))
             # A volume named after a single task is never reused by another.
             if not has_placeholder(volume_name):
-                yield volume_name, name
+                yield volume_name, service.spec.name
 
 
-def _placeholder_values(service: Service, slot: str, node: Node) -> dict[str, str]:
+def _placeholder_values(service: Service, node: Node) -> dict[str, str]:
     return {
         ".Service.ID": service.id,
-        ".Service.Name": service.spec.name,
         ".Node.ID": node.id,
         ".Node.Hostname": node.description.hostname,
         ".Node.Platform.OS": node.description.platform.os,
         ".Node.Platform.Architecture": node.description.platform.architecture,
-        ".Task.Slot": slot,
     }
 
 

@@ -4,48 +4,78 @@ The node checks them before it creates a volume for a container (`common/node/re
 starts a task (`worker/agent/tasks/host_folders.py`).
 """
 
-from collections.abc import Iterator
-from itertools import count, takewhile
+from collections import defaultdict
+from collections.abc import Iterable
 
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import HOST_FOLDERS
 from pyswarm.common.rules.host_folders import data_folders, protected_folders
-from pyswarm.common.rules.mount_claims import slot_values
-from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL
-from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
+from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
-from pyswarm.manager.core.volumes.host_folders import project_folders
-from pyswarm.manager.core.volumes.locations import (
-    is_pinned_to_data,
-    keeps_data,
+from pyswarm.manager.core.legacy.volume_homes import nodes_of_homes
+from pyswarm.manager.core.legacy.volumes import are_locations_stored
+from pyswarm.manager.core.tasks.task_data import (
+    data_node,
+    data_node_id,
+    mounted_storage,
+    name_in_slot,
     name_on_node,
-    volume_location_id,
+    templates_in_use,
     written_directories,
 )
-from pyswarm.manager.core.volumes.relocation import data_node, relocation_of
+from pyswarm.manager.core.volumes.host_folders import project_folders
+from pyswarm.manager.core.volumes.locations import (
+    locations_of_service,
+    locations_on,
+    services_needing,
+    waits_for_data,
+)
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
-from pyswarm.proto.model.spec import mounts_of
+from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, location_id
+from pyswarm.proto.model.objects import Revision, Service, Task
+from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 from pyswarm.proto.model.states import TaskState
 
 
 def required_volumes_on(snapshot: Snapshot, node_id: str) -> dict[str, RequiredVolume]:
     """Return the node's required volumes, by name."""
     node, required = snapshot.node(node_id), dict[str, RequiredVolume]()
-    for location in _locations_on(snapshot, node) if node is not None else ():
-        service_name, _, slot = location.id.rpartition(".")
-        service = snapshot.service_by_name(service_name) if location.written_volumes else None
-        if service is None or not is_pinned_to_data(snapshot, service):
-            continue
-        for source in sorted(written_directories(service.spec.task_template).intersection(location.written_volumes)):
-            name = name_on_node(expand_placeholders(source, slot_values(service_name, int(slot))), node)
-            was_moved = relocation_of(snapshot, name, location.node_id, used_at=location.updated_at) is not None
-            if not has_placeholder(name) and not was_moved and (name not in required or required[name].is_inherited):
-                required[name] = RequiredVolume(service_name, is_inherited=location.writer_id != service.id)
+    for location in locations_on(snapshot, node_id) if node is not None else ():
+        name = name_on_node(location.storage.name, node)
+        for service, use in services_needing(snapshot, location):
+            is_open = name not in required or required[name].is_inherited
+            if is_open and not has_placeholder(name) and _must_exist(snapshot, service, use, location.storage):
+                is_inherited = use.service_id != service.id or use.was_unmounted
+                required[name] = RequiredVolume(use.service_name, is_inherited)
     return required
+
+
+def _must_exist(snapshot: Snapshot, service: Service, use: DataUse, storage: Storage) -> bool:
+    if not use.has_run or use.is_read_only or service.spec.mode.is_per_node or not waits_for_data(snapshot, service):
+        return False
+    sources = (source for template in templates_in_use(snapshot, service) for source in written_directories(template))
+    return any(name_in_slot(source, use.service_name, use.slot) == storage.name for source in sources)
+
+
+def unrecorded_task_ids(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> set[str]:
+    """Return the newly assigned tasks that the node must not get yet, because their data would be on no record."""
+    missing: defaultdict[Storage, set[str]] = defaultdict(set)
+    for task in tasks if are_locations_stored(snapshot) else ():
+        revision = snapshot.revision_of(task) if task.state is TaskState.ASSIGNED and task.is_wanted else None
+        if revision is None or not mounts_of(revision.task_template):
+            continue
+        service = snapshot.service(task.service_id)
+        spec = ServiceSpec(name=revision.service_name) if service is None else service.spec
+        for storage in mounted_storage(spec, revision.task_template, task.slot):
+            missing[storage].add(task.id)
+
+    for storage, task_ids in missing.items():
+        if (location := snapshot.find(DataLocation, location_id(storage, node_id))) is not None:
+            task_ids.difference_update(use.task_id for use in location.tasks)
+    return set().union(*missing.values())
 
 
 def with_required_folders(snapshot: Snapshot, task: Task, revision: Revision) -> Task:
@@ -66,27 +96,24 @@ def with_required_folders(snapshot: Snapshot, task: Task, revision: Revision) ->
 
 
 def nodes_with_changed_requirements(event: Event, snapshot: Snapshot) -> set[str]:
-    """Return the nodes that must learn of a service's event although none of their tasks may change."""
+    """Return the nodes that must learn of an event although none of their tasks may change."""
+    if isinstance(event.object, DataLocation):
+        return {data_node_id(snapshot, event.object.node_id)}
+    if event.kind == "home":
+        return nodes_of_homes(event.old, event.object)
+
     old, new = event.old if event.action == "update" else event.object, event.object
     if not isinstance(old, Service) or not isinstance(new, Service):
         return set()
-    if not (keeps_data(old.spec.task_template) or protected_folders(old.spec)):
+    if not (mounts_of(old.spec.task_template) or mounts_of(new.spec.task_template) or old.fallback_version):
         return set()
     if event.action == "update" and _volume_requirements(old) == _volume_requirements(new):
         return set()
-    locations = (snapshot.find(VolumeHome, volume_location_id(old.spec.name, slot)) for slot in count(1))
-    node_ids = {location.node_id for location in takewhile(bool, locations) if location is not None}
-    node_ids.update(task.node_id for task in snapshot.tasks_of_service(old.id))
+    node_ids = {location.node_id for location in locations_of_service(snapshot, old.spec.name)}
+    if mounts_of(old.spec.task_template):
+        node_ids.update(task.node_id for task in snapshot.tasks_of_service(old.id))
     return {node.id for id in node_ids if id and (node := data_node(snapshot, id)) is not None}
 
 
 def _volume_requirements(service: Service) -> tuple[object, ...]:
-    return service.spec.volume_policy, written_directories(service.spec.task_template)
-
-
-def _locations_on(snapshot: Snapshot, node: Node) -> Iterator[VolumeHome]:
-    """Yield the volume locations on a node, and on removed nodes that its labels claim (a label may be wrong)."""
-    yield from snapshot.found_by(VolumeHome, "node", node.id)
-    for label in node.spec.labels:
-        if label.startswith(VOLUMES_OF_LABEL) and snapshot.node(id := label.removeprefix(VOLUMES_OF_LABEL)) is None:
-            yield from snapshot.found_by(VolumeHome, "node", id)
+    return service.spec.volume_policy, service.fallback_version, written_directories(service.spec.task_template)

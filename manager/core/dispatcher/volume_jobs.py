@@ -6,6 +6,7 @@ from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, named_mounts
+from pyswarm.manager.core.volumes.locations import locations_on
 from pyswarm.manager.store.kinds import YES, nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -16,9 +17,7 @@ from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, VolumeOpera
 
 def relocated_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[str]:
     """Yield the names of the volumes that were moved or restored onto a node. They may not have had a task yet."""
-    for volume in snapshot.found_by(ManagedVolume, "node", node_id):
-        if volume.node_id == node_id and volume.relocated_at and volume.cluster is None:
-            yield volume.name
+    yield from (location.name_on_node for location in locations_on(snapshot, node_id) if location.is_relocated)
 
 
 def arriving_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, Service]]:

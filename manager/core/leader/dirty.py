@@ -11,10 +11,11 @@ from pyswarm.common.rules.host_folders import awaited_folder
 from pyswarm.manager.core.orchestrator.revalidate import affects_decisions
 from pyswarm.manager.core.orchestrator.steady_state import stays_steady
 from pyswarm.manager.core.tasks.conditions import blocking_types
-from pyswarm.manager.core.volumes.relocation import is_relocation
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Event
-from pyswarm.proto.model.objects import Cluster, Node, Revision, Scale, Service, Task, VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation
+from pyswarm.proto.model.objects import Cluster, Node, Revision, Scale, Service, Task
+from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
 
@@ -60,9 +61,9 @@ class DirtySet:
                 self._mark_services_on((subject.source_node_id, subject.destination_node_id), commit.snapshot)
             elif isinstance(subject, ManagedVolume) and subject.cluster and isinstance(event.old, ManagedVolume):
                 self._mark_services_on((event.old.node_id,), commit.snapshot)
-            elif isinstance(subject, ManagedVolume) and is_relocation(event.old, subject):
-                self._mark_services_on(subject.former_node_ids, commit.snapshot)
-            elif isinstance(subject, Cluster) and _changes_history_limit(event.old, subject):
+            elif isinstance(subject, DataLocation):
+                self._mark_users(event, commit.snapshot)
+            elif isinstance(subject, Cluster) and _affects_all_services(event.old, subject):
                 self.services |= commit.snapshot.services_with_tasks()
             if self._waiting_on and isinstance(subject, Task):
                 # A task's progress may matter to dependent services even if it does not to its own.
@@ -77,6 +78,8 @@ class DirtySet:
             return True
         if new.service_id in self.steady and stays_steady(commit.snapshot, old, new):
             return False
+        if new.state is TaskState.STARTING and _has_data(commit.snapshot, new.service_id):
+            return True  # it may write from now on
         return affects_decisions(old, new) or old.status.folders != new.status.folders or bool(awaited_folder(new))
 
     def _mark_service(self, service: Service, *, exists: bool = True) -> None:
@@ -105,11 +108,19 @@ class DirtySet:
         self.services |= {task.service_id for task in snapshot.found_by(Task, "prefetch", node.id)}
 
     def _mark_services_on(self, node_ids: Iterable[str], snapshot: Snapshot) -> None:
-        """Mark the services that have tasks or data on these nodes."""
+        """Mark the services that have tasks on these nodes."""
         for node_id in filter(None, node_ids):
             self.services |= {task.service_id for task in snapshot.tasks_of_node(node_id)}
-            names = {id.rpartition(".")[0] for id in snapshot.ids_by(VolumeHome, "node", node_id)}
-            self.services |= {service.id for service in map(snapshot.service_by_name, names) if service is not None}
+
+    def _mark_users(self, event: Event, snapshot: Snapshot) -> None:
+        """Mark the services whose uses of a copy have changed; all of them if only the copy has."""
+        assert isinstance(event.object, DataLocation)
+        uses = set(event.object.uses)
+        if isinstance(event.old, DataLocation):
+            uses = uses.symmetric_difference(event.old.uses) or uses
+        for name, service_id in {(use.service_name, use.service_id) for use in uses if use.service_name}:
+            namesake = snapshot.service_by_name(name)
+            self.services.update(filter(None, (service_id, namesake and namesake.id)))
 
     def mark_due(self, now: float) -> None:
         for service_id in [s for s, due_at in self.recheck_at.items() if due_at <= now]:
@@ -123,8 +134,16 @@ class DirtySet:
         return bool(self.services) or bool(self.nodes)
 
 
-def _changes_history_limit(old: object, new: Cluster) -> bool:
-    return isinstance(old, Cluster) and old.spec.task_history_retention_limit != new.spec.task_history_retention_limit
+def _affects_all_services(old: object, new: Cluster) -> bool:
+    def fields(cluster: Cluster) -> tuple[object, ...]:
+        return cluster.spec.task_history_retention_limit, cluster.format, cluster.has_data_locations
+
+    return isinstance(old, Cluster) and fields(old) != fields(new)
+
+
+def _has_data(snapshot: Snapshot, service_id: str) -> bool:
+    service = snapshot.service(service_id)
+    return service is not None and bool(snapshot.ids_by(DataLocation, "service", service.spec.name))
 
 
 def _is_same_for_placement(old: object, new: Node) -> bool:

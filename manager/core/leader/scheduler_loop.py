@@ -61,7 +61,7 @@ class SchedulerLoop:
 
     async def run(self, failures: LoopFailures) -> None:
         snapshot, commits = self._store.view_and_watch(
-            {"task", "node", "service", "network", "attachment", "volume", "operation"}
+            {"task", "node", "service", "network", "attachment", "volume", "operation", "location"}
         )
         with commits:
             pending = await self._offload(partial(PendingTasks, snapshot), tasks=snapshot.count("task"))

@@ -8,12 +8,13 @@ from pyswarm.common.rules.restart_tracker import replayed_tracker
 from pyswarm.common.rules.served_ports import UNFINISHED_UPDATES
 from pyswarm.common.rules.slot_history import attempts_by_slot, without_history
 from pyswarm.common.rules.task_ends import was_stopped_with_service
+from pyswarm.manager.core.legacy.volumes import are_locations_stored
 from pyswarm.manager.core.tasks.attempts import earlier_attempts
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task
-from pyswarm.proto.model.spec import ClusterSpec
+from pyswarm.proto.model.spec import ClusterSpec, mounts_of
 
 REPLAYED_TASKS_MAX = 100
 """How far back a slot's history is read. Its length may be unlimited."""
@@ -70,7 +71,8 @@ def storable_plan(snapshot: Snapshot, plan: Plan) -> Plan:
 
 def history_needed(snapshot: Snapshot, service: Service) -> int:
     """Return how many dead tasks each slot must keep, because the facts cannot be stored yet."""
-    if _has_format_7(snapshot):
+    awaits_locations = bool(mounts_of(service.spec.task_template)) and not are_locations_stored(snapshot)
+    if _has_format_7(snapshot) and not awaits_locations:
         return 0
     return ClusterSpec().task_history_retention_limit + service.spec.task_template.restart_policy.max_attempts
 

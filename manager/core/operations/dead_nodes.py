@@ -5,22 +5,19 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
-from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.common.rules.state_reasons import node_reason
 from pyswarm.manager.core.operations.nodes import remove_node, volume_operation_on
 from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
-from pyswarm.manager.core.volumes.host_folders import project_folders
-from pyswarm.manager.core.volumes.locations import is_pinned_to_data, local_volumes
-from pyswarm.manager.core.volumes.relocation import placed_at, relocation_of
+from pyswarm.manager.core.volumes.locations import is_pinned_to_data, locations_on, services_needing
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Service, Task, VolumeHome
+from pyswarm.proto.model.data_locations import StorageKind
+from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.states import Role
-from pyswarm.proto.model.volumes import ManagedVolume
 
 NEVER_JOINED_SECONDS = 2 * STARTUP_SECONDS_MAX
 """After this long, a machine has abandoned its join attempt and discarded its key. A join has two waits: one for a
@@ -76,32 +73,17 @@ def _never_joined(node: Node) -> bool:
 
 def _service_with_data(snapshot: Snapshot, node: Node) -> str:
     """Return the name of a service that would wait for volumes of the node, "" when there is none."""
-    tasks = snapshot.tasks_of_node(node.id)
-    service_ids = {task.service_id for task in tasks if task.status.running_at and not _has_data_moved(snapshot, task)}
-    service_names = {location.id.rpartition(".")[0] for location in snapshot.found_by(VolumeHome, "node", node.id)}
-    services = [*map(snapshot.service, service_ids), *map(snapshot.service_by_name, service_names)]
-    waiting = (
-        service.spec.name
-        for service in services
-        if service is not None and (is_pinned_to_data(snapshot, service) or _waits_for_folder(snapshot, service, node))
-    )
+    waiting = []
+    for location in locations_on(snapshot, node.id):
+        kind = location.storage.kind
+        services = [service for service, _ in services_needing(snapshot, location)]
+        services += filter(None, (snapshot.service(use.service_id) for use in location.tasks if not use.has_run))
+        for service in services:
+            if kind is StorageKind.FOLDER or (kind is StorageKind.VOLUME and is_pinned_to_data(snapshot, service)):
+                waiting.append(service.spec.name)
     return min(waiting, default="")
-
-
-def _waits_for_folder(snapshot: Snapshot, service: Service, node: Node) -> bool:
-    folders = project_folders(snapshot, service.spec).locate(service.spec, 1) if protected_folders(service.spec) else ()
-    return any(folder.node_id == node.id for folder in folders)
-
-
-def _has_data_moved(snapshot: Snapshot, task: Task) -> bool:
-    """Whether all volumes of a task have since been moved to, or restored on, another node."""
-    revision = snapshot.revision_of(task)
-    volumes = () if revision is None else local_volumes(revision.task_template, revision.service_name, task.slot)
-    moved = (relocation_of(snapshot, volume, task.node_id, used_at=placed_at(task)) for volume in volumes)
-    return bool(volumes) and all(moved)
 
 
 def _relocated_volume_on(snapshot: Snapshot, node: Node) -> str:
     """Return the name of a volume that a move or a restore has put on the node, even if no task has run with it yet."""
-    volumes = snapshot.found_by(ManagedVolume, "node", node.id)
-    return min((volume.name for volume in volumes if volume.node_id == node.id and volume.relocated_at), default="")
+    return min((copy.name_on_node for copy in locations_on(snapshot, node.id) if copy.is_relocated), default="")

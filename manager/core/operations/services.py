@@ -25,7 +25,6 @@ from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.core.orchestrator.updates.working_version import working_version_for_update
-from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
 from pyswarm.manager.core.references.networks import restore_removed_networks, with_networks
 from pyswarm.manager.core.references.payloads import with_references
 from pyswarm.manager.core.references.proxy_network import (
@@ -381,8 +380,7 @@ def remove_service(snapshot: Snapshot, service_id: str) -> Plan:
     """
     service = _require_service(snapshot, service_id)
     check_unmanaged(service)
-    changes = (*removed_service(service), *prune_volume_locations(snapshot, (service,)))
-    return Plan(changes, why=f"service {service.spec.name} was removed")
+    return Plan(removed_service(service), why=f"service {service.spec.name} was removed")
 
 
 def removed_service(service: Service) -> tuple[Change, ...]:

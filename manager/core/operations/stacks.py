@@ -47,7 +47,6 @@ from pyswarm.manager.core.operations.stack_payloads import (
     restore_payloads,
 )
 from pyswarm.manager.core.orchestrator.stopping import started
-from pyswarm.manager.core.orchestrator.volume_records import prune_volume_locations
 from pyswarm.manager.core.references.networks import with_networks
 from pyswarm.manager.core.references.payloads import with_references
 from pyswarm.manager.core.references.proxy_network import has_routes_after, prepare_proxy_network
@@ -228,7 +227,6 @@ def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
     if not services and not payloads and not networks and stack is None:
         raise NotFound(f"nothing found in stack: {name}", remedy="`pyswarm stack ls` lists them.")
     changes = [change for service in services for change in removed_service(service)]
-    changes += prune_volume_locations(snapshot, services)
     outcome = [StackChange(s.id, s.spec.name, "removed") for s in services]
     after = snapshot.with_changes(changes, version=snapshot.version + 1)
     for payload in payloads:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.restart_tracker import earlier_of
 from pyswarm.common.rules.slot_history import SlotKey, age_key, history_ids, is_dead, is_job_result, slot_key
 from pyswarm.manager.core.legacy import tasks as legacy
+from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
@@ -31,6 +32,8 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
     service = snapshot.service(service_id)
     if service is not None and (upgrade := legacy.store_derived_facts(snapshot, service)):
         return Plan(upgrade, why="storing what an earlier format left to the task history")
+    if service is None and (locations := record_data_locations(snapshot, service_id)):
+        return Plan(locations, why="recording the data of a removed service")
 
     tasks = snapshot.tasks_of_service(service_id)
     expired = [task for task in tasks if not task.is_wanted and _can_be_deleted(snapshot, task, now)]

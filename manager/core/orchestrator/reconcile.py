@@ -81,7 +81,7 @@ from pyswarm.manager.core.orchestrator.updates.rolling_update import (
     without_spent_fallback,
 )
 from pyswarm.manager.core.orchestrator.updates.working_version import VersionPolicy
-from pyswarm.manager.core.orchestrator.volume_records import record_folder_locations, record_volume_locations
+from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
 from pyswarm.manager.core.tasks.conditions import is_node_fault
 from pyswarm.manager.core.tasks.node_reboots import may_lift_drain
@@ -122,7 +122,7 @@ def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId
     else:
         plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now, new_id, hooks), now=now)
     plan = legacy.storable_plan(snapshot, plan)
-    location_changes = (*record_volume_locations(snapshot, service), *record_folder_locations(snapshot, service))
+    location_changes = record_data_locations(snapshot, service.id)
     return replace(plan, changes=(*plan.changes, *location_changes)) if location_changes else plan
 
 

@@ -18,14 +18,15 @@ from pyswarm.manager.core.orchestrator.updates.rolling_update import Outdated
 from pyswarm.manager.core.scheduler.mounts.holds import stopping_hold, volumes_on_node
 from pyswarm.manager.core.tasks.network_support import addressed_network_ids
 from pyswarm.manager.core.tasks.placement import is_eligible
-from pyswarm.manager.core.volumes.cluster_state import is_usable
-from pyswarm.manager.core.volumes.relocation import placed_at
+from pyswarm.manager.core.tasks.task_data import placed_at
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume, is_usable
+from pyswarm.manager.core.volumes.locations import locations_of_volume
 from pyswarm.manager.store.batch import encoded
 from pyswarm.manager.store.changes import Change, Delete, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
 from pyswarm.proto.model.states import NodeState, TaskState, UpdateState
-from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
+from pyswarm.proto.model.volumes import OperationKind, VolumeOperation
 
 CHANGES_BYTES_MAX: Final = 1024 * 1024
 """The changes must fit one Raft entry together with the node. Further tasks stay evicted."""
@@ -126,9 +127,7 @@ def _has_volume(snapshot: Snapshot, task: Task, name: str) -> bool:
         is_replacing = operation.kind in (OperationKind.RESTORE, OperationKind.FAILOVER)
         if is_replacing and operation.source_node_id == task.node_id:
             return False
-    for volume in snapshot.found_by(ManagedVolume, "volume", name):
-        if task.node_id in (volume.node_id, *volume.former_node_ids) and volume.relocated_at >= placed_at(task):
-            return False
-        if volume.cluster is not None and not is_usable(volume):
-            return False
-    return True
+    if (volume := find_cluster_volume(snapshot, name)) is not None:
+        return is_usable(volume) and volume.relocated_at < placed_at(task)
+    # A move or a restore takes the tasks off the record.
+    return any(use.task_id == task.id for location in locations_of_volume(snapshot, name) for use in location.tasks)

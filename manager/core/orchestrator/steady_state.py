@@ -9,12 +9,12 @@ compares `is_steady` with the full decision in every round.
 from collections.abc import Sequence
 from typing import Final
 
-from pyswarm.common.rules.host_data import preferred_host_paths
-from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.manager.core.tasks.placement import is_eligible
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
+from pyswarm.manager.core.tasks.task_data import mounted_storage
 from pyswarm.manager.core.volumes.locations import follows_volumes
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.states import TaskState
 
@@ -25,6 +25,8 @@ _RUNNING: Final = TaskState.RUNNING
 def is_steady(snapshot: Snapshot, service: Service) -> bool:
     """Whether every slot has exactly one wanted task, which is current, has not ended and may stay where it is."""
     if service.spec.mode.replicated is None or _needs_full_reconcile(service):
+        return False
+    if snapshot.ids_by(DataLocation, "service", service.spec.name):
         return False
     tasks = snapshot.tasks_of_service(service.id)
     wanted = [task for task in tasks if task.is_wanted]
@@ -82,7 +84,7 @@ def _needs_full_reconcile(service: Service) -> bool:
         or spec.schedule is not None
         or spec.move_config.rebalances
         or follows_volumes(spec.task_template)
-        or bool(preferred_host_paths(spec) or protected_folders(spec))
+        or bool(mounted_storage(spec, spec.task_template, 1))
         or service.hold is not None
         or service.is_stopped
         or bool(service.fallback_version)

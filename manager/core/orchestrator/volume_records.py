@@ -1,162 +1,168 @@
-"""Record the volume location of each slot of a service, so that it outlives the task history (pure).
+"""Keep the `DataLocation` records of a service's volumes and host paths up to date with its tasks (pure).
 
-The scheduler (`scheduler/mounts/placement.py`) finds the location from the tasks that ran last, as long as there are
-any. The history keeps only a few, and none of a removed service, so a redeployed stack finds its data through these
-records.
+A task is listed in a record from its assignment until its end, and the dispatcher does not send it before that. Once it
+may have written, its slot is listed too, and stays. See docs/design/data-locations.md.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from itertools import count, takewhile
-from typing import TypeVar
+from collections import defaultdict
+from collections.abc import Collection
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.host_folders import project_stack
-from pyswarm.common.rules.node_names import node_name
-from pyswarm.manager.core.scheduler.mounts.placement import last_tasks_by_slot, own_volume_nodes
-from pyswarm.manager.core.volumes.host_data import HostDataLocations
-from pyswarm.manager.core.volumes.host_folders import used_folders
-from pyswarm.manager.core.volumes.locations import (
-    has_run,
-    keeps_data,
-    volume_location_id,
-    volumes_of,
-    written_directories,
-)
-from pyswarm.manager.store.changes import Change, Create, Delete, Update
-from pyswarm.manager.store.formats import can_store
-from pyswarm.manager.store.kinds import Kind
+from pyswarm.manager.core.legacy.volume_homes import record_homes
+from pyswarm.manager.core.legacy.volumes import are_locations_stored
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.task_data import has_used, may_have_written, storage_of_slot, uses_of_task
+from pyswarm.manager.core.volumes.location_draft import DraftLocation, LocationDraft
+from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import FolderHome, HostFolder, Service, Task, VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, UseState
+from pyswarm.proto.model.objects import Service, Task, TaskStatus
 from pyswarm.proto.model.spec import mounts_of
-
-_Home = TypeVar("_Home", VolumeHome, FolderHome)
-
-REMOVED_MAX = 1_000
-"""How many records of removed services' slots are kept, newest first. Some clusters create services hourly."""
-
-FORMER_VOLUMES_MAX = 16
-"""How many volumes that a slot no longer mounts stay in its record, newest first."""
+from pyswarm.proto.model.states import TaskState
 
 
-def prune_volume_locations(snapshot: Snapshot, being_removed: Iterable[Service]) -> tuple[Change, ...]:
-    """Return the records to delete when these services are removed, so that the store does not grow without bound."""
-    names = {service.spec.name for service in being_removed}
-    return (*_pruned(snapshot, "home", VolumeHome, names), *_pruned(snapshot, "folders", FolderHome, names))
+class _ListedTask(NamedTuple):
+    task: Task
+    use: DataUse
+    copy: DraftLocation
 
 
-def _pruned(snapshot: Snapshot, kind: Kind, record: type[_Home], being_removed: Collection[str]) -> list[Change]:
-    if snapshot.count(kind) <= REMOVED_MAX:
-        return []
-    removed = [location for location in snapshot.all(record) if _is_orphaned(snapshot, location, being_removed)]
-    removed.sort(key=lambda location: (location.updated_at, location.id))
-    return [Delete(kind, location.id, location.version) for location in removed[:-REMOVED_MAX]]
+def record_data_locations(snapshot: Snapshot, service_id: str) -> tuple[Change, ...]:
+    """Return the writes for a service, which may have been removed. They must precede the deletion of its tasks."""
+    service, revisions = snapshot.service(service_id), snapshot.revisions_of_service(service_id)
+    if not are_locations_stored(snapshot):
+        return () if service is None else tuple(record_homes(snapshot, service))
+    if not revisions:
+        return ()
+
+    name = revisions[-1].service_name
+    has_mounts = any(mounts_of(revision.task_template) for revision in revisions)
+    if not has_mounts and not snapshot.ids_by(DataLocation, "service", name):
+        return ()
+    return _Recorder(snapshot, name).changes()
 
 
-def _is_orphaned(snapshot: Snapshot, location: VolumeHome | FolderHome, being_removed: Collection[str]) -> bool:
-    name = location.id.rpartition(".")[0]
-    return name in being_removed or snapshot.service_by_name(name) is None
+class _Recorder:
+    """Works by the service's name, so that a re-created service continues the records of the removed one."""
+
+    def __init__(self, snapshot: Snapshot, service_name: str) -> None:
+        self._snapshot, self._name = snapshot, service_name
+        self._service = snapshot.service_by_name(service_name)
+        self._draft = LocationDraft(snapshot)
+        records = snapshot.found_by(DataLocation, "service", service_name)
+        self._copies = {record.id: self._draft.at(record.storage, record.node_id) for record in records}
+        self._to_compare: dict[Storage, None] = {}
+        """The storage of which a copy may have been outlived."""
+
+    def changes(self) -> tuple[Change, ...]:
+        if self._service is not None:
+            self._list_assigned_tasks(self._service)
+
+        tasks_by_slot: defaultdict[object, list[_ListedTask]] = defaultdict(list)
+        copies_by_slot: defaultdict[object, list[DraftLocation]] = defaultdict(list)
+        for copy in self._copies.values():
+            self._record_folder_reports(copy)
+            for listed in self._listed_tasks(copy):
+                tasks_by_slot[_slot_key(copy, listed.use)].append(listed)
+            for use in self._own(copy.slots.values()):
+                copies_by_slot[_slot_key(copy, use)].append(copy)
+        for key, tasks in tasks_by_slot.items():
+            self._record_progress(tasks, copies_by_slot[key])
+
+        for copy in self._copies.values():
+            self._record_idle_slots(copy)
+        for storage in self._to_compare:
+            self._draft.mark_outlived(storage)
+        return self._draft.changes()
+
+    def _list_assigned_tasks(self, service: Service) -> None:
+        for task in self._snapshot.tasks_of_service(service.id):
+            # A lost node gets no assignments, and its volumes may have been restored elsewhere.
+            if not task.is_live or task.state < TaskState.ASSIGNED or is_lost(self._snapshot.node(task.node_id)):
+                continue
+            revision = self._snapshot.revision_of(task)
+            for storage, use in () if revision is None else uses_of_task(service.spec, revision, task):
+                copy = self._draft.at(storage, task.node_id)
+                copy.tasks.setdefault(task.id, use)
+                self._copies[copy.record.id] = copy
+
+    def _listed_tasks(self, copy: DraftLocation) -> list[_ListedTask]:
+        """A task that was deleted before its node reported its end counts as orphaned."""
+        listed = []
+        for use in self._own(copy.tasks.values()):
+            task = self._snapshot.task(use.task_id) or Task(use.task_id, status=TaskStatus(TaskState.ORPHANED))
+            listed.append(_ListedTask(task, use, copy))
+        return listed
+
+    def _record_progress(self, tasks: list[_ListedTask], copies: list[DraftLocation]) -> None:
+        """Apply what the tasks of one slot have done with one storage. `copies` are those that list the slot."""
+        tasks.sort(key=lambda listed: (listed.task.is_live, listed.task.job_iteration, listed.task.attempt))
+        latest = None
+        for task, use, copy in tasks:
+            storage, slot = copy.record.storage, (use.service_name, use.slot)
+            is_new_here = slot not in copy.slots or (copy.slots[slot].state is UseState.LEFT and not use.has_run)
+            if is_new_here and may_have_written(task, storage):
+                # A task that has yet to run does not take its slot away from the data that it had.
+                has_other_copy = any(other.slots[slot].state is not UseState.LEFT for other in copies)
+                copy.put_slot(use, UseState.LEFT if has_other_copy else UseState.CURRENT)
+                copies.append(copy)
+            if has_used(task, storage) and (task.is_live or not use.has_run):
+                latest = _ListedTask(task, replace(use, has_run=True), copy)
+                copy.tasks[task.id] = latest.use
+        if latest is not None:
+            self._continue_on(latest.copy, latest.use, copies)
+
+        for task, use, copy in tasks:
+            # A lost node may report much later that such a task ran. That must not bring the slot back.
+            is_overtaken = latest is not None and copy is not latest.copy and not task.is_live
+            if task.state.is_terminal:
+                del copy.tasks[task.id]
+            elif is_overtaken:
+                del copy.tasks[task.id]
+                copy.put_slot(use, UseState.LEFT)
+
+    def _continue_on(self, copy: DraftLocation, use: DataUse, copies: Collection[DraftLocation]) -> None:
+        """Make `copy` the slot's data, and supersede its others."""
+        slot = use.service_name, use.slot
+        previous = copy.slots[slot]
+        for other in copies:
+            other.put_slot(other.slots[slot], UseState.LEFT)
+        copy.put_slot(replace(use, is_read_only=use.is_read_only and previous.is_read_only), UseState.CURRENT)
+
+        if previous != copy.slots[slot]:
+            self._to_compare[copy.record.storage] = None
+        if previous.state is UseState.LEFT and self._service is not None and not use.is_job:
+            # It has taken over the copy of a slot that was scaled away, which must not return as a second writer.
+            for other_use in self._own(copy.slots.values()):
+                if other_use.slot != use.slot and other_use.slot not in self._draft.slot_keys(self._service):
+                    copy.put_slot(other_use, UseState.LEFT)
+
+    def _record_idle_slots(self, copy: DraftLocation) -> None:
+        storage, service = copy.record.storage, self._service
+        for use in self._own(copy.slots.values()):
+            if service is not None and storage not in storage_of_slot(self._snapshot, service, use.slot):
+                copy.put_slot(replace(use, was_unmounted=True), use.state)
+            is_current_writer = use.state is UseState.CURRENT and not use.is_read_only
+            if is_current_writer and not self._draft.is_replica(copy, use):
+                self._to_compare[storage] = None
+
+    def _record_folder_reports(self, copy: DraftLocation) -> None:
+        """The newest report counts, whichever service made it: one may empty what another has filled."""
+        if copy.record.storage.kind is not StorageKind.FOLDER:
+            return
+        tasks = filter(None, map(self._snapshot.task, copy.tasks))
+        for task in sorted(tasks, key=lambda task: (task.is_live, task.version)):
+            for report in task.status.folders:
+                record = copy.record
+                if report.path == record.storage.name:
+                    state, is_created = report.state or record.folder_state, report.is_created or record.is_created
+                    copy.record = replace(record, folder_state=state, is_created=is_created)
+
+    def _own(self, uses: Collection[DataUse]) -> list[DataUse]:
+        return [use for use in uses if use.service_name == self._name]
 
 
-def record_volume_locations(snapshot: Snapshot, service: Service) -> tuple[Change, ...]:
-    """Return the changes that bring the recorded volume location of each slot up to date."""
-    template = service.spec.task_template
-    if not keeps_data(template):
-        return tuple(_host_path_changes(snapshot, service)) if mounts_of(template) and not template.one_off else ()
-    if service.spec.mode.is_per_node and len({task.node_id for task in snapshot.tasks_of_service(service.id)}) > 1:
-        return ()  # all its tasks have slot 0, and a record names one node
-    if not can_store(snapshot, VolumeHome.__name__):
-        return ()  # older managers remain, and could not read it
-    volumes = volumes_of(template)
-    if template.one_off is not None and all(snapshot.found_by(VolumeHome, "volume", name) for name in volumes):
-        return ()  # each has a new name, so their records would push out those of removed services
-    changes: list[Change] = []
-    last_tasks = last_tasks_by_slot(snapshot, service.id, volumes)
-    for slot, node_id in _slot_nodes(snapshot, service, volumes, last_tasks):
-        existing = snapshot.find(VolumeHome, volume_location_id(service.spec.name, slot))
-        node = snapshot.node(node_id)
-        if node is None:
-            continue  # there is nothing new to record about a lost node
-        name = node.spec.name or node.description.hostname
-        location = existing if existing is not None else VolumeHome(id=volume_location_id(service.spec.name, slot))
-        # Volumes that the slot no longer mounts are still on its node, for a rollback or for another service.
-        former = [v for v in location.volumes if v not in volumes] if location.node_id == node.id else []
-        updated = replace(
-            location, node_id=node.id, hostname=name, volumes=(*sorted(volumes), *former[:FORMER_VOLUMES_MAX])
-        )
-        updated = _with_written_volumes(snapshot, replace(updated, host_paths=()), service, last_tasks.get(slot))
-        if existing is None:
-            changes.append(Create(updated))
-        elif updated != existing:
-            changes.append(Update(updated))
-    return tuple(changes)
-
-
-def record_folder_locations(snapshot: Snapshot, service: Service) -> Iterator[Change]:
-    """Yield the changes that bring the `FolderHome` of each slot up to date."""
-    by_slot: dict[int, dict[str, HostFolder]] = {}
-    for task, folders in used_folders(snapshot, service):
-        by_slot.setdefault(task.slot, {}).update({folder.path: folder for folder in folders})
-    if service.spec.task_template.one_off is not None:
-        homes = snapshot.found_by(FolderHome, "project", project_stack(service.spec))
-        if {folder for home in homes for folder in home.folders}.issuperset(by_slot.get(1, {}).values()):
-            return  # as with volumes, a one-off job records only what is new
-    for slot, by_path in sorted(by_slot.items()) if by_slot and can_store(snapshot, FolderHome.__name__) else ():
-        existing = snapshot.find(FolderHome, id := volume_location_id(service.spec.name, slot))
-        home = existing or FolderHome(id, stack=project_stack(service.spec))
-        # There is nothing new to record about a removed node. Former folders stay in the record, for a rollback.
-        current = {path: folder for path, folder in by_path.items() if snapshot.node(folder.node_id) is not None}
-        former = [folder for folder in home.folders if folder.path not in current]
-        kept = sorted([*current.values(), *former[:FORMER_VOLUMES_MAX]], key=lambda folder: folder.path)
-        if (home := replace(home, folders=tuple(kept))) != existing:
-            yield Create(home) if existing is None else Update(home)
-
-
-def _with_written_volumes(snapshot: Snapshot, home: VolumeHome, service: Service, last: Task | None) -> VolumeHome:
-    """Update `written_volumes`. Unlike `volumes`, it omits mounted volumes that no task has created yet."""
-    revision = snapshot.revision_of(last) if last is not None and has_run(last) else None
-    if revision is None or not can_store(snapshot, "VolumeHome.written_volumes"):
-        return home
-    earlier = home.written_volumes if home.writer_id == service.id else ()
-    written = written_directories(revision.task_template).union(earlier)
-    mounted = sorted(written & written_directories(service.spec.task_template))
-    return replace(home, writer_id=service.id if mounted else "", written_volumes=tuple(mounted))
-
-
-def _host_path_changes(snapshot: Snapshot, service: Service) -> Iterator[Change]:
-    if not can_store(snapshot, "VolumeHome.host_paths"):
-        return
-    for slot, data in sorted(HostDataLocations(snapshot, service.id, service.spec).of_last_tasks.items()):
-        id, node = volume_location_id(service.spec.name, slot), snapshot.node(data.node_id)
-        existing = snapshot.find(VolumeHome, id)
-        # A record names only one node, and the location of the slot's former volumes takes priority.
-        if node is None or (existing is not None and existing.volumes):
-            continue
-        home = existing or VolumeHome(id)
-        home = replace(home, node_id=node.id, hostname=node_name(node), host_paths=tuple(sorted(data.paths)))
-        if home != existing:
-            yield Create(home) if existing is None else Update(home)
-
-
-def _slot_nodes(
-    snapshot: Snapshot, service: Service, volumes: frozenset[str], last_tasks: Mapping[int, Task]
-) -> Iterator[tuple[int, str]]:
-    """Yield each slot with the node on which it ran last, or to which a move or a restore has taken its volumes."""
-    if not snapshot.count("volume"):
-        yield from ((slot, task.node_id) for slot, task in sorted(last_tasks.items()))
-        return
-    name = service.spec.name
-    recorded = takewhile(lambda slot: snapshot.find(VolumeHome, volume_location_id(name, slot)), count(1))
-    for slot in sorted({*last_tasks, *recorded}):
-        last: Task | None = last_tasks.get(slot)
-        by_volume = own_volume_nodes(snapshot, service.spec.task_template, name, slot, last)
-        node_ids = {node.node_id for node in by_volume.values()}
-        # A record names one node. While the volumes are on several, it stays as it is, and is corrected when read.
-        if len(node_ids) == 1 and (last is not None or _has_moved(snapshot, name, slot, node_ids, volumes)):
-            yield slot, min(node_ids)
-
-
-def _has_moved(snapshot: Snapshot, name: str, slot: int, node_ids: set[str], volumes: frozenset[str]) -> bool:
-    """Whether a slot without tasks has data in all of `volumes`, on another node than its record says."""
-    home = snapshot.find(VolumeHome, volume_location_id(name, slot))
-    return home is not None and home.node_id not in node_ids and volumes.issubset(home.volumes)
+def _slot_key(copy: DraftLocation, use: DataUse) -> tuple[Storage, int | str]:
+    return copy.record.storage, use.slot or copy.record.node_id

@@ -11,20 +11,20 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from pyswarm.common.rules.host_folders import project_stack
-from pyswarm.common.rules.mount_claims import slot_values
-from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.ownership.volume_names import VolumeUse, volumes_used
 from pyswarm.manager.core.volumes.cluster_users import is_created
+from pyswarm.manager.core.volumes.locations import location_records, locations_of_volume
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import STACK_LABEL, Revision, Service, VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation, StorageKind
+from pyswarm.proto.model.objects import STACK_LABEL, Revision, Service
 from pyswarm.proto.model.volumes import ManagedVolume, VolumeOwner
 
 GUESTS_MAX: Final = 32
 
 UNUSED_RECORDS_MAX: Final = 5_000
-"""How many records of unmounted volumes to keep. Managers do not learn when a node deletes a volume."""
+"""How many records of unmounted volumes to keep."""
 
 
 class _ServiceMount(NamedTuple):
@@ -64,9 +64,10 @@ def possible_stacks(snapshot: Snapshot, name: str) -> set[str]:
     called `a_b` may have been outside any stack.
     """
     stacks = {name[:at] for at, character in enumerate(_volume_use(name).prefix) if character == "_"}
-    if homes := snapshot.found_by(VolumeHome, "volume", name):
+    copies = (copy for copy in locations_of_volume(snapshot, name) if copy.storage.kind is StorageKind.VOLUME)
+    if service_names := {use.service_name for copy in copies for use in copy.slots if use.service_name}:
         possible: set[str] = set()
-        for service_name in {home.id.rpartition(".")[0] for home in homes}:
+        for service_name in service_names:
             matching = {stack for stack in stacks if service_name.startswith(f"{stack}_")}
             possible |= matching if matching and service_name not in stacks else {*matching, ""}
         return possible
@@ -77,11 +78,8 @@ def possible_stacks(snapshot: Snapshot, name: str) -> set[str]:
 def known_names(snapshot: Snapshot) -> set[str]:
     """Return the names of all volumes that have an owner or data. Some have placeholders."""
     names = {obj.id for obj in snapshot.all(VolumeOwner)} | {obj.name for obj in snapshot.all(ManagedVolume)}
-    for home in snapshot.all(VolumeHome):
-        service_name, _, slot = home.id.rpartition(".")
-        values = slot_values(service_name) | {".Task.Slot": slot}
-        names.update(expand_placeholders(volume, values) for volume in home.volumes)
-    return names
+    storage = (location.storage for location in location_records(snapshot).all(DataLocation))
+    return names | {each.name for each in storage if each.kind is StorageKind.VOLUME}
 
 
 def is_named_after(name: str, stack: str) -> bool:

@@ -133,9 +133,10 @@ class NodeTable:
     # -- store events
 
     def other_changed(self, event: Event) -> None:
-        """Apply a change of a network, a service or an attachment."""
+        """Apply a change of a network, a service, an attachment or a data location."""
         self.addresses.other_changed(event)
         self.writers.service_changed(event)
+        self.writers.location_changed(event)
         if isinstance(network := event.object, Network):
             if event.action == "delete" or not network.spec.is_encrypted:
                 self.encrypted.discard(network.id)

@@ -94,7 +94,7 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
                 placed = replace(task, updated_at=now, status=assigned, node_id=node_id, booking=None)
                 if task.status.node_condition or may_be_relocated:
                     # An update's progress deadline excludes the time that the task waited for its node to recover, or
-                    # for a volume operation. volumes/relocation.py reads `start_after` as the time of the placement.
+                    # for a volume operation. tasks/task_data.py reads `start_after` as the time of the placement.
                     placed = replace(placed, start_after=max(now, task.start_after))
                 if pins_hostname:
                     placed = replace(placed, node_hostname=table.infos[node_id].node.description.hostname)

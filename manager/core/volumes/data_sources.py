@@ -17,10 +17,10 @@ from pyswarm.common.rules.task_waits import lost_volumes
 from pyswarm.common.values.human import utc_time
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.task_data import data_node
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, has_failed_primary, with_cluster
 from pyswarm.manager.core.volumes.copies import is_replaced_data, was_left_by_move
 from pyswarm.manager.core.volumes.locations import reattach_command
-from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node

@@ -1,49 +1,40 @@
-"""Find the node on which each slot has written its host paths (pure), for scheduler/mounts/placement.py.
+"""Find the node on which each slot has written its host paths (pure), for scheduler/mounts/host_placement.py.
 
 Unlike a volume, a host path never makes a task wait: the administrator may have mounted the same storage on each node.
 """
 
-from collections.abc import Iterator
+from collections.abc import Mapping
 from typing import NamedTuple
 
-from pyswarm.common.rules.host_data import host_data_paths, preferred_host_paths
-from pyswarm.manager.core.volumes.locations import has_run, volume_location_id
-from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Task, VolumeHome
+from pyswarm.common.rules.host_data import preferred_host_paths
+from pyswarm.manager.core.volumes.locations import VolumeLocations
+from pyswarm.proto.model.data_locations import Storage, StorageKind, UseState
 from pyswarm.proto.model.spec import ServiceSpec
 
 
 class HostData(NamedTuple):
-    """Host paths written on a node. `last` is the task that wrote them, if it is still stored."""
-
     node_id: str
     paths: frozenset[str]
-    last: Task | None = None
 
 
-class HostDataLocations:
-    """Where a service's slots have written host paths. `service_id` is "" if the service does not exist yet."""
+def host_data_of(locations: VolumeLocations, spec: ServiceSpec, slot: int) -> HostData | None:
+    """Return the node on which a slot has written most of the host paths of `spec`, which need not be deployed."""
+    by_node: dict[str, set[str]] = {}
+    for path in sorted(preferred_host_paths(spec)):
+        if (copy := locations.of_slot(spec.name, slot, Storage(path, StorageKind.HOST_PATH))) is not None:
+            by_node.setdefault(copy.node_id, set()).add(path)
+    return _fullest(by_node)
 
-    def __init__(self, snapshot: Snapshot, service_id: str, spec: ServiceSpec) -> None:
-        self._snapshot, self._service_id, self._name = snapshot, service_id, spec.name
-        self.paths = preferred_host_paths(spec)
-        self.of_last_tasks = dict(self.writes()) if self.paths else {}
-        """The data of the newest task that wrote any of the paths, by slot."""
 
-    def of(self, slot: int) -> HostData | None:
-        if (data := self.of_last_tasks.get(slot)) is not None or not self.paths:
-            return data
-        home = self._snapshot.find(VolumeHome, volume_location_id(self._name, slot))
-        paths = frozenset() if home is None else self.paths.intersection(home.host_paths)
-        return HostData(home.node_id, paths) if home is not None and paths else None
+def host_data_left_behind(locations: VolumeLocations, spec: ServiceSpec, slot: int) -> HostData | None:
+    by_storage, by_node = locations.of_service(spec.name).get(slot, {}), dict[str, set[str]]()
+    for path in sorted(preferred_host_paths(spec)):
+        for copy in by_storage.get(Storage(path, StorageKind.HOST_PATH), ()):
+            if copy.use.state is UseState.LEFT and copy.use.has_run:
+                by_node.setdefault(copy.node_id, set()).add(path)
+    return _fullest(by_node)
 
-    def writes(self) -> Iterator[tuple[int, HostData]]:
-        """Yield the slot and data of each task that has run with any of the paths, oldest first within a slot."""
-        by_revision: dict[str, frozenset[str]] = {}
-        for task in filter(has_run, self._snapshot.tasks_of_service(self._service_id)):
-            if task.revision_id not in by_revision:
-                revision = self._snapshot.revision_of(task)
-                written = frozenset() if revision is None else host_data_paths(revision.task_template)
-                by_revision[task.revision_id] = self.paths & written
-            if paths := by_revision[task.revision_id]:
-                yield task.slot, HostData(task.node_id, paths, task)
+
+def _fullest(paths_by_node: Mapping[str, set[str]]) -> HostData | None:
+    candidates = (HostData(node_id, frozenset(paths)) for node_id, paths in paths_by_node.items())
+    return max(candidates, key=lambda data: len(data.paths), default=None)

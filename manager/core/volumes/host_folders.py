@@ -1,37 +1,28 @@
 """Where the host folders of a Compose project are, and what a task must find in them (pure except for its caches).
 
-The evidence is what the nodes have reported for the project's tasks, the `FolderHome` records that outlive those, and
-what `up` found before the first start. `scheduler/mounts/folder_placement.py` chooses the node, and the node checks.
+They are in the `DataLocation` records once a task has used them. Before that, the services' labels say what `up` has
+found. `scheduler/mounts/folder_placement.py` chooses the node, and the node checks.
 """
 
-import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import lru_cache
 from itertools import chain
 from operator import attrgetter
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.host_folders import FOLDER_LABEL, TO_CREATE, data_folders, project_stack, protected_folders
+from pyswarm.common.rules.host_folders import FOLDER_LABEL, TO_CREATE, project_stack, protected_folders
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.core.tasks.placement import satisfies
-from pyswarm.manager.core.volumes.locations import has_run, volume_location_id
-from pyswarm.manager.core.volumes.relocation import data_node
+from pyswarm.manager.core.tasks.task_data import data_node
+from pyswarm.manager.core.volumes.locations import location_records, node_of
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import FolderHome, HostFolder, Service, Task, VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation, UseState
+from pyswarm.proto.model.objects import HostFolder, Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import FolderState, VolumePolicy
 
 _LABELLED_STATES = {"empty": FolderState.EMPTY, "filled": FolderState.FILLED}
-
-
-class Observation(NamedTuple):
-    """A folder as it was at the time `at`. `user` is a slot's `volume_location_id`, or "" if `up` saw it."""
-
-    at: float
-    user: str
-    folder: HostFolder
 
 
 def project_folders(snapshot: Snapshot, spec: ServiceSpec) -> "ProjectFolders":
@@ -53,21 +44,18 @@ class ProjectFolders:
     def __init__(self, snapshot: Snapshot, spec: ServiceSpec) -> None:
         self._snapshot = snapshot
         self.services = snapshot.found_by(Service, "project", project_stack(spec))
-        self._own: dict[tuple[str, str], HostFolder] = {}
+        self._own: dict[tuple[str, int, str], HostFolder] = {}
+        """By service name, slot and path."""
         self._used: dict[str, list[HostFolder]] = {}
         self._found: dict[str, list[HostFolder]] = {}
-        """By path, oldest first: what tasks have reported, and what `up` has found."""
-        self._states: dict[tuple[str, str], FolderState] = {}
-        self._created: set[tuple[str, str]] = set()
-        for _, user, seen in sorted(self._observe(spec), key=attrgetter("at")):
-            self._own[user, seen.path] = folder = _with_current_node(snapshot, seen)
-            (self._used if user else self._found).setdefault(folder.path, []).append(folder)
-            # The newest report counts, whoever made it: one service may empty what another has filled. What `up` has
-            # found never lowers the state, since a disk may not have been mounted.
-            if folder.state is FolderState.FILLED or (user and folder.state):
-                self._states[folder.path, folder.node_id] = folder.state
-            if folder.is_created:
-                self._created.add((folder.path, folder.node_id))
+        """By path, oldest first: what tasks have used, and what `up` has found."""
+
+        for service in sorted(self.services, key=attrgetter("created_at")):
+            for folder in _found_by_up(service.spec):
+                self._found.setdefault(folder.path, []).append(_with_current_node(snapshot, folder))
+        records = location_records(snapshot).found_by(DataLocation, "project", project_stack(spec))
+        for location in sorted(records, key=lambda location: (bool(location.tasks), location.version)):
+            self._read(location)
 
     def locate(self, spec: ServiceSpec, slot: int) -> list[HostFolder]:
         """Return those of the slot's folders that a node is known to have."""
@@ -76,14 +64,11 @@ class ProjectFolders:
     def find(self, spec: ServiceSpec, slot: int, path: str) -> HostFolder | None:
         """Return the slot's own folder, or else that of the project's other tasks, unless constraints exclude it."""
         others = chain(reversed(self._used.get(path, ())), reversed(self._found.get(path, ())))
-        own = self._own.get((volume_location_id(spec.name, slot), path))
-        if (folder := own or next((other for other in others if self.allows(spec, other.node_id)), None)) is None:
-            return None
-        place = path, folder.node_id
-        return replace(folder, state=self._states.get(place, folder.state), is_created=place in self._created)
+        own = self._own.get((spec.name, slot, path))
+        return own or next((other for other in others if self.allows(spec, other.node_id)), None)
 
     def has_used(self, spec: ServiceSpec, slot: int, path: str) -> bool:
-        return (volume_location_id(spec.name, slot), path) in self._own
+        return (spec.name, slot, path) in self._own
 
     def was_used(self, path: str) -> bool:
         return path in self._used
@@ -103,37 +88,32 @@ class ProjectFolders:
         if_unknown = FolderState.EMPTY if known.node_id == node_id else FolderState.FILLED
         return HostFolder(path, known.state or if_unknown, known.is_created)
 
-    def _observe(self, spec: ServiceSpec) -> Iterator[Observation]:
-        for home in self._snapshot.found_by(FolderHome, "project", project_stack(spec)):
-            yield from (Observation(home.updated_at, home.id, folder) for folder in home.folders)
-        for name in sorted({spec.name, *(service.spec.name for service in self.services)}):
-            yield from self._recorded_by_older_release(name)
-        for service in self.services:
-            for path in protected_folders(service.spec):
-                state, _, node_id = service.spec.labels.get(FOLDER_LABEL + path, "").partition(":")
-                if state in _LABELLED_STATES:
-                    yield Observation(service.created_at, "", HostFolder(path, _LABELLED_STATES[state], False, node_id))
-            for task, folders in used_folders(self._snapshot, service):
-                at = (
-                    task.status.timestamp if task.state.is_terminal else math.inf if task.is_wanted else task.updated_at
-                )
-                yield from (Observation(at, volume_location_id(service.spec.name, task.slot), f) for f in folders)
+    def _read(self, location: DataLocation) -> None:
+        slots = [use for use in location.slots if use.state is not UseState.LEFT]
+        if not slots:
+            return
+        path, (node_id, name) = location.storage.name, node_of(self._snapshot, location)
+        is_filled = self._was_found_filled(location, node_id)
+        state = FolderState.FILLED if is_filled else location.folder_state
+        folder = HostFolder(path, state, location.is_created, node_id, name)
+        self._used.setdefault(path, []).append(folder)
+        self._own.update({(use.service_name, use.slot, path): folder for use in slots})
 
-    def _recorded_by_older_release(self, service_name: str, slot: int = 1) -> Iterator[Observation]:
-        while (home := self._snapshot.find(VolumeHome, volume_location_id(service_name, slot))) is not None:
-            for path in home.host_paths:
-                yield Observation(0.0, home.id, HostFolder(path, node_id=home.node_id, node_name=home.hostname))
-            slot += 1
+    def _was_found_filled(self, location: DataLocation, node_id: str) -> bool:
+        """Whether `up` has found content since the last report. If it found none, a disk may be unmounted."""
+        if location.folder_state and any(use.has_run for use in location.tasks):
+            return False
+        known_ids = {use.service_id for use in location.slots} if location.folder_state else set()
+        newcomers = (service for service in self.services if service.id not in known_ids)
+        label = FOLDER_LABEL + location.storage.name
+        return any(service.spec.labels.get(label) == f"filled:{node_id}" for service in newcomers)
 
 
-def used_folders(snapshot: Snapshot, service: Service) -> Iterator[tuple[Task, Sequence[HostFolder]]]:
-    """Yield each task that has used protected folders, with what it has reported; oldest first within a slot."""
-    for task in snapshot.tasks_of_service(service.id) if protected_folders(service.spec) else ():
-        folders: Sequence[HostFolder] = task.status.folders
-        if not folders and has_run(task) and (revision := snapshot.revision_of(task)) is not None:
-            folders = [HostFolder(path) for path in data_folders(revision.task_template)]
-        if folders:
-            yield task, [_with_current_node(snapshot, replace(folder, node_id=task.node_id)) for folder in folders]
+def _found_by_up(spec: ServiceSpec) -> Iterator[HostFolder]:
+    for path in protected_folders(spec):
+        state, _, node_id = spec.labels.get(FOLDER_LABEL + path, "").partition(":")
+        if state in _LABELLED_STATES:
+            yield HostFolder(path, _LABELLED_STATES[state], node_id=node_id)
 
 
 def is_to_create(spec: ServiceSpec, path: str) -> bool:

@@ -1,211 +1,221 @@
-"""Which nodes have data in a named volume, whichever service wrote it (pure except for its cache).
+"""Read the `DataLocation` records: which nodes have a volume, and where a slot's data is (pure except for its caches).
 
-The evidence is the `VolumeHome` records and the tasks that mount the volume, both found through indexes of the store,
-and corrected for moves and restores (`relocation.py`).
-Whether a task then goes to such a node, or waits for it, is decided in `scheduler/mounts/placement.py`. The predicates
-on a task's mounts are here, so that the dispatcher can use them without importing the scheduler.
+orchestrator/volume_records.py and relocation.py write them. Whether a task then goes to such a node, or waits for it,
+is decided in scheduler/mounts/destination.py.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from enum import IntEnum
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import lru_cache
 from heapq import nsmallest
 from typing import NamedTuple
 
-from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.volume_options import (
     VOLUMES_OF_LABEL,
     is_cluster_mount,
-    is_named_volume,
     is_node_local_volume,
 )
-from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.core.volumes.relocation import data_node, placed_at, relocated_volumes, relocation_of
+from pyswarm.manager.core.legacy.volumes import LocationInputs, are_locations_stored, derive_locations
+from pyswarm.manager.core.tasks.conditions import was_withdrawn
+from pyswarm.manager.core.tasks.task_data import (
+    data_node,
+    has_run,
+    local_volumes,
+    may_have_written,
+    storage_of_slot,
+)
+from pyswarm.manager.core.volumes.location_draft import LocationDraft, existing_slots
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Revision, Service, Task, VolumeHome
-from pyswarm.proto.model.spec import Mount, TaskSpec, mounts_of
+from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, UseState
+from pyswarm.proto.model.objects import Revision, Service, Task
+from pyswarm.proto.model.spec import TaskSpec, mounts_of
 from pyswarm.proto.model.states import TaskState, VolumePolicy
 
 NAMES_MAX = 3
 """The maximum number of nodes that a message lists by name."""
 
 
-class Evidence(IntEnum):
-    """Why a node is thought to have a volume's data. Only the nodes with the strongest evidence count."""
+class VolumeNodes(NamedTuple):
+    """The names, by id, of the nodes that have a volume. Some may have been removed."""
 
-    READER = 1
-    """A task has mounted it read-only there."""
-    PAST_WRITER = 2
-    """A job, a move, a restore, or a slot or service that no longer uses the volume, has written it there."""
-    OWNER = 3
-    """A slot of a long-running service writes it there."""
-
-
-class Location(NamedTuple):
-    """`node_names` has the nodes' names by id, because a node may have been removed since."""
-
-    evidence: Evidence
     node_names: dict[str, str]
+    is_written: bool
+    """If not, tasks have only mounted it read-only."""
+
+
+class SlotCopy(NamedTuple):
+    """A slot's use of the copy on a node. The node is as `node_of` returns it."""
+
+    node_id: str
+    node_name: str
+    use: DataUse
+
+
+def location_records(snapshot: Snapshot) -> Snapshot:
+    """Return a snapshot in which to look up `DataLocation` records, also in a cluster that has not stored them yet."""
+    return snapshot if are_locations_stored(snapshot) else _derived_records(_inputs_of(snapshot))
+
+
+_inputs_of = lru_cache(maxsize=1)(LocationInputs)
+
+
+@lru_cache(maxsize=1)
+def _derived_records(inputs: LocationInputs) -> Snapshot:
+    draft = LocationDraft(inputs.snapshot, derived := Snapshot.of(*derive_locations(inputs.snapshot)))
+    for storage in dict.fromkeys(location.storage for location in derived.all(DataLocation)):
+        draft.mark_outlived(storage)
+    return derived.with_changes(draft.changes(), version=0)
+
+
+def locations_on(snapshot: Snapshot, node_id: str) -> list[DataLocation]:
+    """Return the records of a node, and of the removed nodes whose volumes it is labelled as having."""
+    records, node = location_records(snapshot), snapshot.node(node_id)
+    if not records.count("location"):
+        return []
+    labels = [label for label in (node.spec.labels if node else ()) if label.startswith(VOLUMES_OF_LABEL)]
+    former_ids = [label.removeprefix(VOLUMES_OF_LABEL) for label in labels]
+    node_ids = [node_id, *(id for id in former_ids if snapshot.node(id) is None)]
+    return [location for id in node_ids for location in records.found_by(DataLocation, "node", id)]
+
+
+def locations_of_volume(snapshot: Snapshot, name: str) -> tuple[DataLocation, ...]:
+    return location_records(snapshot).found_by(DataLocation, "volume", name)
+
+
+def locations_of_service(snapshot: Snapshot, service_name: str) -> tuple[DataLocation, ...]:
+    return location_records(snapshot).found_by(DataLocation, "service", service_name)
+
+
+def node_of(snapshot: Snapshot, location: DataLocation) -> tuple[str, str]:
+    """Return the id and name of the node that has the copy now."""
+    node = data_node(snapshot, location.node_id)
+    return (location.node_id, location.node_name or location.node_id) if node is None else (node.id, node_name(node))
+
+
+def services_needing(snapshot: Snapshot, location: DataLocation) -> Iterator[tuple[Service, DataUse]]:
+    """Yield each slot that would return to a copy, with its service: that exists, and still mounts the storage."""
+    for use in location.slots:
+        service = None if use.state is UseState.LEFT else snapshot.service_by_name(use.service_name)
+        if service is not None and location.storage in storage_of_slot(snapshot, service, use.slot):
+            yield service, use
 
 
 class VolumeLocations:
-    """Looks each volume up once, however many tasks ask for it."""
+    """The records of one snapshot, and the placements that the scheduler has made since. Reads each record once."""
 
-    def __init__(self, snapshot: Snapshot) -> None:
+    def __init__(self, snapshot: Snapshot, *, without_task_id: str = "") -> None:
         self.snapshot = snapshot
-        self._cache: dict[str, Location | None] = {}
-        self._tasks: dict[str, Mapping[str, list[Task]]] = {}
+        self._ignored_task_id = without_task_id
+        self._volumes: dict[str, VolumeNodes | None] = {}
+        self._services: dict[str, dict[int, dict[Storage, list[SlotCopy]]]] = {}
+        self._heirs: dict[tuple[str, Storage], dict[int, SlotCopy]] = {}
+        self._predecessors: dict[str, dict[tuple[int, str], Task]] = {}
         self.groups: object = None
         """The cache of scheduler/mounts/single_node.py, which is valid for as long as this one."""
         self.booked_nodes: dict[str, str] = {}
         """By service id, the node of the last task that `add` has counted."""
 
-    def of(self, volume: str) -> Location | None:
-        """Return where a volume has data, or None if no service is known to have used it."""
-        if volume not in self._cache:
-            self._cache[volume] = None
-            for evidence, node_id, name in self._evidence(volume):
-                self._record(volume, evidence, node_id, name)
-        return self._cache[volume]
+    def of(self, volume: str) -> VolumeNodes | None:
+        """Return the nodes with a volume's latest data, or None if no service is known to have used it."""
+        if volume not in self._volumes:
+            self._volumes[volume] = self._read_volume(volume)
+        return self._volumes[volume]
 
     def all_nodes(self, volume: str) -> dict[str, str]:
-        """Return the names, by id, of all nodes that are known to have the volume, however weak the evidence."""
-        names: dict[str, str] = {}
-        for _, node_id, name in self._evidence(volume):
-            if (node := data_node(self.snapshot, node_id)) is not None:
-                names[node.id] = node.spec.name or node.description.hostname
-            else:
-                names[node_id] = name or names.get(node_id, node_id)
-        return names
+        """Return the names, by id, of all nodes that have a copy of the volume, also a superseded one."""
+        return dict(node_of(self.snapshot, location) for location in locations_of_volume(self.snapshot, volume))
+
+    def is_relocated(self, volume: str) -> bool:
+        return any(location.is_relocated for location in locations_of_volume(self.snapshot, volume))
+
+    def of_slot(self, service_name: str, slot: int, storage: Storage) -> SlotCopy | None:
+        """Return the slot's own copy. Until it has one, that is where its first task may be writing."""
+        copies = self.of_service(service_name).get(slot, {}).get(storage, ())
+        own = (copy for copy in copies if copy.use.state is not UseState.LEFT)
+        return min(own, key=lambda copy: bool(copy.use.task_id), default=None)
+
+    def of_service(self, service_name: str) -> Mapping[int, Mapping[Storage, Sequence[SlotCopy]]]:
+        """Return every copy that a service has used, by slot and storage."""
+        if service_name not in self._services:
+            by_slot = self._services[service_name] = {}
+            for location in locations_of_service(self.snapshot, service_name):
+                node = node_of(self.snapshot, location)
+                for use in location.uses:
+                    if use.service_name == service_name and self._counts(use, location.storage):
+                        by_slot.setdefault(use.slot, {}).setdefault(location.storage, []).append(SlotCopy(*node, use))
+        return self._services[service_name]
+
+    def inherited_copy(self, service: Service, slot: int, storage: Storage) -> list[SlotCopy]:
+        """Return the newer copy, if any, that a slot with an outlived one takes over from a slot that is gone."""
+        name = service.spec.name
+        if (name, storage) not in self._heirs:
+            slots = existing_slots(self.snapshot, service.id) or {slot}
+            copies = list(filter(None, (self.of_slot(name, each, storage) for each in sorted(self.of_service(name)))))
+            in_use = [copy for copy in copies if copy.use.slot in slots]
+            heirs = [copy.use.slot for copy in in_use if copy.use.state is UseState.OUTLIVED]
+            vacant = {copy.node_id: copy for copy in copies if copy.use.state is UseState.CURRENT}
+            for copy in in_use:
+                vacant.pop(copy.node_id, None)
+            self._heirs[name, storage] = dict(zip(heirs, vacant.values(), strict=False))
+        inherited = self._heirs[name, storage].get(slot)
+        return [] if inherited is None else [inherited]
+
+    def predecessor_on(self, service_id: str, slot: int, node_id: str) -> Task | None:
+        """Return the slot's task that still runs on the node, or else its last placed task if that ran there."""
+        if service_id not in self._predecessors:
+            placed = [task for task in self.snapshot.tasks_of_service(service_id) if task.node_id]
+            newest = {task.slot: task for task in placed}.values()
+            tasks = (*filter(has_run, newest), *(task for task in placed if task.state is TaskState.RUNNING))
+            self._predecessors[service_id] = {(task.slot, task.node_id): task for task in tasks}
+        return self._predecessors[service_id].get((slot, node_id))
 
     def add(self, task: Task, node_id: str, revision: Revision) -> list[str]:
-        """Count a task that was placed after the snapshot was taken; return the volumes that got a new node."""
-        service, changed = self.snapshot.service(task.service_id), []
+        """Count a task that is placed, but not on record yet. Return the volumes that got a new node."""
         self.booked_nodes[task.service_id] = node_id
+        node, changed = self.snapshot.node(node_id), []
         for volume, is_written in local_volumes(revision.task_template, revision.service_name, task.slot).items():
-            self.of(volume)
-            if self._record(volume, _evidence_of(service, volume, task.slot, was_written=is_written), node_id, ""):
+            nodes = self.of(volume)
+            if nodes is None or (is_written and not nodes.is_written):
+                nodes = self._volumes[volume] = VolumeNodes({}, is_written)
+            if is_written == nodes.is_written and node_id not in nodes.node_names:
+                nodes.node_names[node_id] = node_id if node is None else node_name(node)
                 changed.append(volume)
         return changed
 
-    def _record(self, volume: str, evidence: Evidence, node_id: str, name: str) -> bool:
-        node = data_node(self.snapshot, node_id)
-        if node is not None:
-            node_id, name = node.id, node.spec.name or node.description.hostname
-        location = self._cache[volume]
-        if location is None or evidence > location.evidence:
-            location = self._cache[volume] = Location(evidence, {})
-        if evidence < location.evidence or node_id in location.node_names:
+    def _read_volume(self, volume: str) -> VolumeNodes | None:
+        current, outlived, only_read = dict[str, str](), dict[str, str](), dict[str, str]()
+        for location in locations_of_volume(self.snapshot, volume):
+            node_id, name = node_of(self.snapshot, location)
+            for use in location.uses:
+                if use.state is UseState.LEFT or not self._counts(use, location.storage):
+                    continue
+                if use.is_read_only:
+                    only_read[node_id] = name
+                elif use.state is UseState.OUTLIVED:
+                    outlived[node_id] = name
+                else:
+                    current[node_id] = name
+
+        if written := current or outlived:
+            return VolumeNodes(written, is_written=True)
+        return VolumeNodes(only_read, is_written=False) if only_read else None
+
+    def _counts(self, use: DataUse, storage: Storage) -> bool:
+        """A listed task counts until its slot is on record, unless it is known that it will never start."""
+        if not use.task_id:
+            return True
+        if use.has_run or use.task_id == self._ignored_task_id:
             return False
-        location.node_names[node_id] = name or node_id
-        return True
-
-    def _evidence(self, volume: str) -> Iterator[tuple[Evidence, str, str]]:
-        snapshot = self.snapshot
-        records = {record.id: record for record in snapshot.found_by(VolumeHome, "volume", volume)}
-        service_ids = {revision.service_id for revision in snapshot.found_by(Revision, "volume", volume)}
-        service_ids |= {owner.id for id in records if (owner := snapshot.service_by_name(id.rpartition(".")[0]))}
-        live_service_ids: set[str] = set()
-        for service_id in sorted(service_ids):
-            service = snapshot.service(service_id)
-            for task in self._last_tasks(service_id).get(volume, ()):
-                revision = snapshot.revision_of(task)
-                assert revision is not None, "the task's volumes were read from its revision"
-                is_written = _named_volumes(revision, task.slot)[volume]
-                owner = service if task.desired_state < TaskState.REMOVE else None
-                # The task is at least as recent as the record of its slot.
-                record = records.pop(f"{revision.service_name}.{task.slot}", None)
-                name = record.hostname if record is not None and record.node_id == task.node_id else ""
-                evidence = _evidence_of(owner, volume, task.slot, was_written=is_written)
-                yield evidence, *self._current_node(volume, task.node_id, name, placed_at(task))
-                if owner is not None:
-                    live_service_ids.add(owner.id)
-        for record in records.values():
-            service_name, _, slot = record.id.rpartition(".")
-            service = snapshot.service_by_name(service_name)
-            evidence = _evidence_of(service, volume, int(slot))
-            if service is not None and service.id in live_service_ids:
-                evidence = min(evidence, Evidence.PAST_WRITER)  # this slot was scaled away
-            yield evidence, *self._current_node(volume, record.node_id, record.hostname, record.updated_at)
-        for relocated in relocated_volumes(snapshot, volume):
-            yield Evidence.PAST_WRITER, relocated.node_id, relocated.node_name
-
-    def _current_node(self, volume: str, node_id: str, name: str, used_at: float) -> tuple[str, str]:
-        relocation = relocation_of(self.snapshot, volume, node_id, used_at=used_at)
-        return (node_id, name) if relocation is None else (relocation.node_id, relocation.node_name)
-
-    def _last_tasks(self, service_id: str) -> Mapping[str, list[Task]]:
-        """Return, by volume, the newest task of each slot that has run with it or is about to."""
-        if service_id not in self._tasks:
-            newest: dict[tuple[str, int | str], Task] = {}
-            for task in self.snapshot.tasks_of_service(service_id):
-                is_starting = task.is_live and task.state >= TaskState.ASSIGNED
-                has_volumes = has_run(task) or is_starting or has_seeded(self.snapshot, task)
-                if has_volumes and (revision := self.snapshot.revision_of(task)) is not None:
-                    for volume in _named_volumes(revision, task.slot):
-                        newest[volume, task.slot or task.node_id] = task
-            by_volume: dict[str, list[Task]] = {}
-            for (volume, _), task in newest.items():
-                by_volume.setdefault(volume, []).append(task)
-            self._tasks[service_id] = by_volume
-        return self._tasks[service_id]
-
-
-def local_volumes(template: TaskSpec, service_name: str, slot: int) -> dict[str, bool]:
-    """Return the names of the node-local volumes of a slot, and whether each is mounted for writing.
-
-    A volume that is named after one task, or after the service's id, cannot be shared and is left out.
-    """
-    return _writability(filter(is_node_local_volume, mounts_of(template)), service_name, slot)
-
-
-def _named_volumes(revision: Revision, slot: int) -> dict[str, bool]:
-    """Like `local_volumes`, plus plugin volumes: mounted by name only, they are empty on a node that never had them."""
-    mounts = [mount for mount in mounts_of(revision.task_template) if not is_cluster_mount(mount)]
-    return _writability(filter(is_named_volume, mounts), revision.service_name, slot)
-
-
-def _writability(mounts: Iterable[Mount], service_name: str, slot: int) -> dict[str, bool]:
-    volumes: dict[str, bool] = {}
-    for mount in mounts:
-        name = expand_placeholders(mount.source, slot_values(service_name, slot))
-        if not any(placeholder in name for placeholder in (".Task.ID", ".Task.Name", ".Service.ID")):
-            volumes[name] = volumes.get(name, False) or not mount.read_only
-    return volumes
-
-
-def volume_location_id(service_name: str, slot: int) -> str:
-    """Return the id of a slot's `VolumeHome`. It is based on the service's name, so it survives re-creation."""
-    return f"{service_name}.{slot}"
-
-
-def has_run(task: Task) -> bool:
-    """Whether a task has run. A short job may complete without a manager ever seeing it in RUNNING."""
-    return bool(task.node_id) and (task.status.running_at > 0 or task.state in (TaskState.RUNNING, TaskState.COMPLETE))
-
-
-def has_seeded(snapshot: Snapshot, task: Task) -> bool:
-    """Whether a task has filled its volumes from seed images, as it does when its containers are created.
-
-    A one-off task counts too: it may write a new volume and fail before a manager has seen it running.
-    """
-    has_containers = task.state is TaskState.FAILED or task.status.container_status is not None
-    revision = snapshot.revision_of(task) if task.node_id and has_containers else None
-    template = TaskSpec() if revision is None else revision.task_template
-    return template.one_off is not None or any(mount.seed_image for mount in mounts_of(template))
+        task = self.snapshot.task(use.task_id)
+        if task is None or may_have_written(task, storage):
+            return True
+        return not task.state.is_terminal and not was_withdrawn(task)
 
 
 def reattach_command(removed_node_id: str, node: str) -> str:
     """Return the command that records that `node` has the volumes of a removed node."""
     return f"pyswarm node update --label-add {VOLUMES_OF_LABEL}{removed_node_id}=true {node}"
-
-
-def _evidence_of(service: Service | None, volume: str, slot: int, *, was_written: bool | None = None) -> Evidence:
-    """`was_written` is None for a `VolumeHome`, which does not record how the volume was mounted."""
-    writes = None if service is None else local_volumes(service.spec.task_template, service.spec.name, slot).get(volume)
-    if was_written is False or (was_written is None and writes is False):
-        return Evidence.READER
-    return Evidence.OWNER if service is not None and writes and not service.spec.mode.is_job else Evidence.PAST_WRITER
 
 
 def keeps_data(template: TaskSpec) -> bool:
@@ -218,17 +228,6 @@ def follows_volumes(template: TaskSpec) -> bool:
     """Whether `local` or `cluster` volumes determine the node of such a task."""
     mounts = mounts_of(template)
     return bool(mounts) and any(is_node_local_volume(mount) or is_cluster_mount(mount) for mount in mounts)
-
-
-def volumes_of(template: TaskSpec) -> frozenset[str]:
-    """Return the names of the volumes in which tasks leave data."""
-    return frozenset([mount.source for mount in mounts_of(template) if is_node_local_volume(mount)])
-
-
-def written_directories(template: TaskSpec) -> frozenset[str]:
-    """Return the names of the volumes that tasks write, and that are plain directories of their node."""
-    mounts = (mount for mount in mounts_of(template) if is_node_local_volume(mount) and not mount.read_only)
-    return frozenset([mount.source for mount in mounts if mount.volume is None or not mount.volume.options])
 
 
 def waits_for_data(snapshot: Snapshot, service: Service | None) -> bool:
@@ -245,12 +244,6 @@ def is_pinned_to_data(snapshot: Snapshot, service: Service | None) -> bool:
         and not service.spec.mode.is_per_node
         and keeps_data(service.spec.task_template)
     )
-
-
-def name_on_node(volume: str, node: Node | None) -> str:
-    if node is None:
-        return volume
-    return expand_placeholders(volume, {".Node.ID": node.id, ".Node.Hostname": node.description.hostname})
 
 
 def name_list(names: Collection[str]) -> str:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.base36 import ID_LENGTH, encode_base36
-from pyswarm.manager.core.volumes.relocation import data_node
+from pyswarm.manager.core.tasks.task_data import data_node
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import ManagedVolume

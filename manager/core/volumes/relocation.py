@@ -1,59 +1,68 @@
-"""Follow volumes that a move or a restore has put on another node (pure).
+"""Change the `DataLocation` records when a volume is moved, restored, adopted or removed (pure)."""
 
-Tasks and `VolumeHome` records keep naming the node on which a slot ran. Code that treats them as the location of data
-calls this module to find where that data is now.
-"""
+from collections.abc import Iterator, Sequence
 
+from pyswarm.manager.core.legacy.volume_homes import adopt_into_homes, remove_from_homes
+from pyswarm.manager.core.legacy.volumes import are_locations_stored, expect_old_format
+from pyswarm.manager.core.tasks.task_data import data_node_id, name_in_slot
+from pyswarm.manager.core.volumes.location_draft import LocationDraft
+from pyswarm.manager.store.changes import Change, Delete
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Task
-from pyswarm.proto.model.volumes import ManagedVolume
+from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, UseState
+from pyswarm.proto.model.objects import Node, Service
 
 
-def relocation_of(snapshot: Snapshot, volume: str, node_id: str, *, used_at: float) -> ManagedVolume | None:
-    """Return the record of the data that a node had under this name at `used_at`, if it is on another node now.
+def relocate_volume(
+    snapshot: Snapshot, name: str, *, source_id: str, destination_id: str, destination_name: str = ""
+) -> tuple[Change, ...]:
+    """Return the writes for the commit of a move or a restore, which may be in place or have no source.
 
-    A volume of the same name that was created on the node after the relocation is unrelated, and is not redirected.
+    The slots follow the data. What stays on the source is a retained copy, which the `ManagedVolume` lists.
     """
-    records = snapshot.found_by(ManagedVolume, "volume", volume)
-    if not records:
-        return None
-    node = data_node(snapshot, node_id)
-    node_ids = {node_id} if node is None else {node_id, node.id}
-    later = [
-        record
-        for record in records
-        if used_at <= record.relocated_at
-        and record.node_id not in node_ids
-        and not node_ids.isdisjoint(record.former_node_ids)
-    ]
-    return min(later, key=lambda record: record.relocated_at, default=None)
+    if not are_locations_stored(snapshot):
+        return expect_old_format(snapshot)
+
+    draft, sources = LocationDraft(snapshot), list(_copies_on(snapshot, name, source_id))
+    for source in sources:
+        old = draft.at(source.storage, source.node_id)
+        old.tasks.clear()
+        old.slots.clear()
+    for source in sources:
+        new = draft.at(source.storage, destination_id, destination_name)
+        for use in source.slots or source.tasks:
+            if use.state is not UseState.LEFT:
+                new.put_slot(use, use.state)
+
+    storage = sources[0].storage if sources else Storage(name)
+    draft.at(storage, destination_id, destination_name).put_slot(DataUse(), UseState.CURRENT)
+    draft.mark_outlived(storage)
+    return draft.changes()
 
 
-def relocated_volumes(snapshot: Snapshot, volume: str) -> list[ManagedVolume]:
-    """Return the records of this name whose data a move or a restore has put on their node."""
-    return [record for record in snapshot.found_by(ManagedVolume, "volume", volume) if record.relocated_at]
+def adopt_volume(
+    snapshot: Snapshot, service: Service, source: str, slots: Sequence[tuple[int, Node]]
+) -> tuple[Change, ...]:
+    """Return the writes that give each slot the volume `source` on its node, before any task mounts it."""
+    if not are_locations_stored(snapshot):
+        return (*adopt_into_homes(snapshot, service, source, dict(slots)), *expect_old_format(snapshot))
+
+    draft, name = LocationDraft(snapshot), service.spec.name
+    for slot, node in slots:
+        copy = draft.at(Storage(name_in_slot(source, name, slot)), node.id)
+        if (name, slot) not in copy.slots:
+            copy.put_slot(DataUse(name, slot, service.id), UseState.CURRENT)
+    return draft.changes()
 
 
-def is_relocation(old: object, new: ManagedVolume) -> bool:
-    """Whether this write of a record is the commit of a move or a restore."""
-    if not isinstance(old, ManagedVolume):
-        return bool(new.relocated_at)
-    return (old.node_id, old.relocated_at) != (new.node_id, new.relocated_at)
+def forget_location(snapshot: Snapshot, name: str, node_id: str) -> tuple[Change, ...]:
+    """Return the writes for a volume that a node no longer has."""
+    if not are_locations_stored(snapshot):
+        changes = tuple(remove_from_homes(snapshot, name, node_id))
+        return changes and (*changes, *expect_old_format(snapshot))
+    return tuple(Delete("location", copy.id, copy.version) for copy in _copies_on(snapshot, name, node_id))
 
 
-def placed_at(task: Task) -> float:
-    """Return when a task with volumes got its node; the scheduler raises `start_after` to that time.
-
-    The time at which it was first seen running is unreliable: a lost node may report that after a restore elsewhere.
-    """
-    return max(task.created_at, task.start_after)
-
-
-def data_node(snapshot: Snapshot, node_id: str) -> Node | None:
-    """Return the node with this id or, if it was removed, the node that is labelled as having its volumes."""
-    return snapshot.node(node_id) or snapshot.node(min(snapshot.ids_by(Node, "volume", node_id), default=""))
-
-
-def data_node_id(snapshot: Snapshot, node_id: str) -> str:
-    node = data_node(snapshot, node_id)
-    return node_id if node is None else node.id
+def _copies_on(snapshot: Snapshot, name: str, node_id: str) -> Iterator[DataLocation]:
+    for location in snapshot.found_by(DataLocation, "volume", name):
+        if data_node_id(snapshot, location.node_id) == data_node_id(snapshot, node_id):
+            yield location

@@ -25,6 +25,7 @@ _KINDS: Final[tuple[Kind, ...]] = (
     "target",
     "volume",
     "home",
+    "location",
     "service",
     "secret",
     "config",

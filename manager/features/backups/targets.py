@@ -15,8 +15,9 @@ from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.notifications import Destination
-from pyswarm.proto.model.objects import Cluster, Secret, Service, VolumeHome
+from pyswarm.proto.model.objects import Cluster, Secret, Service
 from pyswarm.proto.model.volumes import BackupStatus, BackupTarget, ManagedVolume, VolumeOperation
 
 INTERVAL_SECONDS: Final = 24 * 3600.0
@@ -138,7 +139,9 @@ def _delay_seconds(event: Event) -> float:
     if isinstance(new, ManagedVolume):
         is_same = is_update and isinstance(old, ManagedVolume) and _fields_for_restore(old) == _fields_for_restore(new)
         return float("inf") if is_same else VOLUME_DELAY_SECONDS
-    if isinstance(new, VolumeHome):
+    if is_update and isinstance(new, DataLocation) and isinstance(old, DataLocation) and _is_same_copy(old, new):
+        return float("inf")
+    if event.kind in ("location", "home"):
         return VOLUME_DELAY_SECONDS  # without it, a restored service could start with an empty volume
     if is_update and isinstance(new, Service) and isinstance(old, Service) and new.spec == old.spec:
         return float("inf")
@@ -171,3 +174,7 @@ def credentials_of(snapshot: Snapshot, secret_name: str) -> Secret:
             remedy=f"Create it from a file of NAME=VALUE lines: `pyswarm secret create {secret_name} FILE`.",
         )
     return secret
+
+
+def _is_same_copy(old: DataLocation, new: DataLocation) -> bool:
+    return (old.slots, old.folder_state) == (new.slots, new.folder_state)

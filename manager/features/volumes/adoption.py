@@ -4,7 +4,7 @@ A node renames the directory under the running container, so nothing is copied, 
 was. api/stack_volumes.py calls the nodes.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -15,11 +15,13 @@ from pyswarm.common.specs.replica_volumes import ReplicaVolume, can_name, with_r
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.orchestrator.slots import slot_key
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.core.volumes.locations import VolumeLocations, has_run, name_list, volume_location_id
-from pyswarm.manager.store.changes import Change, Create, Plan, Update
+from pyswarm.manager.core.tasks.task_data import has_run
+from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list
+from pyswarm.manager.core.volumes.relocation import adopt_volume
+from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import STACK_LABEL, Node, Service, VolumeHome
+from pyswarm.proto.model.objects import STACK_LABEL, Node, Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1.runtime_pb2 import AdoptVolumeRequest
 
@@ -57,17 +59,7 @@ def record_adoptions(snapshot: Snapshot, service: Service, volume: ReplicaVolume
     def with_mount(specs: Sequence[ServiceSpec]) -> tuple[ServiceSpec, ...]:
         return tuple(with_replica_volume(spec, volume) if spec.name == service.spec.name else spec for spec in specs)
 
-    changes = [] if service.spec.mode.is_per_node else list(_home_changes(snapshot, service, volume.source, adopted))
+    changes = list(adopt_volume(snapshot, service, volume.source, [(slot, node) for slot, node, _ in adopted]))
     if (stack := snapshot.stack(service.stack)) is not None:
         changes.append(Update(replace(stack, services=with_mount(stack.services), previous=with_mount(stack.previous))))
     return Plan(tuple(changes), why=f"an anonymous volume of {service.spec.name} got a name")
-
-
-def _home_changes(snapshot: Snapshot, service: Service, source: str, adopted: Sequence[Adoption]) -> Iterator[Change]:
-    for slot, node, _ in adopted:
-        existing = snapshot.find(VolumeHome, id := volume_location_id(service.spec.name, slot))
-        home = existing or VolumeHome(id)
-        others = home.volumes if home.node_id == node.id else ()
-        if source not in others:
-            home = replace(home, node_id=node.id, hostname=node_name(node), volumes=(source, *others))
-            yield Create(home) if existing is None else Update(home)

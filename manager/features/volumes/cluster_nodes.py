@@ -14,7 +14,8 @@ from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.anti_affinity import label_value
 from pyswarm.manager.core.scheduler.filters import CONSTRAINTS, refusal
 from pyswarm.manager.core.scheduler.mounts.cluster_placement import local_data_nodes
-from pyswarm.manager.core.scheduler.mounts.placement import VolumeNode, unready_state
+from pyswarm.manager.core.scheduler.mounts.data_nodes import unready_state
+from pyswarm.manager.core.scheduler.mounts.destination import VolumeNode
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume

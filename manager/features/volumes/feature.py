@@ -14,6 +14,7 @@ from pyswarm.manager.features.volumes.cluster.service_writes import cluster_volu
 from pyswarm.manager.features.volumes.cluster.space import limit_warnings
 from pyswarm.manager.features.volumes.cluster.sync_nodes import sync_warnings
 from pyswarm.manager.features.volumes.jobs import encoded_jobs_on
+from pyswarm.manager.features.volumes.location_cleanup import clean_up_locations
 from pyswarm.manager.features.volumes.loop import VolumeLoop
 from pyswarm.manager.features.volumes.node_loss import explain_data_loss
 from pyswarm.manager.features.volumes.reports import VolumeReportsServicer
@@ -36,7 +37,10 @@ def volumes(parts: ManagerParts, pools: PoolReports) -> Feature:
             partial(add_StackVolumesServicer_to_server, stack_volumes),
         ],
         node_services=[partial(add_VolumeReportsServicer_to_server, reports)],
-        leader_loops=lambda _: [Loop("volumes", VolumeLoop(store, writer, clock, parts.entropy, pools).run)],
+        leader_loops=lambda _: [
+            Loop("volumes", VolumeLoop(store, writer, clock, parts.entropy, pools).run),
+            Loop("volumes", lambda _: clean_up_locations(store, writer, query_node)),
+        ],
         prepare_resources=cluster_volume_steps,
         revert_service=with_conversions_kept,
         node_jobs=encoded_jobs_on,

@@ -6,7 +6,7 @@ from zlib import crc32
 from pyswarm.common.specs.cluster_volumes import is_backup_target_missing
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.core.volumes.relocation import data_node
+from pyswarm.manager.core.tasks.task_data import data_node
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume, OperationKind, VolumeOperation

@@ -11,9 +11,10 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.volumes.copies import new_copy, replacement_reason, with_copies, without_copy
+from pyswarm.manager.core.volumes.relocation import relocate_volume
 from pyswarm.manager.features.volumes.cluster.phases import after_commit, after_failure, with_devices_fixed
 from pyswarm.manager.features.volumes.sets import relocated
-from pyswarm.manager.store.changes import Plan, Update
+from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import (
     CopyState,
@@ -53,7 +54,7 @@ def commit(snapshot: Snapshot, operation: VolumeOperation, *, now: float) -> Pla
             # If an earlier move left the volume sealed, that stays recorded, in case this operation is reverted.
             record = with_copies(record, old)
         records.append(_relocate(snapshot, record, operation.destination_node_id, now=now))
-    return enter(operation, OperationPhase.ACTIVATING, records, now=now)
+    return enter(operation, OperationPhase.ACTIVATING, records, now=now) + location_changes(snapshot, records)
 
 
 def fail(
@@ -91,7 +92,24 @@ def fail(
         if is_sealed:
             record = replace(record, sealed_by=operation.id, unseal_retry=JobRetry())
         records.append(record)
-    return enter(operation, OperationPhase.REVERTING if is_sealed else OperationPhase.FAILED, records, now=now)
+    plan = enter(operation, OperationPhase.REVERTING if is_sealed else OperationPhase.FAILED, records, now=now)
+    return plan + location_changes(snapshot, records)
+
+
+def location_changes(snapshot: Snapshot, volumes: Iterable[ManagedVolume]) -> Plan:
+    """Return the writes that must accompany these records, if they put `local` data on a node."""
+    changes: list[Change] = []
+    for volume in volumes:
+        old = snapshot.find(ManagedVolume, volume.id) or ManagedVolume(volume.id)
+        if volume.cluster is None and (old.node_id, old.relocated_at) != (volume.node_id, volume.relocated_at):
+            changes += relocate_volume(
+                snapshot,
+                volume.name,
+                source_id=old.node_id,
+                destination_id=volume.node_id,
+                destination_name=volume.node_name,
+            )
+    return Plan(tuple(changes))
 
 
 def records_of(snapshot: Snapshot, operation: VolumeOperation) -> Iterator[tuple[OperationVolume, ManagedVolume]]:

@@ -14,16 +14,16 @@ from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.backup_labels import backup_label_problems, labelled_mounts, policy_of
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.isolation import Isolate
-from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
-from pyswarm.manager.core.volumes.locations import has_run, name_on_node
+from pyswarm.manager.core.tasks.task_data import data_node, name_in_slot
+from pyswarm.manager.core.volumes.location_draft import existing_slots
+from pyswarm.manager.core.volumes.locations import locations_of_service
 from pyswarm.manager.core.volumes.records import create_or_update, find_record, record_for, with_current_node
-from pyswarm.manager.core.volumes.relocation import data_node, placed_at, relocation_of
 from pyswarm.manager.features.volumes.operations import operation_on
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.data_locations import UseState
 from pyswarm.proto.model.objects import Service
-from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.volumes import BackupPolicy, BackupStatus, ManagedVolume
 
 LABEL_CHECK_SECONDS: Final = 60.0
@@ -76,24 +76,22 @@ def _by_name(uses: Iterable[tuple[str, BackupPolicy, str]]) -> dict[str, Labelle
 
 
 def _labelled_uses(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, BackupPolicy, str]]:
-    """Yield a volume's name and policy, with the id of a node that has it, or "" if no task shows where it is."""
+    """Yield a volume's name and policy, with the id of a node that has it, or "" if none has yet."""
     for mount in labelled_mounts(service.spec.task_template):
         if any(backup_label_problems(mount)):
             continue  # an older version stored these labels without validation
         policy = policy_of(mount)
         yield expand_placeholders(mount.source, slot_values(service.spec.name)), policy, ""
-        for task in snapshot.tasks_of_service(service.id):
-            if task.desired_state >= TaskState.REMOVE:
-                continue
-            node, revision = data_node(snapshot, task.node_id), snapshot.revision_of(task)
-            name = name_on_node(expand_placeholders(mount.source, slot_values(service.spec.name, task.slot)), node)
-            has_data = (
-                has_run(task)
-                and revision is not None
-                and name in volumes_on_node(revision, task.slot, node)
-                and relocation_of(snapshot, name, task.node_id, used_at=placed_at(task)) is None
-            )
-            yield name, policy, node.id if node is not None and has_data else ""
+        slots = existing_slots(snapshot, service.id)
+        for slot in sorted(slot for slot in slots if isinstance(slot, int)):
+            yield name_in_slot(mount.source, service.spec.name, slot), policy, ""
+        for location in locations_of_service(snapshot, service.spec.name):
+            node = data_node(snapshot, location.node_id)
+            for use in location.slots:
+                is_own = use.service_name == service.spec.name and (use.slot or location.node_id) in slots
+                if is_own and location.storage.name == name_in_slot(mount.source, use.service_name, use.slot):
+                    has_data = use.has_run and use.service_id == service.id and use.state is not UseState.LEFT
+                    yield location.name_on_node, policy, node.id if node is not None and has_data else ""
 
 
 def _record_changes(
@@ -115,7 +113,7 @@ def _record_changes(
 def _new_records(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], now: float) -> Iterator[Change]:
     for name, (policy, node_ids) in labelled.items():
         unrecorded = {id for id in node_ids if find_record(snapshot, name, id) is None}
-        # The task history also covers nodes that the slot has since left, so check where the volume is now.
+        # A job or a reader may have used a copy that is not the volume's latest.
         for node_id in sorted(unrecorded and unrecorded.intersection(nodes_with_volume(snapshot, name))):
             if operation_on(snapshot, name, node_id) is None:
                 yield create_or_update(snapshot, with_policy(record_for(snapshot, name, node_id), policy, now=now))

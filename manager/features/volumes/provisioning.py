@@ -6,12 +6,8 @@ Their records come from `volume create` or from a service's write (operations/cl
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from msgspec.structs import replace
-
 from pyswarm.common.rules.agent_features import CLUSTER_VOLUMES
-from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.state_reasons import task_reason
-from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, current_operation, is_new, with_cluster
 from pyswarm.manager.core.volumes.cluster_users import (
@@ -21,14 +17,15 @@ from pyswarm.manager.core.volumes.cluster_users import (
     is_created,
     named_mounts,
 )
-from pyswarm.manager.core.volumes.locations import has_run, local_volumes
+from pyswarm.manager.core.volumes.locations import locations_of_volume, services_needing
+from pyswarm.manager.core.volumes.relocation import forget_location
 from pyswarm.manager.features.volumes.cluster.builders import start_create, with_options
 from pyswarm.manager.features.volumes.cluster.pools import GRACE_SECONDS, PoolReports
 from pyswarm.manager.features.volumes.cluster.service_writes import withdraw_conversion
 from pyswarm.manager.features.volumes.cluster_nodes import NO_SIZES, ClusterNodes, retry_at
-from pyswarm.manager.store.changes import Change, Delete, Plan, Update
+from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, VolumeHome
+from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
@@ -116,12 +113,9 @@ def _node_for(
 
 def _must_have_data(snapshot: Snapshot, volume: ManagedVolume, users: Sequence[VolumeUser]) -> bool:
     """Whether a missing `local` volume is an error. A removed service's volume may have been deleted on purpose."""
-    return bool(volume.backups) or any(
-        volume.name in local_volumes(revision.task_template, revision.service_name, task.slot)
-        for user in users
-        for task in snapshot.tasks_of_service(user.service.id)
-        if has_run(task) and (revision := snapshot.revision_of(task)) is not None
-    )
+    service_ids = {user.service.id for user in users}
+    uses = (use for location in locations_of_volume(snapshot, volume.name) for use in location.slots)
+    return bool(volume.backups) or any(use.has_run and use.service_id in service_ids for use in uses)
 
 
 def _policy_changes(snapshot: Snapshot, now: float, isolate: Isolate) -> Iterator[Change]:
@@ -147,17 +141,14 @@ def _rolled_back_conversions(
 
 def _remove_converted_locations(snapshot: Snapshot) -> Iterator[Change]:
     """Forget where converted volumes had their directories, which are outdated now."""
-    names = {volume.name for volume in snapshot.all(ManagedVolume) if is_created(volume)}
-    homes = {home.id: home for name in sorted(names) for home in snapshot.found_by(VolumeHome, "volume", name)}
-    for home in homes.values():
-        service_name, _, slot = home.id.rpartition(".")
-        service, values = snapshot.service_by_name(service_name), slot_values(service_name, int(slot))
-        # If its service still mounts the volume as `local`, the orchestrator would record it again.
-        mounted = {} if service is None else local_volumes(service.spec.task_template, service_name, int(slot))
-        expanded = ((source, expand_placeholders(source, values)) for source in home.volumes)
-        remaining = tuple(source for source, name in expanded if name not in names or name in mounted)
-        if remaining != home.volumes:
-            yield Update(replace(home, volumes=remaining)) if remaining else Delete("home", home.id, home.version)
+    for volume in filter(is_created, snapshot.all(ManagedVolume)):
+        if current_operation(snapshot, volume) is not None:
+            continue  # the conversion may still be reverted
+        for location in locations_of_volume(snapshot, volume.name):
+            is_mounted = location.tasks or any(services_needing(snapshot, location))
+            if not is_mounted and (changes := forget_location(snapshot, volume.name, location.node_id)):
+                yield from changes
+                return  # the next plan takes the next volume
 
 
 def is_held(volume: ManagedVolume) -> bool:

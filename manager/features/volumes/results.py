@@ -27,6 +27,7 @@ from pyswarm.manager.features.volumes.phases import (
     enter,
     fail,
     is_restore_as_new,
+    location_changes,
     records_of,
 )
 from pyswarm.manager.features.volumes.sets import relocated
@@ -203,13 +204,13 @@ def _within_limit(backups: Sequence[Backup]) -> tuple[Backup, ...]:
 def _after_activation(snapshot: Snapshot, operation: VolumeOperation, results: _VolumeResults, now: float) -> Plan:
     node_id = operation.destination_node_id
     if is_restore_as_new(snapshot, operation):
-        # The record tells the scheduler where the new volume is.
         created = [
-            Create(relocated(snapshot, ManagedVolume(id=volume.new_copy_id, name=volume.name), node_id, now=now))
+            relocated(snapshot, ManagedVolume(id=volume.new_copy_id, name=volume.name), node_id, now=now)
             for volume in operation.volumes
             if all(record.node_id != node_id for record in snapshot.found_by(ManagedVolume, "volume", volume.name))
         ]
-        return enter(operation, OperationPhase.SUCCEEDED, now=now) + Plan(tuple(created))
+        plan = enter(operation, OperationPhase.SUCCEEDED, now=now) + Plan(tuple(map(Create, created)))
+        return plan + location_changes(snapshot, created)
     is_in_place = node_id == operation.source_node_id
     reason = "replaced by a restore" if is_in_place else f"had the volume's name before a {operation.kind.name.lower()}"
     records = []

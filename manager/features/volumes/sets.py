@@ -1,7 +1,7 @@
 """Find a volume's nodes, the volumes and tasks connected with it, and the nodes that can take them (pure).
 
 A *set* is the volumes on one node that are connected by the mounts of tasks, such as a database's data and log. The
-answers agree with the scheduler's, because both read the same evidence (core/volumes/locations.py).
+answers agree with the scheduler's, because both read the same records (core/volumes/locations.py).
 A set has volumes of one driver. Cluster volumes are handled by core/volumes/cluster_users.py and cluster_nodes.py.
 """
 
@@ -11,30 +11,28 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import VOLUME_JOBS
-from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.cluster_volumes import cluster_mounts
-from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.common.template.placeholders import has_placeholder
+from pyswarm.manager.core.legacy.volume_homes import last_use_at
 from pyswarm.manager.core.scheduler.filters import is_ready, refusal
 from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
-from pyswarm.manager.core.scheduler.mounts.placement import last_tasks_by_slot
 from pyswarm.manager.core.scheduler.mounts.single_node import groups_of
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.task_data import (
+    data_node,
+    local_volumes,
+    name_on_node,
+)
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.core.volumes.copies import is_only_for_cleanup
-from pyswarm.manager.core.volumes.locations import (
-    VolumeLocations,
-    has_run,
-    local_volumes,
-    name_on_node,
-    volumes_of,
-)
-from pyswarm.manager.core.volumes.relocation import data_node, data_node_id, placed_at, relocation_of
+from pyswarm.manager.core.volumes.locations import VolumeLocations, locations_on, services_needing
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Service, Task, VolumeHome, revision_id
+from pyswarm.proto.model.data_locations import DataLocation, Storage, StorageKind, UseState
+from pyswarm.proto.model.objects import Node, Service, Task, revision_id
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, VolumeOperation
 
@@ -84,7 +82,12 @@ def volume_set(snapshot: Snapshot, name: str, node_id: str) -> tuple[str, ...]:
 def mounted_with(snapshot: Snapshot, names: Collection[str], node_id: str) -> set[str]:
     """Return these names, plus the volumes of either driver that a slot on the node has mounted alongside them."""
     mounted = set(names)
-    for service_name, slot, volumes, _ in _uses_of(snapshot, node_id):
+    by_slot = {(slot.service_name, slot.slot): set(slot.volumes) for slot in _slots_on(snapshot, node_id)}
+    for task in tasks_using(snapshot, names, node_id):
+        if (revision := snapshot.revision_of(task)) is not None:
+            of_task = volumes_on_node(revision, task.slot, snapshot.node(node_id))
+            by_slot.setdefault((revision.service_name, task.slot), set()).update(of_task)
+    for (service_name, slot), volumes in by_slot.items():
         service = snapshot.service_by_name(service_name)
         in_pool = () if service is None else cluster_mounts(service.spec.task_template, service_name, slot)
         if not (slot_volumes := {*volumes, *in_pool}).isdisjoint(names):
@@ -117,7 +120,7 @@ def services_using(snapshot: Snapshot, names: Collection[str], node_id: str) -> 
 
 def local_volume_users(snapshot: Snapshot, node_id: str) -> dict[str, set[str]]:
     """Return the `local` volumes that services have used on a node, with the names of those that still exist."""
-    users: dict[str, set[str]] = {}
+    users: dict[str, set[str]] = {location.name_on_node: set() for location in _volumes_on(snapshot, node_id)}
     for slot in _slots_on(snapshot, node_id):
         names = {slot.service_name} if snapshot.service_by_name(slot.service_name) else set()
         for volume in slot.volumes:
@@ -173,21 +176,15 @@ def choose_destination(snapshot: Snapshot, names: Collection[str], source_node_i
 def relocated(snapshot: Snapshot, volume: ManagedVolume, node_id: str, *, now: float) -> ManagedVolume:
     """Return the record after the commit of a move or a restore that puts the volume on a node, perhaps the same."""
     # Data that a former node has since stored under this name is unrelated, and must not be relocated.
-    previous_node_ids = [
-        id
-        for id in volume.former_node_ids
-        if not any(volume.name in slot.volumes for slot in _slots_on(snapshot, id, include_relocated=False))
-    ]
-    # An earlier leader's clock may have been ahead of this one's.
-    used_at = [placed_at(task) for task in snapshot.tasks_of_node(volume.node_id) if has_run(task)]
-    used_at += [home.updated_at for home in snapshot.found_by(VolumeHome, "node", volume.node_id)]
+    occupied = VolumeLocations(snapshot).all_nodes(volume.name)
+    previous_node_ids = [id for id in volume.former_node_ids if id not in occupied]
     node = snapshot.node(node_id)
     return replace(
         volume,
         node_id=node_id,
         node_name=volume.node_name if node is None else node_name(node),
         former_node_ids=tuple(id for id in dict.fromkeys((*previous_node_ids, volume.node_id)) if id and id != node_id),
-        relocated_at=max(now, volume.relocated_at, *used_at),
+        relocated_at=max(now, volume.relocated_at, last_use_at(snapshot, volume)),
     )
 
 
@@ -259,43 +256,27 @@ def _users(snapshot: Snapshot, names: Collection[str], node_id: str) -> Iterator
                 yield service, slot
 
 
-def _slots_on(snapshot: Snapshot, node_id: str, *, include_relocated: bool = True) -> Iterator[_SlotData]:
-    """Yield the slots with data on a node, including those whose data was moved here after they last ran."""
-    node_ids = {node_id}
-    if include_relocated:
-        for record in snapshot.found_by(ManagedVolume, "node", node_id):
-            node_ids.update(record.former_node_ids)
-        homes = snapshot.all(VolumeHome)
-        node_ids.update(home.node_id for home in homes if data_node_id(snapshot, home.node_id) == node_id)
-    for task_node_id in sorted(node_ids):
-        for service_name, slot, volumes, used_at in _uses_of(snapshot, task_node_id):
-            nodes: dict[str, str] = {}
-            for volume in (name for name in volumes if find_cluster_volume(snapshot, name) is None):
-                relocation = relocation_of(snapshot, volume, task_node_id, used_at=used_at)
-                nodes[volume] = data_node_id(snapshot, task_node_id if relocation is None else relocation.node_id)
-            if volumes_here := frozenset(volume for volume, id in nodes.items() if id == node_id):
-                yield _SlotData(service_name, slot, volumes_here, frozenset(nodes.values()) - {node_id})
+def _slots_on(snapshot: Snapshot, node_id: str) -> Iterator[_SlotData]:
+    """Yield the slots with data on a node. Those of existing services list only the volumes that they still mount."""
+    by_slot: dict[tuple[str, int], set[str]] = {}
+    for location in _volumes_on(snapshot, node_id):
+        needed = [use for _, use in services_needing(snapshot, location)]
+        removed = [use for use in location.slots if use.service_name and not snapshot.service_by_name(use.service_name)]
+        for use in (*location.tasks, *needed, *removed):
+            if use.state is not UseState.LEFT:
+                by_slot.setdefault((use.service_name, use.slot), set()).add(location.name_on_node)
+
+    locations = VolumeLocations(snapshot)
+    for (name, slot), volumes in sorted(by_slot.items()):
+        service = snapshot.service_by_name(name)
+        mounted = () if service is None or not slot else local_volumes(service.spec.task_template, name, slot)
+        copies = filter(None, (locations.of_slot(name, slot, Storage(volume)) for volume in mounted))
+        yield _SlotData(name, slot, frozenset(volumes), frozenset(copy.node_id for copy in copies) - {node_id})
 
 
-def _uses_of(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, int, list[str], float]]:
-    """Yield the service, slot, volumes and time of each slot's last use of volumes on a node."""
-    node, tasks = snapshot.node(node_id), snapshot.tasks_of_node(node_id)
-    last_ids: set[str] = set()
-    for service in filter(None, map(snapshot.service, {task.service_id for task in tasks})):
-        if volumes := volumes_of(service.spec.task_template):
-            if service.spec.mode.is_per_node:
-                last_ids.update([task.id for task in tasks if task.service_id == service.id and has_run(task)][-1:])
-            else:
-                last_ids.update(task.id for task in last_tasks_by_slot(snapshot, service.id, volumes).values())
-    for task in tasks:
-        is_active = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
-        if (is_active or task.id in last_ids) and (revision := snapshot.revision_of(task)) is not None:
-            yield revision.service_name, task.slot, volumes_on_node(revision, task.slot, node), placed_at(task)
-    for home in snapshot.found_by(VolumeHome, "node", node_id):
-        service_name, _, slot = home.id.rpartition(".")
-        owner = snapshot.service_by_name(service_name)
-        # The record also lists volumes that the slot no longer mounts.
-        mounted = home.volumes if owner is None else volumes_of(owner.spec.task_template).intersection(home.volumes)
-        values = slot_values(service_name, int(slot)) | {".Node.ID": node_id, ".Node.Hostname": home.hostname}
-        names = [expand_placeholders(volume, values) for volume in mounted]
-        yield service_name, int(slot), [name for name in names if "{{" not in name], home.updated_at
+def _volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[DataLocation]:
+    for location in locations_on(snapshot, node_id):
+        name = location.name_on_node
+        is_local = location.storage.kind is StorageKind.VOLUME and find_cluster_volume(snapshot, name) is None
+        if is_local and not has_placeholder(name):
+            yield location

@@ -6,25 +6,22 @@ is external: its node tells that by the volume's label. manager/features/volumes
 
 from collections.abc import Iterator
 
-from msgspec.structs import replace
-
 from pyswarm.common.rules.folder_volumes import is_folder_volume
-from pyswarm.common.rules.mount_claims import slot_values
-from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.common.values.volume_name import check_volume_name, is_volume_name
 from pyswarm.manager.core.ownership.volume_names import VolumeUse, volumes_used
 from pyswarm.manager.core.ownership.volume_owners import owning_stacks, possible_stacks
 from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.task_data import data_node_id
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.copies import only_copies
-from pyswarm.manager.core.volumes.locations import VolumeLocations, local_volumes
-from pyswarm.manager.core.volumes.relocation import data_node_id, relocation_of
+from pyswarm.manager.core.volumes.locations import VolumeLocations, location_records
+from pyswarm.manager.core.volumes.relocation import forget_location
 from pyswarm.manager.features.volumes.lookup import check_idle
-from pyswarm.manager.store.changes import Change, Delete, Plan, Update
+from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound
-from pyswarm.proto.model.objects import VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation, StorageKind
 from pyswarm.proto.model.volumes import ManagedVolume
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
@@ -47,14 +44,11 @@ def stack_volumes(snapshot: Snapshot, stack: str) -> list[pb.StackVolume]:
 
 
 def _recorded_names(snapshot: Snapshot, stack: str) -> Iterator[str]:
-    for home in snapshot.all(VolumeHome):
-        if home.id.startswith(f"{stack}_"):
-            yield from (_name_in(home, source) for source in home.volumes)
+    for location in location_records(snapshot).all(DataLocation):
+        is_used_by_stack = any(use.service_name.startswith(f"{stack}_") for use in location.uses)
+        if location.storage.kind is StorageKind.VOLUME and (is_used_by_stack or location.is_relocated):
+            yield location.name_on_node
     yield from (volume.name for volume in snapshot.all(ManagedVolume) if volume.name.startswith(f"{stack}_"))
-    # A task that is starting, and a global service's task, have no record of their location.
-    for service in (service for service in snapshot.services() if service.stack == stack):
-        for slot in {task.slot for task in snapshot.tasks_of_service(service.id)}:
-            yield from local_volumes(service.spec.task_template, service.spec.name, slot)
 
 
 def _belongs_to(snapshot: Snapshot, name: str, stack: str) -> bool:
@@ -82,7 +76,7 @@ def check_removable(snapshot: Snapshot, stack: str, name: str, node_id: str) -> 
 
 
 def has_stopping_tasks(snapshot: Snapshot, name: str, node_id: str) -> bool:
-    """Whether the node still has tasks of removed services that mounted the volume. They are evidence of its data."""
+    """Whether the node still has tasks of removed services that mounted the volume."""
     node = snapshot.node(node_id)
     return any(
         snapshot.service(task.service_id) is None
@@ -94,11 +88,7 @@ def has_stopping_tasks(snapshot: Snapshot, name: str, node_id: str) -> bool:
 
 def forget_volume(snapshot: Snapshot, name: str, node_id: str) -> Plan:
     """Drop the records that would make tasks expect the volume on a node. Backups stay in their targets."""
-    changes: list[Change] = []
-    for home in snapshot.found_by(VolumeHome, "volume", name):
-        relocation = relocation_of(snapshot, name, home.node_id, used_at=home.updated_at)
-        if data_node_id(snapshot, home.node_id if relocation is None else relocation.node_id) == node_id:
-            changes += _without_volume(snapshot, home, name)
+    changes = list(forget_location(snapshot, name, node_id))
     for record in _records_on(snapshot, name, node_id):
         changes.append(Update(only_copies(record)) if record.copies else Delete("volume", record.id, record.version))
     return Plan(tuple(changes), why=f"volume {name} was removed")
@@ -122,27 +112,6 @@ def remaining_data(snapshot: Snapshot, name: str, node_id: str) -> str:
     return "; ".join(notes)
 
 
-def _without_volume(snapshot: Snapshot, home: VolumeHome, name: str) -> Iterator[Change]:
-    sources = tuple(source for source in home.volumes if _name_in(home, source) != name)
-    if not sources:
-        yield Delete("home", home.id, home.version)
-        return
-    # A write stamps the record, after which moves of its other volumes no longer apply to it. So it must name their
-    # present node, or else stay as it is.
-    moves = (relocation_of(snapshot, _name_in(home, s), home.node_id, used_at=home.updated_at) for s in sources)
-    nodes = {(home.node_id, home.hostname) if move is None else (move.node_id, move.node_name) for move in moves}
-    if len(nodes) == 1:
-        ((node_id, hostname),) = nodes
-        written = tuple(source for source in home.written_volumes if source in sources)
-        yield Update(replace(home, node_id=node_id, hostname=hostname, volumes=sources, written_volumes=written))
-
-
 def _records_on(snapshot: Snapshot, name: str, node_id: str) -> list[ManagedVolume]:
     records = snapshot.found_by(ManagedVolume, "volume", name)
     return [record for record in records if data_node_id(snapshot, record.node_id) == node_id]
-
-
-def _name_in(home: VolumeHome, source: str) -> str:
-    service_name, _, slot = home.id.rpartition(".")
-    values = slot_values(service_name, int(slot)) | {".Node.ID": home.node_id, ".Node.Hostname": home.hostname}
-    return expand_placeholders(source, values)

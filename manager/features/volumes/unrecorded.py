@@ -2,12 +2,13 @@
 
 from collections.abc import Iterator
 
-from pyswarm.manager.core.scheduler.mounts.placement import last_tasks_by_slot, own_volume_nodes
+from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.data_sources import is_unusable
-from pyswarm.manager.core.volumes.locations import is_pinned_to_data, volumes_of
+from pyswarm.manager.core.volumes.locations import VolumeLocations, is_pinned_to_data
 from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.data_locations import Storage
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.volumes import ManagedVolume
 
@@ -22,8 +23,9 @@ def unrecorded_volumes(snapshot: Snapshot) -> list[ManagedVolume]:
 def _volumes_of(snapshot: Snapshot, service: Service) -> Iterator[ManagedVolume]:
     """Yield a record for each volume of a service. Slots that were scaled away are skipped, except slot 1."""
     name, template = service.spec.name, service.spec.task_template
-    last_tasks = last_tasks_by_slot(snapshot, service.id, volumes_of(template))
+    locations = VolumeLocations(snapshot)
     for slot in sorted({1, *(task.slot for task in snapshot.tasks_of_service(service.id) if task.is_live)}):
-        for volume, location in own_volume_nodes(snapshot, template, name, slot, last_tasks.get(slot)).items():
-            if "{{" not in volume and find_cluster_volume(snapshot, volume) is None:
-                yield record_for(snapshot, volume, location.node_id, location.name)
+        for volume in sorted(local_volumes(template, name, slot)):
+            copy = locations.of_slot(name, slot, Storage(volume))
+            if copy is not None and "{{" not in volume and find_cluster_volume(snapshot, volume) is None:
+                yield record_for(snapshot, volume, copy.node_id, copy.node_name)

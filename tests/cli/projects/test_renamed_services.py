@@ -2,9 +2,11 @@
 
 import pytest
 from lib.specs.builders import a_service_spec
+from msgspec.structs import replace
 
 from pyswarm.cli.projects.takeover import check_renamed
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ContainerSpec, Mount, PortConfig, ServiceSpec
 from pyswarm.proto.model.states import MountType
 
@@ -30,3 +32,12 @@ def test_a_conflict_with_an_orphan_is_refused(new: ServiceSpec, problem: str) ->
 def test_other_programs_may_share_the_data_of_an_orphan() -> None:
     others = [service("shop_a", image="restic:1"), service("shop_b", "pg_dump"), service("shop_c", volume="shop_c")]
     check_renamed(others, [service("shop_db")])
+
+
+def test_a_built_image_is_the_same_program_although_it_is_named_after_its_service() -> None:
+    def built(name: str) -> ServiceSpec:
+        container = ContainerSpec(f"{name}:latest", mounts=(Mount(MountType.VOLUME, "shop_data", "/data"),))
+        return replace(a_service_spec(name, container=container), labels={STACK_LABEL: "shop"})
+
+    with pytest.raises(FailedPrecondition, match="would run the same program on its data in shop_data"):
+        check_renamed([built("shop_pg")], [built("shop_db")])

@@ -38,7 +38,6 @@ from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack, ro
 from pyswarm.manager.core.orchestrator.moves.drain import request_drain, tasks_left_on
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.reinstatement import reinstate_tasks
-from pyswarm.manager.core.orchestrator.volume_records import REMOVED_MAX
 from pyswarm.manager.core.ownership.volume_owners import record_owners
 from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, may_lift_drain, reboot_request
 from pyswarm.manager.features.usage.disk_quotas import disk_quota_alerts, plan_disk_quotas
@@ -58,7 +57,6 @@ from pyswarm.proto.model.objects import (
     Service,
     Stack,
     UpdateStatus,
-    VolumeHome,
 )
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec, Mount, SecretReference, SecretSpec, ServiceSpec
@@ -151,13 +149,6 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     service = a_service(replicas=size)
     return partial(remove_service, snapshot_of([service], replicas(service, size)), service.id)
-
-
-@shape(remove_service, "where the data of many removed ones is remembered")
-def _(size: int) -> Work:
-    service = a_service()
-    homes = [VolumeHome(f"gone{n}.1", updated_at=NOW - n) for n in range(REMOVED_MAX + size)]
-    return partial(remove_service, snapshot_of([service], homes), service.id)
 
 
 @shape(service_counts, "of each of many services, in every mode")

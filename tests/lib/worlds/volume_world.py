@@ -19,6 +19,7 @@ from pyswarm.manager.core.operations.nodes import remove_node
 from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.features.volumes import sets
+from pyswarm.manager.features.volumes.phases import location_changes
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.confinement import Allowance
@@ -159,8 +160,11 @@ class OperationWorld(VolumeWorld):
         for name in [volume.name for volume in operation.volumes if phase is OperationPhase.SUCCEEDED]:
             known = [each for each in self.snapshot.found_by(ManagedVolume, "volume", name) if each.node_id == source]
             record = known[0] if known else ManagedVolume(self.new_id(), name=name, node_id=source)
+            if not known:
+                self.apply([Create(record)])
+                record = replace(record, version=self.snapshot.version)
             record = sets.relocated(self.snapshot, record, destination, now=self.clock.now())
-            self.apply([Update(record) if known else Create(record)])
+            self.apply([Update(record), *location_changes(self.snapshot, [record]).changes])
         self.clock.advance(1)
         self.apply([Update(replace(operation, phase=phase))])
         self.settle()

@@ -26,6 +26,7 @@ from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.orchestrator.reinstatement import reinstate_tasks
 from pyswarm.manager.core.orchestrator.steady_state import is_steady
+from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
@@ -47,7 +48,7 @@ class World:
     def __init__(self, nodes: int = 3) -> None:
         self.clock = FakeClock()
         self.ids = (f"id{n:05}" for n in count(1))
-        cluster = replace(a_cluster(), format=FORMAT)
+        cluster = replace(a_cluster(), format=FORMAT, has_data_locations=True)
         places = [with_overlay(a_node(f"n{n}"), n) for n in range(1, nodes + 1)]
         places = [
             replace(node, description=replace(node.description, features=(IMAGE_PREFETCH,), instance_id=node.id))
@@ -190,6 +191,7 @@ class World:
             if plan.recheck_at is not None:
                 wake_times.append(plan.recheck_at)
         changed |= self._schedule()
+        self._record_assignments()
         changed |= self.apply(plan_cleanup(self.snapshot)[0].changes)
         changed |= self._agents_act()
         for hook in self.after_round:
@@ -209,6 +211,11 @@ class World:
     def _schedule(self) -> bool:
         waiting = [t for t in self.snapshot.tasks() if t.state is TaskState.PENDING]
         return self.apply(schedule(self.snapshot, waiting, now=self.clock.now()).changes)
+
+    def _record_assignments(self) -> None:
+        """No agent gets a task before its data is on record."""
+        for service_id in sorted({t.service_id for t in self.snapshot.tasks() if t.state is TaskState.ASSIGNED}):
+            self.apply(record_data_locations(self.snapshot, service_id))
 
     def _decide(self, service_id: str) -> Plan:
         service = self.snapshot.service(service_id)

@@ -42,7 +42,7 @@ from pyswarm.manager.store.writer import Writer
 from pyswarm.manager.time_slices import in_batches
 from pyswarm.proto.errors import PermissionDenied, removed_caller
 from pyswarm.proto.model.networks import FloatingAssignment
-from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Revision, Service, Stack, Task, VolumeHome
+from pyswarm.proto.model.objects import Cluster, ClusterImage, Node, Revision, Service, Stack, Task
 from pyswarm.proto.model.reboots import Reboots
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
@@ -187,10 +187,6 @@ class Dispatcher:
                     self._wake(task.node_id)
         elif isinstance(event.object, Revision | Stack):
             self.images.recheck_holders()
-        elif isinstance(event.object, VolumeHome):
-            for location in (event.old, event.object):
-                if isinstance(location, VolumeHome):
-                    self._wake(location.node_id)
         elif isinstance(event.object, ClusterImage):
             self.images.recheck_holders()
             for image in (event.old, event.object):
@@ -226,7 +222,7 @@ class Dispatcher:
 
     def _wake_for_volumes(self, event: Event, snapshot: Snapshot, failures: LoopFailures) -> None:
         with failures.isolate(step=f"volumes of a {event.kind}"):
-            required = nodes_with_changed_requirements(event, snapshot) if event.kind == "service" else ()
+            required = sorted(nodes_with_changed_requirements(event, snapshot))
             for node_id in (*nodes_with_changed_jobs(event, snapshot), *required):
                 self._wake(node_id)
             return

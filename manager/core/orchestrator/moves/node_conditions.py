@@ -13,13 +13,12 @@ from pyswarm.common.rules.host_folders import awaited_folder
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.scheduler.filters import lowest_severity
-from pyswarm.manager.core.scheduler.mounts.placement import awaited_volume_nodes_of
+from pyswarm.manager.core.scheduler.mounts.destination import awaited_volume_nodes_of
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.conditions import worst_condition
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.core.volumes.host_folders import project_folders
 from pyswarm.manager.core.volumes.locations import VolumeLocations, is_pinned_to_data, keeps_data
-from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, NodeCondition, Severity
@@ -90,10 +89,9 @@ class ConditionPolicy:
     def _may_have_data_on_its_node(self, task: Task) -> bool:
         if task.state is TaskState.STARTING:
             return True
-        # The task itself counts as evidence of data, so ask as if it had no node yet.
-        unplaced = replace(task, node_id="", status=replace(task.status, state=TaskState.PENDING))
-        snapshot = self._snapshot.with_changes([Update(unplaced)], version=self._snapshot.version + 1)
-        return bool(awaited_volume_nodes_of(snapshot, unplaced, VolumeLocations(snapshot)))
+        # The task itself is on record, so ask as if it had no node yet.
+        locations = VolumeLocations(self._snapshot, without_task_id=task.id)
+        return bool(awaited_volume_nodes_of(self._snapshot, replace(task, node_id=""), locations))
 
     def _is_reason_to_withdraw(self, condition: NodeCondition, task: Task, revision: Revision) -> bool:
         if task.state is TaskState.STARTING:

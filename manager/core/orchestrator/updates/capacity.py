@@ -15,7 +15,7 @@ from pyswarm.manager.core.allocator.network_usage import networks_of
 from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.scheduler.filters import has_capacity, passes_fixed_filters
-from pyswarm.manager.core.scheduler.mounts.placement import awaited_volume_nodes_of
+from pyswarm.manager.core.scheduler.mounts.destination import awaited_volume_nodes_of
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.rooms import Room, holds_resources, room_of

@@ -15,21 +15,17 @@ from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter
 from pyswarm.manager.core.scheduler.filters import READY, explain, refusal
 from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
+from pyswarm.manager.core.scheduler.mounts.data_nodes import unready_state
+from pyswarm.manager.core.scheduler.mounts.destination import VolumeNode, destination_of
 from pyswarm.manager.core.scheduler.mounts.holds import converted_volume_wait, hold_of, start_holds
-from pyswarm.manager.core.scheduler.mounts.placement import (
-    VolumeNode,
-    destination_of,
-    last_tasks_by_slot,
-    unready_state,
-    waits_for_writer,
-)
+from pyswarm.manager.core.scheduler.mounts.placement import waits_for_writer
 from pyswarm.manager.core.scheduler.mounts.single_node import ELSEWHERE
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume, is_healthy
 from pyswarm.manager.core.volumes.cluster_users import failed_operations, is_created
-from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data, volumes_of
+from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
 from pyswarm.proto.model.reasons import ReasonCode, Why
@@ -61,10 +57,10 @@ def place_on_cluster_volumes(tasks: Sequence[Task], group: PlacementGroup) -> It
 def local_data_nodes(locations: VolumeLocations, revision: Revision, slot: int) -> tuple[VolumeNode, ...]:
     """Return the nodes to which a slot's `local` volumes tie it; none if it has no such data."""
     snapshot, template = locations.snapshot, revision.task_template
-    if not keeps_data(template):
+    service = snapshot.service(revision.service_id)
+    if service is None or not keeps_data(template):
         return ()
-    last = last_tasks_by_slot(snapshot, revision.service_id, volumes_of(template)).get(slot)
-    destination = destination_of(locations, snapshot.service(revision.service_id), revision, slot, last)
+    destination = destination_of(locations, service, template, slot)
     if destination.split:
         return tuple(node._replace(node_id="") for node in destination.volume_nodes)  # no single node has them all
     return destination.volume_nodes if destination.is_required else ()

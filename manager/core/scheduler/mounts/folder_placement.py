@@ -2,26 +2,29 @@
 
 A folder that `up` has created ties its tasks to that node. Any other may be shared storage, which only a node can tell:
 if the task's own node does not take it, it tries others, and is withdrawn from each that lacks the content
-(`orchestrator/moves/node_conditions.py`). `placement.py` books the task.
+(`orchestrator/moves/node_conditions.py`). `host_placement.py` books the task.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from functools import cached_property
 from itertools import product
 from typing import Final, NamedTuple
 
 from pyswarm.common.rules.agent_features import HOST_FOLDERS
 from pyswarm.common.rules.host_data import host_data_paths
-from pyswarm.common.rules.host_folders import FOLDER_LABEL, awaited_folder, is_within, lacked_folder, protected_folders
+from pyswarm.common.rules.host_folders import FOLDER_LABEL, awaited_folder, is_within, protected_folders
+from pyswarm.common.rules.restart_tracker import tracker_of
 from pyswarm.common.specs.volume_options import single_node_volumes
+from pyswarm.manager.core.legacy.tasks import with_earlier_attempts
+from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.core.volumes.host_folders import is_to_create, project_folders
-from pyswarm.manager.core.volumes.locations import VolumeLocations, has_run, keeps_data, local_volumes
+from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
 from pyswarm.proto.model.objects import HostFolder, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState, VolumePolicy
 
 TRIES_MAX: Final = 3
-"""How many other nodes a task tries. The task history remembers them, and by default has five tasks of a slot."""
+"""How many other nodes a task tries."""
 
 
 class FolderRoute(NamedTuple):
@@ -37,7 +40,6 @@ class FolderGroup:
 
     def __init__(self, locations: VolumeLocations, spec: ServiceSpec) -> None:
         self._locations, self._folders, self._spec = locations, project_folders(locations.snapshot, spec), spec
-        self._histories: dict[str, dict[int, list[Task]]] = {}
         self.members: list[Service] = []
         pending, others = [spec], list(self._folders.services)
         for member in pending:
@@ -92,23 +94,16 @@ class FolderGroup:
         specs = [member.spec for member in self.members]
         return frozenset(id for id in self.checking_node_ids if all(self._folders.allows(spec, id) for spec in specs))
 
-    def history(self, task: Task) -> Sequence[Task]:
-        """Return the tasks of this one's slot, oldest first."""
-        if (by_slot := self._histories.get(task.service_id)) is None:
-            by_slot = self._histories[task.service_id] = {}
-            for other in self._locations.snapshot.tasks_of_service(task.service_id):
-                by_slot.setdefault(other.slot, []).append(other)
-        return by_slot.get(task.slot, ())
-
     def tried_nodes(self, task: Task) -> Mapping[str, str]:
         """Return the nodes from which the slot was withdrawn since it last ran or changed, with the folder of each."""
-        tried: dict[str, str] = {}
-        for earlier in self.history(task):
-            if has_run(earlier):
-                tried.clear()
-            elif (path := lacked_folder(earlier)) and earlier.spec_version == task.spec_version:
-                tried[earlier.node_id] = path
-        return tried
+        return tracker_of(task if task.earlier is not None else self._upgraded_tasks.get(task.id, task)).lacked_folders
+
+    @cached_property
+    def _upgraded_tasks(self) -> dict[str, Task]:
+        snapshot = self._locations.snapshot
+        service = snapshot.service_by_name(self._spec.name)
+        tasks = () if service is None else with_earlier_attempts(service, snapshot.tasks_of_service(service.id))
+        return {task.id: task for task in tasks}
 
     def _is_written(self, path: str) -> bool:
         return any(path in host_data_paths(member.spec.task_template) for member in self.members)

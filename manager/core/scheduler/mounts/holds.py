@@ -12,9 +12,10 @@ from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.manager.core.scheduler.mounts.single_node import groups_of
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.task_data import local_volumes, name_on_node
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.cluster_users import is_created
-from pyswarm.manager.core.volumes.locations import VolumeLocations, local_volumes, name_on_node
+from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Task

@@ -2,8 +2,8 @@
 
 A *group* is the services that such volumes connect, directly or through other services. A task goes to the node that
 has its volumes. If they do not exist yet, it goes to the group's other data; and if there is none, to a node that suits
-all services of the group, since the first placement decides for all of them. Nothing is stored: the evidence is that of
-`core/volumes/locations.py`. `placement.py` sends tasks to the chosen node, or lets them wait for it.
+all services of the group, since the first placement decides for all of them. `data_nodes.py` sends tasks to the chosen
+node, or lets them wait for it.
 """
 
 from collections import defaultdict
@@ -22,7 +22,8 @@ from pyswarm.manager.core.scheduler.filters import (
 )
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost, satisfies
-from pyswarm.manager.core.volumes.locations import Evidence, VolumeLocations, local_volumes
+from pyswarm.manager.core.tasks.task_data import local_volumes
+from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.proto.model.objects import Node, Revision, Service, revision_id
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
@@ -231,9 +232,9 @@ def nodes_by_volume(
     A single-node volume counts even if it was only read: it may have been seeded, or filled from an image.
     """
     by_volume: dict[str, Mapping[str, str]] = {}
-    for volumes, weakest in ((single_node, Evidence.READER), (others, Evidence.PAST_WRITER)):
+    for volumes, counts_if_read in ((single_node, True), (others, False)):
         for volume in volumes:
-            if (location := locations.of(volume)) is not None and location.evidence >= weakest:
+            if (location := locations.of(volume)) is not None and (location.is_written or counts_if_read):
                 by_volume[volume] = location.node_names
     return by_volume
 

@@ -24,10 +24,12 @@ from pyswarm.manager.core.scheduler.mounts.node_claims import depends_on_hostnam
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.conditions import cannot_have_started
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.core.volumes.cluster_users import is_fenced
-from pyswarm.manager.core.volumes.locations import VolumeLocations, local_volumes
+from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.objects import Node, Revision, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import mounts_of
@@ -73,8 +75,8 @@ class WriterTable:
         self._waiting: dict[str, tuple[str, ...]] = {}
         self._woken: dict[str, None] = {}
         self._locations: VolumeLocations | None = None
-        self._unwritten: dict[str, tuple[Task, str, Revision]] = {}
-        """The booked tasks with single-node volumes or host folders that a snapshot may not show yet."""
+        self._unrecorded: dict[str, tuple[Task, str, Revision]] = {}
+        """The placed tasks with volumes or host folders that the `DataLocation` records may not list yet."""
 
     def __bool__(self) -> bool:
         return bool(self._writers or self._waiting)
@@ -85,11 +87,7 @@ class WriterTable:
         """Count a task that the scheduler has just placed."""
         self._stop_waiting(task.id)
         self._put(_as_writer(task, revision, node)._replace(node_id=node.id), task.service_id)
-        if single_node_volumes(revision.task_template) or data_folders(revision.task_template):
-            self._unwritten[task.id] = task, node.id, revision
-        if self._locations is not None:
-            for volume in self._locations.add(task, node.id, revision):
-                self._wake(_location_key(volume))
+        self._count_unrecorded(task, node.id, revision)
 
     def add(self, task: Task, revision: Revision, snapshot: Snapshot) -> None:
         """Count a task that the store has on a node."""
@@ -97,6 +95,23 @@ class WriterTable:
         if snapshot.service(task.service_id) is None:
             writer = writer._replace(is_stopping=True, is_removed=True)
         self._put(writer, task.service_id)
+        if task.state is TaskState.ASSIGNED and task.is_wanted:
+            self._count_unrecorded(task, task.node_id, revision)
+
+    def _count_unrecorded(self, task: Task, node_id: str, revision: Revision) -> None:
+        if keeps_data(revision.task_template) or data_folders(revision.task_template):
+            self._unrecorded[task.id] = task, node_id, revision
+        if self._locations is not None:
+            for volume in self._locations.add(task, node_id, revision):
+                self._wake(_location_key(volume))
+
+    def location_changed(self, event: Event) -> None:
+        if not isinstance(location := event.object, DataLocation):
+            return
+        for use in location.tasks:
+            self._unrecorded.pop(use.task_id, None)
+        for key in (_location_key(location.storage.name), _location_key(location.name_on_node), _GROUPS_KEY):
+            self._wake(key)
 
     def task_changed(self, task: Task, *, is_deleted: bool) -> None:
         if task.id in self._waiting and (is_deleted or not task.is_wanted):
@@ -122,7 +137,7 @@ class WriterTable:
                 self._put(self._writers[task_id]._replace(is_stopping=True, is_removed=True), event.object.id)
 
     def release(self, task_id: str) -> None:
-        if self._unwritten.pop(task_id, None) is not None:
+        if self._unrecorded.pop(task_id, None) is not None:
             self._locations = None  # it may have counted a booking that was rolled back
         writer = self._remove(task_id)
         for claim in writer.claims if writer is not None else ():
@@ -158,11 +173,12 @@ class WriterTable:
         """Return where volumes have data, including the tasks that were booked since this snapshot was first used."""
         if self._locations is None or self._locations.snapshot is not snapshot:
             self._locations = VolumeLocations(snapshot)
-            for task_id, booking in list(self._unwritten.items()):
-                if (stored := snapshot.task(task_id)) is not None and stored.state is TaskState.PENDING:
+            for task_id, booking in list(self._unrecorded.items()):
+                stored = snapshot.task(task_id)
+                if stored is not None and stored.is_wanted and stored.state <= TaskState.ASSIGNED:
                     self._locations.add(*booking)
                 else:
-                    del self._unwritten[task_id]
+                    del self._unrecorded[task_id]
         return self._locations
 
     def blocker(
@@ -227,7 +243,8 @@ class WriterTable:
     def wait(self, task: Task, revision: Revision) -> None:
         """Register a task to be woken when a writer of its storage ends, or one of its volumes changes nodes."""
         self._stop_waiting(task.id)
-        volumes = local_volumes(revision.task_template, revision.service_name, task.slot)
+        template = revision.task_template
+        volumes = (*local_volumes(template, revision.service_name, task.slot), *data_folders(template))
         claims = _as_writer(task, revision).claims
         keys = (*(claim.key for claim in claims), *map(_location_key, volumes), _slot_key(task))
         if single_node_volumes(revision.task_template):

@@ -210,7 +210,7 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
                 )
             adopted += [adoption] if answer.adopted.is_adopted else []
         if adopted:
-            await self._writer.update(lambda current: record_adoptions(current, service, volume, adopted))
+            await self._write(lambda current: record_adoptions(current, service, volume, adopted))
         return runtime_pb2.AdoptVolumeResponse(is_adopted=bool(adopted))
 
     async def _ask(self, node_id: str, query: pb.NodeStorageQuery) -> pb.NodeStorageAnswer:

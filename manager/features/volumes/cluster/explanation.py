@@ -13,18 +13,18 @@ from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedie
 from pyswarm.manager.api.explain.volume_waits import TASKS_MAX, volume_node_groups
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.mounts.cluster_placement import ClusterPlacement, VolumeWait
+from pyswarm.manager.core.scheduler.mounts.destination import VolumeNode
 from pyswarm.manager.core.scheduler.mounts.holds import hold_of
-from pyswarm.manager.core.scheduler.mounts.placement import VolumeNode
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.prefetch import awaits_scheduler
+from pyswarm.manager.core.tasks.task_data import data_node
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume, has_failed_primary
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_of, failed_operations, is_created
 from pyswarm.manager.core.volumes.data_sources import is_unusable, recovery_steps
 from pyswarm.manager.core.volumes.locations import NAMES_MAX, reattach_command
 from pyswarm.manager.core.volumes.records import record_for
-from pyswarm.manager.core.volumes.relocation import data_node
 from pyswarm.manager.features.volumes.automatic_moves import move_reason, plan_automatic_moves
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.standbys import cluster_set

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.nodes import remove_node
 from pyswarm.manager.core.operations.services import remove_service
-from pyswarm.manager.core.orchestrator import volume_records as homes
 from pyswarm.manager.core.orchestrator.moves.rebalance import check_can_be_rebalanced, rebalance
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import Move, Service, Task, VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation
+from pyswarm.proto.model.objects import Move, Service, Task
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import Availability, MountType, TaskState, VolumePolicy
 
@@ -149,24 +149,12 @@ def test_a_service_that_is_removed_and_made_again_finds_its_data():
     world.apply(remove_service(world.snapshot, world.service("db").id).changes)
     world.settle()
     assert not list(world.snapshot.tasks())
-    assert world.snapshot.count("home") == 2
+    assert world.snapshot.count("location") == 2
     for node_id in homes.values():
         world.create(a_service_spec(f"crowd-{node_id}", replicas=5, constraints=(f"node.id=={node_id}",)))
     world.create(with_data(replicas=2))
     world.settle()
     assert {task.slot: task.node_id for task in world.running("db")} == homes
-
-
-def test_the_data_of_services_that_are_gone_is_not_remembered_for_ever(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(homes, "REMOVED_MAX", 2)
-    world = World(nodes=2)
-    for name in ("a", "b", "c", "d"):
-        world.create(replace(with_data(), name=name))
-        world.settle()
-        if name != "d":
-            world.apply(remove_service(world.snapshot, world.service(name).id).changes)
-            world.settle()
-    assert [home.id for home in world.snapshot.all(VolumeHome)] == ["b.1", "c.1", "d.1"]
 
 
 def test_other_volumes_are_other_data():
@@ -188,8 +176,8 @@ def test_a_new_volume_joins_the_former_one_which_a_rollback_then_finds():
     world.create(a_service_spec("web", replicas=2))
     world.update(with_data(mount=replace(DATA, source="new-data")))
     world.settle()
-    (home,) = world.snapshot.all(VolumeHome)
-    assert (home.node_id, home.volumes) == (first.node_id, ("new-data", "db-data"))
+    copies = [(location.node_id, location.storage.name) for location in world.snapshot.all(DataLocation)]
+    assert copies == [(first.node_id, "db-data"), (first.node_id, "new-data")]
 
 
 def test_a_node_that_was_removed_is_named():

@@ -1,0 +1,136 @@
+"""Book a task on a node that has its data, or say why it waits for that node (pure except for the `NodeTable`).
+
+A task that went elsewhere would find an empty or stale volume. So it waits if the node does not take it, unless its
+service has the volume policy `empty`. destination.py finds the nodes.
+"""
+
+from pyswarm.manager.core.scheduler.filters import READY, is_ready, refusal
+from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
+from pyswarm.manager.core.scheduler.mounts.destination import (
+    Destination,
+    VolumeNode,
+    duplicate_text,
+    locations_text,
+    move_command,
+)
+from pyswarm.manager.core.scheduler.node_info import NodeInfo, Rank
+from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.prefetch import pulled_node_id
+from pyswarm.manager.core.volumes.locations import (
+    waits_for_data,
+)
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.data_locations import StorageKind
+from pyswarm.proto.model.objects import Node, Task
+from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.spec import reservations_of
+from pyswarm.proto.model.states import Availability, TaskState
+
+STILL_STOPPING = "is still stopping the previous task"
+
+
+def place_with_data(task: Task, destination: Destination, group: PlacementGroup) -> PlacementResult | None:
+    """Book the task on a node with its data, or return why it waits. Return None if it may go to any node."""
+    snapshot, revision, table = group.snapshot, group.revision, group.table
+    waits = destination.is_required and waits_for_data(snapshot, snapshot.service(revision.service_id))
+    volume_nodes = destination.volume_nodes
+    if not volume_nodes or (not waits and _is_moving_off(task, volume_nodes[0].node_id, group)):
+        return None
+    if destination.duplicate:
+        return (
+            task,
+            "",
+            f"{duplicate_text(destination, revision.task_template)}; choose the copy with a constraint: node.id==ID",
+        )
+    if destination.split and waits:
+        stranded = next((entry for entry in volume_nodes if is_lost(snapshot.node(entry.node_id))), volume_nodes[0])
+        problem = f"no node has all of its volumes ({locations_text(destination.split)})"
+        return task, "", f"{problem}; {_remedy(snapshot, stranded, revision.service_name)}"
+    reasons = [data_node_refusal(task, volume_node, group) for volume_node in volume_nodes]
+    usable = [
+        table.infos[volume_node.node_id]
+        for volume_node, reason in zip(volume_nodes, reasons, strict=True)
+        if not reason
+    ]
+    if usable:
+        return group.book(task, min(usable, key=lambda info: node_rank(task, info, group)))
+    if not waits:
+        return None
+    name, first = volume_nodes[0].name or volume_nodes[0].node_id, table.infos.get(volume_nodes[0].node_id)
+    if (
+        first is not None
+        and is_ready(first)
+        and group.affinity_filter is not None
+        and (refused := group.affinity_filter.mount_refusal(first))
+    ):
+        return task, "", ReasonCode.DATA_NODE.of(node=name, data=f"its volumes: {refused}")
+    data = f"its volumes and {reasons[0]}"
+    if reasons[0] != STILL_STOPPING:
+        data += f"; {_remedy(snapshot, volume_nodes[0], revision.service_name)}"
+    return task, "", ReasonCode.DATA_NODE.of(node=name, data=data)
+
+
+def place_with_former_volumes(task: Task, group: PlacementGroup) -> PlacementResult | None:
+    """Prefer the node of a slot's former volumes for its new ones, so that a later version can mount both."""
+    locations, revision = group.table.writers.locations(group.snapshot), group.revision
+    for storage in locations.of_service(revision.service_name).get(task.slot, ()):
+        copy = locations.of_slot(revision.service_name, task.slot, storage)
+        if copy is None or storage.kind is not StorageKind.VOLUME:
+            continue
+        info = group.table.infos.get(copy.node_id)
+        if info is not None and not info.has_failed_start(revision.id, group.now):
+            return place_with_data(task, Destination((VolumeNode(copy.node_id),), is_required=False), group)
+    return None
+
+
+def data_node_refusal(task: Task, volume_node: VolumeNode, group: PlacementGroup) -> str:
+    """Return why a task cannot run on the node with its data, or "" if it can."""
+    snapshot, revision, table, affinity_filter = group.snapshot, group.revision, group.table, group.affinity_filter
+    if (info := table.infos.get(volume_node.node_id)) is None:
+        return "was removed from the cluster"
+    last = _predecessor(task, volume_node.node_id, group)
+    is_stopping = last is not None and holds_resources(last) and not last.is_wanted
+    old_revision = snapshot.revision_of(last) if last is not None and is_stopping else None
+    if last is None or old_revision is None:
+        reason = refusal(info, revision, affinity_filter, is_bound_to_node=True)
+    else:
+        # The old task is stopping and the new one starts only afterwards, so it can use the old one's capacity.
+        table.take_off_node(last, old_revision)
+        reason = refusal(info, revision, affinity_filter, is_bound_to_node=True)
+        table.put_back(last, old_revision)
+    if not reason and is_stopping and task.desired_state >= TaskState.RUNNING:
+        # The old task was lost with its node and may still be running there. Two tasks must never use the same data.
+        return STILL_STOPPING
+    if not reason and is_stopping and reservations_of(revision.task_template).generic:
+        return STILL_STOPPING  # named devices are assigned with the node, and the old task still has them
+    if reason != READY[0]:
+        return f"does not take it ({reason})" if reason else ""
+    return unready_state(info.node)
+
+
+def node_rank(task: Task, info: NodeInfo, group: PlacementGroup) -> tuple[bool, bool, Rank]:
+    rank = info.rank(group.revision.service_id, group.revision.id, group.now)
+    return info.node.id in group.table.impaired, info.node.id != pulled_node_id(task), rank
+
+
+def unready_state(node: Node) -> str:
+    """Return the end of the sentence "the node ..." for a node that takes no new tasks."""
+    if node.spec.availability is not Availability.ACTIVE:
+        return "is drained" if node.spec.availability is Availability.DRAIN else "is paused"
+    return f"is {node.status.state.name.lower()}"
+
+
+def _remedy(snapshot: Snapshot, volume_node: VolumeNode, service_name: str) -> str:
+    """Return what the operator can do. `pyswarm why` ranks the options, as a task's message would become stale."""
+    if is_lost(snapshot.node(volume_node.node_id)):
+        return f"`pyswarm why {service_name}` lists the ways to continue, safest first"
+    return f"to keep them, run `{move_command(volume_node)}`"
+
+
+def _is_moving_off(task: Task, node_id: str, group: PlacementGroup) -> bool:
+    predecessor = _predecessor(task, node_id, group)
+    return predecessor is not None and predecessor.move is not None
+
+
+def _predecessor(task: Task, node_id: str, group: PlacementGroup) -> Task | None:
+    return group.table.writers.locations(group.snapshot).predecessor_on(task.service_id, task.slot, node_id)

@@ -1,0 +1,154 @@
+"""Which volumes and host paths a task mounts, and whether it may have written them (pure)."""
+
+from collections.abc import Iterable, Iterator
+
+from pyswarm.common.rules.host_data import host_data_paths
+from pyswarm.common.rules.host_folders import data_folders, project_stack
+from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.specs.volume_options import is_cluster_mount, is_named_volume, is_node_local_volume
+from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.manager.core.tasks.conditions import is_node_fault, was_withdrawn
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, location_id
+from pyswarm.proto.model.objects import Node, Revision, Service, Task, revision_id
+from pyswarm.proto.model.spec import Mount, ServiceSpec, TaskSpec, mounts_of
+from pyswarm.proto.model.states import TaskState, VolumePolicy
+
+# -- what tasks mount
+
+
+def uses_of_task(spec: ServiceSpec, revision: Revision, task: Task) -> Iterator[tuple[Storage, DataUse]]:
+    """Yield what must be on record before the task is sent to its node. `spec` is that of its service."""
+    for storage, is_written in mounted_storage(spec, revision.task_template, task.slot).items():
+        identity = revision.service_name, task.slot, task.service_id, task.id
+        yield storage, DataUse(*identity, is_read_only=not is_written, is_job=spec.mode.is_job)
+
+
+def storage_of_slot(snapshot: Snapshot, service: Service, slot: int) -> dict[Storage, bool]:
+    """Like `mounted_storage`, for any version that the slot's next task may get."""
+    storage: dict[Storage, bool] = {}
+    for template in templates_in_use(snapshot, service):
+        storage |= mounted_storage(service.spec, template, slot)
+    return storage
+
+
+def templates_in_use(snapshot: Snapshot, service: Service) -> Iterator[TaskSpec]:
+    if (fallback := snapshot.revision(revision_id(service.id, service.fallback_version))) is not None:
+        yield fallback.task_template
+    yield service.spec.task_template
+
+
+def mounted_storage(spec: ServiceSpec, template: TaskSpec, slot: int) -> dict[Storage, bool]:
+    """Return the storage whose location is recorded for a slot of a service, and whether each is written."""
+    mounts = mounts_of(template)
+    if not mounts:
+        return {}
+
+    named = [mount for mount in mounts if is_named_volume(mount) and not is_cluster_mount(mount)]
+    local = _writability(filter(is_node_local_volume, named), spec.name, slot)
+    storage = {
+        Storage(name, StorageKind.VOLUME if name in local else StorageKind.SHARED_VOLUME): is_written
+        for name, is_written in _writability(named, spec.name, slot).items()
+    }
+    if spec.mode.is_per_node:
+        return storage  # the host paths of a global service describe or serve their own node
+
+    written_paths = host_data_paths(template)
+    if not spec.mode.is_job and spec.volume_policy is not VolumePolicy.EMPTY:
+        storage |= {Storage(path, StorageKind.HOST_PATH): True for path in sorted(written_paths)}
+    if stack := project_stack(spec):
+        storage |= {Storage(path, StorageKind.FOLDER, stack): path in written_paths for path in data_folders(template)}
+    return storage
+
+
+def local_volumes(template: TaskSpec, service_name: str, slot: int) -> dict[str, bool]:
+    """Return the names of the node-local volumes of a slot, and whether each is mounted for writing.
+
+    A volume that is named after one task, or after the service's id, cannot be shared and is left out.
+    """
+    volumes = _writability(filter(is_node_local_volume, mounts_of(template)), service_name, slot)
+    private = (".Task.ID", ".Task.Name", ".Service.ID")
+    return {name: is_written for name, is_written in volumes.items() if not any(field in name for field in private)}
+
+
+def _writability(mounts: Iterable[Mount], service_name: str, slot: int) -> dict[str, bool]:
+    volumes: dict[str, bool] = {}
+    for mount in mounts:
+        name = name_in_slot(mount.source, service_name, slot)
+        volumes[name] = volumes.get(name, False) or not mount.read_only
+    return volumes
+
+
+def volumes_of(template: TaskSpec) -> frozenset[str]:
+    """Return the names, with all their placeholders, of the volumes in which tasks leave data."""
+    return frozenset([mount.source for mount in mounts_of(template) if is_node_local_volume(mount)])
+
+
+def written_directories(template: TaskSpec) -> frozenset[str]:
+    """Return those of `volumes_of` that tasks write, and that are plain directories of their node."""
+    mounts = (mount for mount in mounts_of(template) if is_node_local_volume(mount) and not mount.read_only)
+    return frozenset([mount.source for mount in mounts if mount.volume is None or not mount.volume.options])
+
+
+def name_in_slot(source: str, service_name: str, slot: int) -> str:
+    return expand_placeholders(source, slot_values(service_name, slot))
+
+
+def name_on_node(volume: str, node: Node | None) -> str:
+    if node is None:
+        return volume
+    return expand_placeholders(volume, {".Node.ID": node.id, ".Node.Hostname": node.description.hostname})
+
+
+# -- what tasks have done
+
+
+def has_run(task: Task) -> bool:
+    """Whether a task has run. A short job may complete without a manager ever seeing it in RUNNING."""
+    return bool(task.node_id) and (task.status.running_at > 0 or task.state in (TaskState.RUNNING, TaskState.COMPLETE))
+
+
+def has_used(task: Task, storage: Storage) -> bool:
+    """Whether a task is known to have used the storage. A node reports a task's folders once it has admitted it."""
+    return has_run(task) or (storage.kind is StorageKind.FOLDER and bool(task.status.folders))
+
+
+def may_have_written(task: Task, storage: Storage) -> bool:
+    """Whether a task has got far enough to leave data. Creating its container may already fill a volume."""
+    if has_used(task, storage):
+        return True
+    if storage.kind is StorageKind.FOLDER or is_node_fault(task) or was_withdrawn(task):
+        return False
+    had_container = task.state.is_terminal and task.status.container_status is not None
+    return had_container or task.state in (TaskState.STARTING, TaskState.FAILED, TaskState.ORPHANED)
+
+
+def placed_at(task: Task) -> float:
+    """Return when a task with volumes got its node; the scheduler raises `start_after` to that time."""
+    return max(task.created_at, task.start_after)
+
+
+# -- nodes
+
+
+def data_node(snapshot: Snapshot, node_id: str) -> Node | None:
+    """Return the node with this id or, if it was removed, the node that is labelled as having its volumes."""
+    return snapshot.node(node_id) or snapshot.node(min(snapshot.ids_by(Node, "volume", node_id), default=""))
+
+
+def data_node_id(snapshot: Snapshot, node_id: str) -> str:
+    node = data_node(snapshot, node_id)
+    return node_id if node is None else node.id
+
+
+def new_location(snapshot: Snapshot, storage: Storage, node_id: str, known_node_name: str = "") -> DataLocation:
+    node = snapshot.node(node_id)
+    hostname = known_node_name if node is None else node.description.hostname
+    return DataLocation(
+        location_id(storage, node_id),
+        storage=storage,
+        node_id=node_id,
+        node_name=known_node_name if node is None else node_name(node),
+        name_on_node=expand_placeholders(storage.name, {".Node.ID": node_id, ".Node.Hostname": hostname}),
+    )
