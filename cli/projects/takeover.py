@@ -15,7 +15,7 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.common.rules.mount_claims import writes_data
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import PROJECT_LABEL
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import Mount, ServiceSpec, containers_of, mounts_of
 from pyswarm.proto.model.states import MountType, PublishMode
 
@@ -109,7 +109,7 @@ def _ingress_ports(spec: ServiceSpec) -> set[str]:
 def _data_writes(spec: ServiceSpec) -> set[tuple[str, ...]]:
     """Return the source and target of each writable mount, followed by the image and command that write it."""
     return {
-        (mount.source, mount.target, parse_reference(container.image).repository, *container.command, *container.args)
+        (mount.source, mount.target, _program_of(container.image, spec), *container.command, *container.args)
         for container in containers_of(spec.task_template)
         for mount in container.mounts
         if writes_data(mount) and "{{" not in mount.source
@@ -151,3 +151,9 @@ def _writers(specs: Sequence[ServiceSpec]) -> Iterator[tuple[str, str]]:
 
 def _describe(mount: Mount) -> str:
     return f"the {'host path' if mount.type is MountType.BIND else 'volume'} {mount.source}"
+
+
+def _program_of(image: str, spec: ServiceSpec) -> str:
+    """A built image is named after its service, so its name does not tell one program from another."""
+    is_built = image.startswith(f"{spec.labels.get(STACK_LABEL, '')}_") and "/" not in image
+    return "" if is_built else parse_reference(image).repository
