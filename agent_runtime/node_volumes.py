@@ -43,6 +43,12 @@ class NodeVolumes:
         named = [self._named_message(volume, users) for volume in stored]
         return [*named, *map(_anonymous_message, self._anonymous_volumes())]
 
+    async def removals(self) -> list[str]:
+        """Return the names of the volumes that were recently removed on request."""
+        required = self._volumes.required
+        with disk_errors("list the removed volumes", self._volumes.root):
+            return [] if required is None else await asyncio.to_thread(required.removals)
+
     def _users(self) -> dict[str, list[str]]:
         """Return the containers that use each volume. Once a volume is in the pool, its old directory is unused."""
         records = (entry.record for entry in self._inventory)

@@ -10,6 +10,7 @@ from pyswarm.manager.core.scheduler.filters import READY, refusal
 from pyswarm.manager.core.scheduler.mounts.data_nodes import unready_state
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.names import name_of_node
+from pyswarm.manager.core.tasks.rooms import holds_resources
 from pyswarm.manager.core.tasks.task_data import data_node
 from pyswarm.manager.core.volumes.host_data import HostData, host_data_left_behind, host_data_of
 from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list

@@ -119,8 +119,10 @@ class DirtySet:
         if isinstance(event.old, DataLocation):
             uses = uses.symmetric_difference(event.old.uses) or uses
         for name, service_id in {(use.service_name, use.service_id) for use in uses if use.service_name}:
-            namesake = snapshot.service_by_name(name)
-            self.services.update(filter(None, (service_id, namesake and namesake.id)))
+            if (service := snapshot.service_by_name(name)) is not None:
+                self.services.add(service.id)
+            if snapshot.ids_by(Revision, "service", service_id):
+                self.services.add(service_id)  # it may be a removed one, whose tasks can be deleted now
 
     def mark_due(self, now: float) -> None:
         for service_id in [s for s, due_at in self.recheck_at.items() if due_at <= now]:

@@ -28,8 +28,9 @@ from pyswarm.manager.core.scheduler.filters import (
 from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
 from pyswarm.manager.core.scheduler.least_loaded import place_fast_path, place_least_loaded
 from pyswarm.manager.core.scheduler.mounts.cluster_placement import place_on_cluster_volumes
+from pyswarm.manager.core.scheduler.mounts.destination import awaited_volume_nodes_of
 from pyswarm.manager.core.scheduler.mounts.node_claims import depends_on_hostname
-from pyswarm.manager.core.scheduler.mounts.placement import awaited_volume_nodes_of, place_by_mounts, scheduling_order
+from pyswarm.manager.core.scheduler.mounts.placement import place_by_mounts, scheduling_order
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.prefetch import choose_prefetch_nodes, place_prefetched
 from pyswarm.manager.core.scheduler.refusals import Refusals

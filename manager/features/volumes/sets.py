@@ -88,10 +88,11 @@ def mounted_with(snapshot: Snapshot, names: Collection[str], node_id: str) -> se
             of_task = volumes_on_node(revision, task.slot, snapshot.node(node_id))
             by_slot.setdefault((revision.service_name, task.slot), set()).update(of_task)
     for (service_name, slot), volumes in by_slot.items():
-        service = snapshot.service_by_name(service_name)
-        in_pool = () if service is None else cluster_mounts(service.spec.task_template, service_name, slot)
-        if not (slot_volumes := {*volumes, *in_pool}).isdisjoint(names):
-            mounted |= slot_volumes
+        if (service := snapshot.service_by_name(service_name)) is not None:
+            template = service.spec.task_template
+            volumes.update(local_volumes(template, service_name, slot), cluster_mounts(template, service_name, slot))
+        if not volumes.isdisjoint(names):
+            mounted |= volumes
     return mounted
 
 

@@ -164,7 +164,7 @@ class Simulation:
         self._blipped: dict[str, float] = {}
 
     def _new_cluster(self) -> Cluster:
-        return replace(a_cluster(version=0), format=FORMAT)
+        return replace(a_cluster(version=0), format=FORMAT, has_data_locations=True)
 
     def _new_agents(self) -> Sequence[SimAgent]:
         return [self._new_agent(number) for number in range(1, self.rng.randint(3, 6) + 1)]

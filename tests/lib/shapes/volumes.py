@@ -12,7 +12,6 @@ from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.api.explain.volume_waits import single_node_remedies
 from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
 from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
-from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
 from pyswarm.manager.core.scheduler.mounts.holds import stopping_hold
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.features.volumes.api.volumes import list_volumes
@@ -159,8 +158,7 @@ def _(size: int) -> Work:
 def _written(size: int) -> Snapshot:
     """Return a cluster in which each replica has written its volume, all on the first of many nodes."""
     service, places = _database(), nodes_for(size)
-    snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places[:1]))
-    return snapshot.with_changes(record_data_locations(snapshot, service.id), version=2)
+    return snapshot_of([service, a_revision(service)], places, replicas(service, size, places[:1]))
 
 
 def _first_deploy(services: list[Service], *, replica_count: int) -> Work:
@@ -202,7 +200,7 @@ def _(size: int) -> Work:
     mount = Mount(MountType.VOLUME, "shop_pg-{{.Task.Slot}}", "/data")
     service, places = a_service("shop_db", container=ContainerSpec("db:1", mounts=(mount,))), nodes_for(size)
     snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places))
-    return partial(stack_volumes, snapshot.with_changes(record_data_locations(snapshot, service.id), version=2), "shop")
+    return partial(stack_volumes, snapshot, "shop")
 
 
 @shape(required_volumes_on, "one node has the volumes of all replicas")

@@ -56,7 +56,7 @@ class Leader:
         self.skipped_seconds = 0.0
         self.reports = PoolReports()
         nodes = (_worker(id, number) for number, id in enumerate(NODE_IDS, 1))
-        self.snapshot = Snapshot.of(replace(a_cluster(), format=FORMAT), *nodes, version=1)
+        self.snapshot = Snapshot.of(replace(a_cluster(), format=FORMAT, has_data_locations=True), *nodes, version=1)
         options = {"standby": "sync", "limit-bytes": str(DEVICE_MIN_BYTES)}
         volume = new_cluster_volume("pg", options, {}, self.now, lambda: VOLUME_ID)
         device = SyncDevice(DEVICE_ID, size_bytes=DEVICE_MIN_BYTES)

@@ -15,18 +15,21 @@ from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.api.explain.volume_warnings import volume_warnings
 from pyswarm.manager.core.leader.dirty import DirtySet
 from pyswarm.manager.core.leader.pending_tasks import PendingTasks
+from pyswarm.manager.core.leader.upgrade import plan_location_upgrade
 from pyswarm.manager.core.operations.nodes import remove_node
 from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.core.volumes.records import create_or_update, record_for
 from pyswarm.manager.features.volumes import sets
 from pyswarm.manager.features.volumes.phases import location_changes
 from pyswarm.manager.store.changes import Change, Create, Update
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.objects import Task, VolumeHome
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, UpdateConfig, VolumeSpec
 from pyswarm.proto.model.states import MountType, TaskState, UpdateOrder
-from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationPhase, OperationVolume, VolumeOperation
+from pyswarm.proto.model.volumes import OperationKind, OperationPhase, OperationVolume, VolumeOperation
 
 LOCAL = Mount(MountType.VOLUME, "pg", "/data")
 NFS = replace(LOCAL, volume=VolumeSpec(options={"type": "nfs", "device": "nas:/pg"}))
@@ -84,6 +87,23 @@ class VolumeWorld(World):
 
     def remove_node(self, node_id: str) -> None:
         self.apply(remove_node(self.snapshot, node_id, force=True, now=self.clock.now()).changes)
+
+    def relocate(self, name: str, source: str, destination: str) -> None:
+        """Write what the commit of a move or a restore writes."""
+        self.apply([create_or_update(self.snapshot, record_for(self.snapshot, name, source))])
+        record = sets.relocated(
+            self.snapshot, record_for(self.snapshot, name, source), destination, now=self.clock.now()
+        )
+        self.apply([Update(record), *location_changes(self.snapshot, [record]).changes])
+
+    def set_format(self, format: int) -> None:
+        """Make it a cluster whose data locations are in the records of an earlier release."""
+        assert self.snapshot.cluster is not None
+        self.apply([Update(replace(self.snapshot.cluster, format=format, has_data_locations=False))])
+
+    def upgrade(self) -> None:
+        self.set_format(FORMAT)
+        self.apply(plan_location_upgrade(self.snapshot).changes)
 
     def elect(self) -> None:
         """A new leader knows only what is stored."""
@@ -158,13 +178,7 @@ class OperationWorld(VolumeWorld):
         assert operation is not None
         source, destination = operation.source_node_id, operation.destination_node_id
         for name in [volume.name for volume in operation.volumes if phase is OperationPhase.SUCCEEDED]:
-            known = [each for each in self.snapshot.found_by(ManagedVolume, "volume", name) if each.node_id == source]
-            record = known[0] if known else ManagedVolume(self.new_id(), name=name, node_id=source)
-            if not known:
-                self.apply([Create(record)])
-                record = replace(record, version=self.snapshot.version)
-            record = sets.relocated(self.snapshot, record, destination, now=self.clock.now())
-            self.apply([Update(record), *location_changes(self.snapshot, [record]).changes])
+            self.relocate(name, source, destination)
         self.clock.advance(1)
         self.apply([Update(replace(operation, phase=phase))])
         self.settle()

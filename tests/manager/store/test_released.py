@@ -6,6 +6,7 @@ replicated and global services, jobs, a schedule, a stack, a secret and configs,
 `released/f4c4e27c` adds a route with its proxy, a cluster volume with a backup target, a StatefulSet and a user.
 `released/6106a13d` adds a project that was deployed with `up`, a protected route and a notification destination.
 `released/1ea9e419` adds a second project.
+`released/5497112b` adds a third, a paused update, and `ledger`, whose previous version has its volume on the worker.
 """
 
 from pathlib import Path
@@ -14,11 +15,17 @@ import pytest
 from lib.managers.backups import CLOCK
 from lib.util.entropy import SeededEntropy
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from pyswarm.common.backup.backup_file import BackupReader, parse_key
+from pyswarm.manager.core.leader.upgrade import plan_location_upgrade
+from pyswarm.manager.core.scheduler.mounts.destination import destination_of
+from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.raft.disk.recovery import replay_state
 from pyswarm.manager.sealing.keys import open_sealer
+from pyswarm.manager.store.changes import Delete, Update
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.paths import NodePaths
@@ -32,6 +39,7 @@ FORMAT_2_SERVICES = SERVICES | {"shop_front": 2, "shop_db": 1}
 FORMAT_3_SERVICES = FORMAT_2_SERVICES | {"kube_notes": 1, "vault_keep": 1, "pyswarm-proxy": 2}
 FORMAT_4_SERVICES = FORMAT_3_SERVICES | {"blog_web": 1}
 FORMAT_5_SERVICES = FORMAT_4_SERVICES | {"wiki_app": 1}
+FORMAT_6_SERVICES = FORMAT_5_SERVICES | {"ledger": 1, "paused": 1, "queue_broker": 1}
 
 each_release = pytest.mark.parametrize(
     ("commit", "services"),
@@ -41,8 +49,9 @@ each_release = pytest.mark.parametrize(
         ("f4c4e27c", FORMAT_3_SERVICES),
         ("6106a13d", FORMAT_4_SERVICES),
         ("1ea9e419", FORMAT_5_SERVICES),
+        ("5497112b", FORMAT_6_SERVICES),
     ],
-    ids=["format 1", "format 2", "format 3", "format 4", "format 5"],
+    ids=["format 1", "format 2", "format 3", "format 4", "format 5", "format 6"],
 )
 
 
@@ -79,6 +88,40 @@ def test_the_state_is_written_with_exactly_the_fields_and_values_that_it_was_rel
     assert untyped_records(b"".join(store.snapshot())) == released
     snapshot = store.view
     assert {service.spec.name: snapshot.running_of_service(service.id) for service in snapshot.services()} == services
+
+
+def upgraded_without_tasks(snapshot: Snapshot) -> Snapshot:
+    assert snapshot.cluster is not None
+    version = snapshot.version
+    snapshot = snapshot.with_changes([Update(replace(snapshot.cluster, format=FORMAT))], version=version + 1)
+    snapshot = snapshot.with_changes(plan_location_upgrade(snapshot).changes, version=version + 2)
+    return snapshot.with_changes([Delete("task", task.id) for task in snapshot.tasks()], version=version + 3)
+
+
+@each_release
+def test_each_replica_would_return_to_its_volumes_before_and_after_the_upgrade(
+    commit: str, services: dict[str, int]
+) -> None:
+    released = read_backup(commit)[0].view
+    stateful = [service for service in released.services() if keeps_data(service.spec.task_template)]
+    running = [
+        (service, task) for service in stateful for task in released.tasks_of_service(service.id) if task.is_live
+    ]
+    assert len(running) == sum(services[service.spec.name] for service in stateful) > 0
+
+    for snapshot in (released, upgraded_without_tasks(released)):
+        for service, task in running:
+            destination = destination_of(VolumeLocations(snapshot), service, service.spec.task_template, task.slot)
+            assert [node.node_id for node in destination.volume_nodes] == [task.node_id], service.spec.name
+
+
+def test_a_rollback_finds_the_volume_that_only_an_old_task_knew_of() -> None:
+    snapshot = upgraded_without_tasks(read_backup("5497112b")[0].view)
+    ledger = snapshot.service_by_name("ledger")
+    assert ledger is not None
+    assert ledger.previous_spec is not None
+    (node,) = destination_of(VolumeLocations(snapshot), ledger, ledger.previous_spec.task_template, 1).volume_nodes
+    assert (node.name, node.volumes) == ("w1", ("ledger_old",))
 
 
 @pytest.mark.long

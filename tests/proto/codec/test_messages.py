@@ -17,6 +17,7 @@ from pyswarm.proto.codec.messages import NOT_SENT, check_match, check_understood
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model import attempts, confinement, networks, objects, resources, spec, states, strict
 from pyswarm.proto.model.bookings import Booking, NodeFailure
+from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.notifications import Destination, Incident, Silence
@@ -53,6 +54,7 @@ IN_OTHER_FILES = {
     VolumeOperation: volumes_pb2.VolumeOperation,
 }
 ONLY_STORED = (
+    DataLocation,
     Booking,
     Destination,
     HostCertificate,

@@ -16,6 +16,7 @@ from pyswarm.manager.core.scheduler.mounts.destination import (
 from pyswarm.manager.core.scheduler.node_info import NodeInfo, Rank
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.prefetch import pulled_node_id
+from pyswarm.manager.core.tasks.rooms import holds_resources
 from pyswarm.manager.core.volumes.locations import (
     waits_for_data,
 )

@@ -322,8 +322,8 @@ def test_changes_without_a_rule_are_refused() -> None:
     for kind in KINDS:
         subject = kind.record("id", version=1)
         for snapshot, change in ((Snapshot(), Create(subject)), (Snapshot.of(subject), Delete(kind.name, "id", 1))):
-            # Removing a service prunes the locations of its data, and removing a stack's volume drops its record.
-            is_forgotten = kind.name in ("home", "folders", "volume") and isinstance(change, Delete)
+            # Removing a stack's volume drops its records.
+            is_forgotten = kind.name in ("location", "volume") and isinstance(change, Delete)
             for rights in (viewer,) if kind.name in allowed or is_forgotten else (viewer, operator):
                 with pytest.raises(PermissionDenied):
                     authorize(rights, snapshot, (change,))

@@ -19,6 +19,7 @@ from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
 from pyswarm.manager.store.changes import Create, Delete, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import PermissionDenied
+from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID, NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
@@ -51,6 +52,9 @@ PROXY = a_service("proxy", labels={PROXY_LABEL: ""})
 NETWORK = a_network("shop_net", labels=label_of("shop"))
 PROXY_NETWORK = a_network(PROXY_NETWORK_ID)
 OWN_TASK, BLOGS_TASK, ORPHAN = a_task("t1", service=WEB), a_task("t2", service=BLOG), a_task("t3", service="removed")
+COPY = DataLocation("own", 1, storage=Storage("shop_data"), node_id="n1")
+FOREIGN_COPY = DataLocation("foreign", 1, storage=Storage("blog_data"), node_id="n1")
+OWN_SLOT = (DataUse("shop_web", 1),)
 HOME = VolumeHome("shop_web.1", version=1, volumes=("shop_data", "shop_log"))
 LOCAL = ManagedVolume("local", version=1, name="shop_data", policy=BackupPolicy("target"))
 WITH_COPY = replace(LOCAL, id="copied", copies=(VolumeCopy("c1"),))
@@ -62,10 +66,11 @@ SNAPSHOT = Snapshot.of(
     *(Stack("shop", version=1), Stack("blog", version=1), Scale("blog", version=1)),
     Attachment("attached", version=1, network_id="shop_net"),
     *(
+        COPY,
+        FOREIGN_COPY,
         HOME,
         VolumeHome("blog_web.1", version=1, volumes=("blog_data",)),
         FolderHome("blog_web.1"),
-        FolderHome("shop_web.1"),
     ),
     *(LOCAL, WITH_COPY, NEW, replace(NEW, id="created", cluster=ClusterVolume(epoch=1))),
     *(replace(NEW, id="unmounted", name="shop_other"), replace(LOCAL, id="foreign", name="blog_data")),
@@ -140,7 +145,12 @@ CASES = {
     "the revision of a written service": (SCOPED, [Update(WEB), Create(a_revision(WEB, version=0))], True),
     "another revision": (SCOPED, [Update(WEB), Create(a_revision(WEB, spec_version=9, version=0))], False),
     "a running service's location": (SCOPED, [Delete("folders", "blog_web.1")], False),
-    "a location with its service": (SCOPED, [Delete("folders", "shop_web.1"), Delete("service", "web")], True),
+    "a removed copy": (SCOPED, [Delete("location", COPY.id)], True),
+    "another stack's removed copy": (SCOPED, [Delete("location", FOREIGN_COPY.id)], False),
+    "an adopted copy": (SCOPED, [Update(replace(COPY, slots=OWN_SLOT))], True),
+    "another stack's adopted copy": (SCOPED, [Update(replace(FOREIGN_COPY, slots=OWN_SLOT))], False),
+    "a copy for another stack's slot": (SCOPED, [Update(replace(COPY, slots=(DataUse("blog_web", 1),)))], False),
+    "a copy on another node": (SCOPED, [Update(replace(COPY, node_id="n9", slots=OWN_SLOT))], False),
     "moving an own task": (SCOPED, [Update(OWN_TASK)], True),
     "editing an own task": (SCOPED, [Update(replace(OWN_TASK, slot=9))], False),
     "moving another stack's task": (SCOPED, [Update(BLOGS_TASK)], False),

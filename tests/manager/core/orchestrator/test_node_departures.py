@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.specs.builders import a_cluster, a_node, a_service, a_task
+from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.dead_nodes import NEVER_JOINED_SECONDS, remove_if_dead
@@ -66,8 +66,10 @@ def test_a_manager_stays_and_its_status_records_that_once() -> None:
 def test_a_node_stays_as_long_as_a_service_would_wait_for_its_data() -> None:
     task = a_task(service=database(), node="n1")
     for trace in (HOME, replace(task, status=replace(task.status, running_at=1.0))):
-        assert changed(fate(DOWN, database(), trace)).status.message.endswith("it has data of service db")
-        assert is_removed(fate(DOWN, database(VolumePolicy.EMPTY), trace))
+        assert changed(fate(DOWN, database(), a_revision(database()), trace)).status.message.endswith(
+            "it has data of service db"
+        )
+        assert is_removed(fate(DOWN, database(VolumePolicy.EMPTY), a_revision(database()), trace))
     assert is_removed(fate(DOWN, HOME))
 
 

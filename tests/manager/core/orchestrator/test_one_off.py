@@ -9,11 +9,13 @@ from pyswarm.common.specs.backup_labels import KEEP_LABEL, TARGET_LABEL
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.core.orchestrator import jobs
+from pyswarm.manager.core.volumes import location_draft
 from pyswarm.manager.features.volumes.policies import labelled_volumes
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists
-from pyswarm.proto.model.objects import STACK_LABEL, Service, VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation
+from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.spec import (
     ContainerSpec,
     Dependency,
@@ -110,12 +112,14 @@ def test_it_is_removed_after_it_has_ended_or_if_it_never_starts(nodes: int, auto
     assert world.snapshot.service_by_name("shop_run") is None
 
 
-def test_only_the_first_to_use_a_volume_records_its_node():
+def test_the_record_of_a_volume_does_not_grow_with_each_run(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(location_draft, "REMOVED_SERVICES_MAX", 1)
     world = world_of(2)
-    for name in ("shop_first", "shop_second"):
+    for name in ("shop_first", "shop_second", "shop_third"):
         world.create(one_off(name, auto_remove=True, mounts=(Mount(MountType.VOLUME, "shop_data", "/data"),)))
         pass_time(world, 200)
-    assert [home.id for home in world.snapshot.all(VolumeHome)] == ["shop_first.1"]
+    (location,) = world.snapshot.all(DataLocation)
+    assert [use.service_name for use in location.uses] == ["shop_second", "shop_third"]
 
 
 def test_it_is_removed_if_its_dependency_never_comes():

@@ -15,12 +15,12 @@ from pyswarm.manager.core.orchestrator.reinstatement import reinstate_tasks
 from pyswarm.manager.core.orchestrator.revalidate import still_valid
 from pyswarm.manager.core.volumes.cluster_state import with_cluster
 from pyswarm.manager.features.volumes.sets import relocated
-from pyswarm.manager.store.changes import Change, Create, Update
+from pyswarm.manager.store.changes import Change, Update
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import ReplicatedJob, RestartPolicy, ServiceSpec
 from pyswarm.proto.model.states import Availability, JobState, NodeState, RestartCondition, TaskState, UpdateState
-from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationPhase, VolumeOperation
+from pyswarm.proto.model.volumes import OperationKind, OperationPhase, VolumeOperation
 
 NEVER = RestartPolicy(condition=RestartCondition.NONE)
 
@@ -251,8 +251,7 @@ def test_a_task_whose_volume_is_restored_elsewhere_stops(phase: OperationPhase) 
     (operation,) = world.snapshot.all(VolumeOperation)
     world.apply([Update(replace(operation, phase=phase))])
     if phase is OperationPhase.SUCCEEDED:
-        volume = ManagedVolume(world.new_id(), name="pg", node_id="n1")
-        world.apply([Create(relocated(world.snapshot, volume, "n2", now=world.clock.now()))])
+        world.relocate("pg", "n1", "n2")
     assert not on_return(world, task)
 
 

@@ -46,7 +46,7 @@ REFERENCES = {
 
 WITHOUT_NEED = {
     "records about a volume, which volume_owners.py reads": """
-        ManagedVolume.name VolumeHome.volumes VolumeHome.written_volumes""",
+        DataLocation.name_on_node ManagedVolume.name Storage.name VolumeHome.volumes VolumeHome.written_volumes""",
     "they repeat another reference of the same object": """
         OperationVolume.volume_id VirtualAddress.network_id""",
     "`restore --as` reads only the original's backups": "OperationVolume.source_volume_id",
@@ -77,7 +77,9 @@ ContainerSpec: user_namespace
 ContainerStatus: container_id
 CronSchedule: expression time_zone
 CronStatus: message
+DataLocation: node_id node_name
 DataPath: address routed public_key lacks local_address
+DataUse: service_name service_id task_id
 Dependency: service
 Destination: url minimum_severity error remedy
 Device: source target permissions
@@ -146,6 +148,7 @@ SecretSpec: name labels template_driver
 Service: pulled_images
 ServiceSpec: name labels
 StoredLogin: registry repository
+Storage: stack
 Subnet: subnet ip_range gateway aux_addresses
 SyncDevice: standby_node_id
 Task: service_id node_id why stop_why addresses node_hostname

@@ -218,17 +218,19 @@ def test_an_agent_that_cannot_check_the_folder_is_not_tried():
 @pytest.mark.parametrize("was_removed", [False, True])
 def test_a_project_of_an_earlier_release_is_protected_without_a_new_deploy(was_removed: bool):
     world = FolderWorld(2, n1=FILLED, n2=EMPTY)
+    world.set_format(4)
     if was_removed:
-        world.apply([Create(VolumeHome("db.1", node_id="n1", host_paths=(PATH,)))])
+        world.apply([Create(VolumeHome("shop_db.1", node_id="n1", host_paths=(PATH,)))])
     else:
         world.set_features("n1")
         world.set_features("n2")
-        world.run(project())
+        world.run(project(name="shop_db"))
         world.set_features("n2", HOST_FOLDERS)
+    world.upgrade()
     world.kill("n1")
-    world.run(project())
+    world.run(project(name="shop_db"))
     assert not world.starts
-    assert "is down" in world.wait_reason("db")
+    assert "is down" in world.wait_reason("shop_db")
 
 
 @pytest.mark.parametrize("spec", [mounting(BIND), project(is_global=True)], ids=["stack deploy", "global"])
@@ -271,6 +273,6 @@ def test_the_assignments_of_many_new_replicas_read_the_project_once(monkeypatch:
     world.create(project(read_only(BIND), replicas=30))
     world.dead.update(("n1", "n2", "n3"))  # their agents start nothing
     world.round()
-    monkeypatch.setattr(host_folders, "used_folders", lambda _, service: reads.append(service) or ())
+    monkeypatch.setattr(host_folders, "location_records", lambda snapshot: reads.append(snapshot) or snapshot)
     assigned = [item.task for id in world.dead for item in assignments_of(world.snapshot, id).tasks.values()]
     assert (sum(bool(task.required_folders) for task in assigned), len(reads)) == (30, 1)

@@ -11,9 +11,8 @@ from pyswarm.manager.core.operations.dead_nodes import remove_if_dead
 from pyswarm.manager.core.operations.nodes import remove_node
 from pyswarm.manager.core.orchestrator.moves.drain import request_drain
 from pyswarm.manager.core.orchestrator.moves.rebalance import rebalance
-from pyswarm.manager.core.volumes.records import record_for
-from pyswarm.manager.features.volumes.sets import refusal_of_destination, relocated
-from pyswarm.manager.store.changes import Create, Update
+from pyswarm.manager.features.volumes.sets import refusal_of_destination
+from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import MoveConfig
 
@@ -126,8 +125,7 @@ def test_a_cluster_volume_stays_with_the_local_volume_of_its_task(world: Cluster
     assert "lacks the `local` volume logs" in refusal_of_destination(world.snapshot, ["pg"], "n1", "n2")
     world.drain("n1")
     world.settle()
-    logs = record_for(world.snapshot, "logs", "n1")
-    world.apply([Create(relocated(world.snapshot, logs, "n3", now=world.clock.now()))])
+    world.relocate("logs", "n1", "n3")
     world.settle()
     assert world.nodes_of("db") == ["n3"]
 

@@ -59,7 +59,7 @@ def a_placed_task(id: str, node_id: str, address: str) -> Task:
     return replace(a_task(id, service="web", node=node_id), addresses=(address,))
 
 
-OWN, FAR = a_placed_task("own", "n1", "10.0.0.2"), a_placed_task("far", "n2", "10.0.0.3")
+OWN, FAR = a_placed_task("own", "n1", "10.0.0.2"), replace(a_placed_task("far", "n2", "10.0.0.3"), slot=2)
 OBJECTS = [
     CLUSTER,
     *NODES,
