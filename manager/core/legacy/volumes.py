@@ -155,12 +155,7 @@ def _in_volume_home(snapshot: Snapshot, home: VolumeHome) -> Iterator[_Sighting]
         of_volume = replace(use, is_read_only=not is_written.get(name, True), has_run=source in home.written_volumes)
         yield _Sighting(Storage(name), of_volume, *place)
     for path in home.host_paths:
-        yield _Sighting(Storage(path, StorageKind.HOST_PATH), use, *place)
-        # Format 4 has no `FolderHome`, and does not say which project a removed service belonged to.
-        if snapshot.find(FolderHome, home.id) is None:
-            prefixes = [service_name[:at] for at, character in enumerate(service_name) if character == "_"]
-            for stack in filter(None, prefixes if service is None else [service.stack]):
-                yield _Sighting(Storage(path, StorageKind.FOLDER, stack), use, *place)
+        yield _Sighting(Storage(path, StorageKind.HOST_PATH), replace(use, has_run=True), *place)
 
 
 def _in_tasks(snapshot: Snapshot) -> Iterator[_Sighting]:

@@ -9,9 +9,10 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.volume_options import is_cluster_mount, is_named_volume, is_node_local_volume
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.tasks.conditions import is_node_fault, was_withdrawn
+from pyswarm.manager.core.tasks.revisions import fallback_revision
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, location_id
-from pyswarm.proto.model.objects import Node, Revision, Service, Task, revision_id
+from pyswarm.proto.model.objects import Node, Revision, Service, Task
 from pyswarm.proto.model.spec import Mount, ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import TaskState, VolumePolicy
 
@@ -34,7 +35,7 @@ def storage_of_slot(snapshot: Snapshot, service: Service, slot: int) -> dict[Sto
 
 
 def templates_in_use(snapshot: Snapshot, service: Service) -> Iterator[TaskSpec]:
-    if (fallback := snapshot.revision(revision_id(service.id, service.fallback_version))) is not None:
+    if (fallback := fallback_revision(snapshot, service)) is not None:
         yield fallback.task_template
     yield service.spec.task_template
 

@@ -21,7 +21,7 @@ def host_data_of(locations: VolumeLocations, spec: ServiceSpec, slot: int) -> Ho
     """Return the node on which a slot has written most of the host paths of `spec`, which need not be deployed."""
     by_node: dict[str, set[str]] = {}
     for path in sorted(preferred_host_paths(spec)):
-        if (copy := locations.of_slot(spec.name, slot, Storage(path, StorageKind.HOST_PATH))) is not None:
+        if (copy := locations.latest_of_slot(spec.name, slot, Storage(path, StorageKind.HOST_PATH))) is not None:
             by_node.setdefault(copy.node_id, set()).add(path)
     return _fullest(by_node)
 

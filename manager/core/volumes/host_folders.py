@@ -15,9 +15,9 @@ from pyswarm.common.rules.host_folders import FOLDER_LABEL, TO_CREATE, project_s
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.task_data import data_node
-from pyswarm.manager.core.volumes.locations import location_records, node_of
+from pyswarm.manager.core.volumes.locations import VolumeLocations, location_records, locations_of_service, node_of
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.data_locations import DataLocation, UseState
+from pyswarm.proto.model.data_locations import DataLocation, Storage, StorageKind, UseState
 from pyswarm.proto.model.objects import HostFolder, Service
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import FolderState, VolumePolicy
@@ -44,8 +44,9 @@ class ProjectFolders:
     def __init__(self, snapshot: Snapshot, spec: ServiceSpec) -> None:
         self._snapshot = snapshot
         self.services = snapshot.found_by(Service, "project", project_stack(spec))
-        self._own: dict[tuple[str, int, str], HostFolder] = {}
-        """By service name, slot and path."""
+        self._locations = VolumeLocations(snapshot)
+        self._by_place: dict[tuple[str, str], HostFolder] = {}
+        """By path and node id."""
         self._used: dict[str, list[HostFolder]] = {}
         self._found: dict[str, list[HostFolder]] = {}
         """By path, oldest first: what tasks have used, and what `up` has found."""
@@ -53,8 +54,13 @@ class ProjectFolders:
         for service in sorted(self.services, key=attrgetter("created_at")):
             for folder in _found_by_up(service.spec):
                 self._found.setdefault(folder.path, []).append(_with_current_node(snapshot, folder))
-        records = location_records(snapshot).found_by(DataLocation, "project", project_stack(spec))
-        for location in sorted(records, key=lambda location: (bool(location.tasks), location.version)):
+        records = list(location_records(snapshot).found_by(DataLocation, "project", project_stack(spec)))
+        # A service may have written the path before `up` took it over.
+        for name in sorted({spec.name, *(service.spec.name for service in self.services)}):
+            records += (
+                each for each in locations_of_service(snapshot, name) if each.storage.kind is StorageKind.HOST_PATH
+            )
+        for location in sorted(records, key=_recency):
             self._read(location)
 
     def locate(self, spec: ServiceSpec, slot: int) -> list[HostFolder]:
@@ -64,11 +70,11 @@ class ProjectFolders:
     def find(self, spec: ServiceSpec, slot: int, path: str) -> HostFolder | None:
         """Return the slot's own folder, or else that of the project's other tasks, unless constraints exclude it."""
         others = chain(reversed(self._used.get(path, ())), reversed(self._found.get(path, ())))
-        own = self._own.get((spec.name, slot, path))
+        own = self._own(spec, slot, path)
         return own or next((other for other in others if self.allows(spec, other.node_id)), None)
 
     def has_used(self, spec: ServiceSpec, slot: int, path: str) -> bool:
-        return (spec.name, slot, path) in self._own
+        return self._own(spec, slot, path) is not None
 
     def was_used(self, path: str) -> bool:
         return path in self._used
@@ -88,25 +94,37 @@ class ProjectFolders:
         if_unknown = FolderState.EMPTY if known.node_id == node_id else FolderState.FILLED
         return HostFolder(path, known.state or if_unknown, known.is_created)
 
+    def _own(self, spec: ServiceSpec, slot: int, path: str) -> HostFolder | None:
+        for storage in (Storage(path, StorageKind.FOLDER, project_stack(spec)), Storage(path, StorageKind.HOST_PATH)):
+            copy = self._locations.latest_of_slot(spec.name, slot, storage)
+            if copy is not None and copy.use.has_run:
+                return self._by_place.get((path, copy.node_id))
+        return None
+
     def _read(self, location: DataLocation) -> None:
-        slots = [use for use in location.slots if use.state is not UseState.LEFT]
-        if not slots:
+        if not any(use.has_run and use.state is not UseState.LEFT for use in location.slots):
             return
         path, (node_id, name) = location.storage.name, node_of(self._snapshot, location)
         is_filled = self._was_found_filled(location, node_id)
         state = FolderState.FILLED if is_filled else location.folder_state
         folder = HostFolder(path, state, location.is_created, node_id, name)
         self._used.setdefault(path, []).append(folder)
-        self._own.update({(use.service_name, use.slot, path): folder for use in slots})
+        self._by_place[path, node_id] = folder
 
     def _was_found_filled(self, location: DataLocation, node_id: str) -> bool:
         """Whether `up` has found content since the last report. If it found none, a disk may be unmounted."""
         if location.folder_state and any(use.has_run for use in location.tasks):
             return False
         known_ids = {use.service_id for use in location.slots} if location.folder_state else set()
-        newcomers = (service for service in self.services if service.id not in known_ids)
+        known_since = max((service.created_at for service in self.services if service.id in known_ids), default=-1.0)
+        newcomers = (service for service in self.services if service.created_at > known_since)
         label = FOLDER_LABEL + location.storage.name
         return any(service.spec.labels.get(label) == f"filled:{node_id}" for service in newcomers)
+
+
+def _recency(location: DataLocation) -> tuple[bool, bool, bool, float]:
+    is_current = any(use.state is UseState.CURRENT for use in location.slots)
+    return location.storage.kind is StorageKind.FOLDER, is_current, bool(location.tasks), location.updated_at
 
 
 def _found_by_up(spec: ServiceSpec) -> Iterator[HostFolder]:

@@ -51,8 +51,8 @@ class LocationDraft:
         return copies[node_id]
 
     def mark_outlived(self, storage: Storage) -> None:
-        """While a replica writes one copy of a volume, supersede the copies that nothing needs any more."""
-        if storage.kind is not StorageKind.VOLUME:
+        """While a replica writes one copy, supersede the copies that nothing needs any more."""
+        if storage.kind is StorageKind.SHARED_VOLUME:
             return
         for record in self._records.found_by(DataLocation, "base", storage.key):
             self.at(storage, record.node_id)

@@ -109,7 +109,7 @@ class VolumeLocations:
         self._ignored_task_id = without_task_id
         self._volumes: dict[str, VolumeNodes | None] = {}
         self._services: dict[str, dict[int, dict[Storage, list[SlotCopy]]]] = {}
-        self._heirs: dict[tuple[str, Storage], dict[int, SlotCopy]] = {}
+        self._takeovers: dict[tuple[str, Storage], dict[int, SlotCopy]] = {}
         self._predecessors: dict[str, dict[tuple[int, str], Task]] = {}
         self.groups: object = None
         """The cache of scheduler/mounts/single_node.py, which is valid for as long as this one."""
@@ -146,20 +146,14 @@ class VolumeLocations:
                         by_slot.setdefault(use.slot, {}).setdefault(location.storage, []).append(SlotCopy(*node, use))
         return self._services[service_name]
 
-    def inherited_copy(self, service: Service, slot: int, storage: Storage) -> list[SlotCopy]:
-        """Return the newer copy, if any, that a slot with an outlived one takes over from a slot that is gone."""
-        name = service.spec.name
-        if (name, storage) not in self._heirs:
-            slots = existing_slots(self.snapshot, service.id) or {slot}
-            copies = list(filter(None, (self.of_slot(name, each, storage) for each in sorted(self.of_service(name)))))
-            in_use = [copy for copy in copies if copy.use.slot in slots]
-            heirs = [copy.use.slot for copy in in_use if copy.use.state is UseState.OUTLIVED]
-            vacant = {copy.node_id: copy for copy in copies if copy.use.state is UseState.CURRENT}
-            for copy in in_use:
-                vacant.pop(copy.node_id, None)
-            self._heirs[name, storage] = dict(zip(heirs, vacant.values(), strict=False))
-        inherited = self._heirs[name, storage].get(slot)
-        return [] if inherited is None else [inherited]
+    def latest_of_slot(self, service_name: str, slot: int, storage: Storage) -> SlotCopy | None:
+        """Like `of_slot`, but a slot with an outlived copy takes over the newer one of a slot that is gone."""
+        own = self.of_slot(service_name, slot, storage)
+        if own is None or own.use.state is not UseState.OUTLIVED:
+            return own
+        if (service_name, storage) not in self._takeovers:
+            self._takeovers[service_name, storage] = self._plan_takeovers(service_name, storage)
+        return self._takeovers[service_name, storage].get(slot, own)
 
     def predecessor_on(self, service_id: str, slot: int, node_id: str) -> Task | None:
         """Return the slot's task that still runs on the node, or else its last placed task if that ran there."""
@@ -182,6 +176,19 @@ class VolumeLocations:
                 nodes.node_names[node_id] = node_id if node is None else node_name(node)
                 changed.append(volume)
         return changed
+
+    def _plan_takeovers(self, service_name: str, storage: Storage) -> dict[int, SlotCopy]:
+        service = self.snapshot.service_by_name(service_name)
+        slots = existing_slots(self.snapshot, "" if service is None else service.id) or {1}
+        own_copies = (self.of_slot(service_name, slot, storage) for slot in sorted(self.of_service(service_name)))
+        copies = list(filter(None, own_copies))
+        in_use = [copy for copy in copies if copy.use.slot in slots]
+
+        vacant = {copy.node_id: copy for copy in copies if copy.use.state is UseState.CURRENT}
+        for copy in in_use:
+            vacant.pop(copy.node_id, None)
+        outlived_slots = [copy.use.slot for copy in in_use if copy.use.state is UseState.OUTLIVED]
+        return dict(zip(outlived_slots, vacant.values(), strict=False))
 
     def _read_volume(self, volume: str) -> VolumeNodes | None:
         current, outlived, only_read = dict[str, str](), dict[str, str](), dict[str, str]()

@@ -89,15 +89,14 @@ def _own_copies(
     name, own = service.spec.name, dict[str, Mapping[str, str]]()
     for source in sorted(volumes_of(template)):
         storage = Storage(name_in_slot(source, name, slot))
-        copy = locations.of_slot(name, slot, storage)
-        if copy is None:
+        copy, latest = locations.of_slot(name, slot, storage), locations.latest_of_slot(name, slot, storage)
+        if copy is None or latest is None:
             continue
-        copies = [copy]
-        if copy.use.state is UseState.OUTLIVED:
-            copies = _allowed(locations, template, locations.inherited_copy(service, slot, storage)) or copies
-        elif copy.use.state is UseState.UNCERTAIN and waits_for_data(locations.snapshot, service):
+        if copy.use.state is UseState.UNCERTAIN and waits_for_data(locations.snapshot, service):
             candidates = _uncertain_copies(locations, service.spec, slot, storage)
             copies = _allowed(locations, template, candidates) or candidates
+        else:
+            copies = _allowed(locations, template, [latest, copy])[:1] or [latest]
         own[storage.name] = {copy.node_id: copy.node_name for copy in copies}
     return own
 

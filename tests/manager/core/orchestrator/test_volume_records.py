@@ -5,8 +5,13 @@ from lib.specs.builders import a_service_spec
 from lib.worlds.volume_world import BIND, LOCAL, VolumeWorld, mounting
 from msgspec.structs import replace
 
-from pyswarm.manager.store.changes import Update
+from pyswarm.manager.core.dispatcher.assignments import assignments_of
+from pyswarm.manager.core.orchestrator.reconcile import reconcile
+from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
+from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.proto.model.spec import Mount
+from pyswarm.proto.model.states import VolumePolicy
 
 OTHER = replace(LOCAL, source="other")
 
@@ -14,9 +19,7 @@ OTHER = replace(LOCAL, source="other")
 @pytest.fixture(params=[0, 5], ids="history {}".format)
 def world(request: pytest.FixtureRequest) -> VolumeWorld:
     world = VolumeWorld()
-    cluster = world.snapshot.cluster
-    assert cluster is not None
-    world.apply([Update(replace(cluster, spec=replace(cluster.spec, task_history_retention_limit=request.param)))])
+    world.limit_history(request.param)
     return world
 
 
@@ -55,6 +58,18 @@ def test_a_recreated_service_gets_the_copy_that_was_written_last(world: VolumeWo
     assert not world.has_overlapped
 
 
+def test_a_recreated_service_gets_the_host_path_that_was_written_last(world: VolumeWorld):
+    world.run(mounting(BIND, replicas=2))
+    world.fail(world.running("db")[0])
+    world.run(mounting(BIND))
+    assert [(task.slot, task.node_id) for task in world.running("db")] == [(2, "n2")]
+
+    world.remove("db")
+    world.settle()
+    world.run(mounting(BIND))
+    assert world.nodes_of("db") == ["n2"]
+
+
 @pytest.mark.parametrize("mount", [LOCAL, BIND], ids=["volume", "host path"])
 def test_a_task_that_fails_its_first_health_checks_is_retried_on_what_it_wrote(world: VolumeWorld, mount: Mount):
     world.unwell.add("db:1")
@@ -65,3 +80,45 @@ def test_a_task_that_fails_its_first_health_checks_is_retried_on_what_it_wrote(w
     world.unwell.clear()
     world.settle()
     assert world.nodes_of("db") == ["n1"]
+
+
+def test_a_node_gets_a_task_only_once_its_volume_is_on_record(world: VolumeWorld):
+    service = world.create(mounting(LOCAL))
+    world.apply(reconcile(world.snapshot, service, now=world.clock.now(), new_id=world.new_id).changes)
+    world.apply(schedule(world.snapshot, world.tasks("db"), now=world.clock.now()).changes)
+    assert not assignments_of(world.snapshot, "n1").tasks
+
+    world.apply(record_data_locations(world.snapshot, service.id))
+    assert assignments_of(world.snapshot, "n1").tasks
+
+
+def test_a_task_that_could_not_have_written_leaves_no_record(world: VolumeWorld):
+    world.missing.add("db:1")
+    world.create(mounting(LOCAL))
+    world.round()
+    assert world.snapshot.count("location") == 1
+
+    world.remove("db")
+    world.settle()
+    assert not world.snapshot.count("location")
+
+
+def test_a_node_that_is_lost_before_it_reports_a_start_may_have_data(world: VolumeWorld):
+    world.create(mounting(LOCAL))
+    world.round()
+    world.kill("n1")
+    world.rounds(5)
+    assert world.wait_reason("db").startswith("waits for node n1")
+
+
+def test_a_late_report_does_not_bring_a_slot_back_to_a_copy_that_it_has_left(world: VolumeWorld):
+    world.create(replace(mounting(LOCAL), volume_policy=VolumePolicy.EMPTY))
+    world.round()
+    world.kill("n1")
+    world.rounds(5)
+    world.end(world.tasks("db")[0])
+    world.boot("n1")
+    world.fail(world.running("db")[0])
+    world.settle()
+    assert world.nodes_of("db") == ["n2"]
+    assert sorted(VolumeLocations(world.snapshot).all_nodes("pg")) == ["n1", "n2"]

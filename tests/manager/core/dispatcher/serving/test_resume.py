@@ -65,7 +65,7 @@ OBJECTS = [
     *NODES,
     *(an_overlay(id, number=number) for id, number in NETWORKS.items()),
     *a_service_with_everything("web", "net", published=8080),
-    VolumeHome("web.1", node_id="n1", volumes=("data-web",)),
+    VolumeHome("web.1", node_id="n1", volumes=("data-web",), writer_id="web", written_volumes=("data-web",)),
     OWN,
     FAR,
 ]
