@@ -3,7 +3,7 @@
 This is derived from the node's tasks. Nothing is stored for it, and only the holders of cluster images report anything.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from enum import IntEnum
 from functools import lru_cache
 
@@ -19,8 +19,8 @@ from pyswarm.manager.core.operations.cluster_images import is_cluster_only
 from pyswarm.manager.core.tasks.revisions import fallback_revision
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidReference
-from pyswarm.proto.model.objects import ClusterImage, Task
-from pyswarm.proto.model.spec import images_of
+from pyswarm.proto.model.objects import ClusterImage, Service, Task
+from pyswarm.proto.model.spec import TaskSpec, images_of
 from pyswarm.proto.model.states import TaskState
 
 
@@ -60,8 +60,8 @@ def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask])
         presences[image] = max(NodeImageState.NEEDED, presences.get(image, NodeImageState.NEEDED))
     needs: dict[str, ImageNeed] = {}
     for service in filter(None, map(snapshot.service, services)):
-        for earlier in filter(None, (service.previous_spec, fallback_revision(snapshot, service))):
-            for image in images_of(without_seeds(earlier.task_template)):
+        for template in _earlier_templates(snapshot, service):
+            for image in images_of(without_seeds(template)):
                 needs[_key(image)] = ImageNeed(image, FOR_A_ROLLBACK, NodeImageState.UNKNOWN)
     for image, presence in presences.items():
         other = needs.get(_key(image))
@@ -82,6 +82,13 @@ def image_needs(snapshot: Snapshot, node_id: str, tasks: Iterable[AssignedTask])
 def is_digest(key: str) -> bool:
     """Whether nodes can fetch an image from each other. Only the registry can resolve a tag."""
     return key.startswith("sha256:")
+
+
+def _earlier_templates(snapshot: Snapshot, service: Service) -> Iterator[TaskSpec]:
+    if service.previous_spec is not None:
+        yield service.previous_spec.task_template
+    if (fallback := fallback_revision(snapshot, service)) is not None:
+        yield fallback.task_template
 
 
 def _image_state_for(task: Task) -> NodeImageState:
