@@ -96,6 +96,7 @@ from pyswarm.manager.core.tasks.placement import (
 )
 from pyswarm.manager.core.tasks.prefetch import with_prefetch
 from pyswarm.manager.core.tasks.replica_count import change_text, desired_replicas
+from pyswarm.manager.core.tasks.rooms import room_of
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.core.volumes.cluster_users import is_fenced
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data
@@ -614,7 +615,9 @@ class _Pass:
         self.recheck_times += waits.recheck_times
 
     def _hand_over_rooms(self) -> None:
-        if not can_store(self.snapshot, "Task.booking"):
+        needs_room = any(map(room_of, self.snapshot.revisions_of_service(self.service.id)))
+        has_booking = any(task.booking for task in self.stored.values())
+        if not (needs_room or has_booking) or not can_store(self.snapshot, "Task.booking"):
             return
         for slot in self._slots().values():
             if slot.is_running and len(slot.tasks) == 1 and slot.newest.booking is None:

@@ -4,13 +4,12 @@ A slot keeps what it has booked on a node, less what its own tasks still hold th
 filters subtract that from the node's free capacity. The table is empty while no replica is between two tasks.
 """
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import TypeVar
 
-from pyswarm.manager.core.tasks.rooms import Room, booking_of, holds_resources, largest_room, room_of
+from pyswarm.manager.core.tasks.rooms import NO_ROOM, Room, booking_of, holds_resources, largest_room, room_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.bookings import Booking
 from pyswarm.proto.model.objects import Task
@@ -20,8 +19,6 @@ _SlotId = tuple[str, int | str]
 
 _Key = TypeVar("_Key")
 
-_NOTHING: Final[Room] = Counter()
-
 
 @dataclass(slots=True)
 class _SlotRoom:
@@ -29,7 +26,7 @@ class _SlotRoom:
 
     held: dict[str, Room]
     bookings: dict[str, Booking] = field(default_factory=dict)
-    kept: Room = field(default_factory=Counter)
+    kept: Room = field(default_factory=Room)
 
 
 class KeptRooms:
@@ -52,10 +49,10 @@ class KeptRooms:
         """
         total = self._totals.get(node_id)
         if total is None:
-            return _NOTHING
+            return NO_ROOM
         if self._unclaimed is not None:
             return self._unclaimed.get(node_id, total)
-        return total - self._service_totals.get((service_id, node_id), _NOTHING)
+        return total - self._service_totals.get((service_id, node_id), NO_ROOM)
 
     def kept_for(self, task: Task) -> dict[str, Room]:
         """Return the room that the task's slot keeps, by node id."""
@@ -70,14 +67,14 @@ class KeptRooms:
         claimed: dict[str, Room] = {}
         for task in tasks:
             for node_id, room in self.kept_for(task).items():
-                _add(claimed, node_id, room)
+                claimed[node_id] = claimed.get(node_id, NO_ROOM) + room
 
         unclaimed = {}
         for node_id, own in claimed.items():
-            unclaimed[node_id] = others = self._totals[node_id] - own
+            total = self._totals[node_id]
             # A node that has shrunk is overbooked. The first claim wins, or else all would wait for each other.
-            for name, amount in own.items():
-                others[name] = min(others[name], max(0, free_amount(node_id, name) - amount))
+            available = Room(total, **{name: min(total[name], free_amount(node_id, name)) for name in own})
+            unclaimed[node_id] = available - own
 
         self._unclaimed = unclaimed
         try:
@@ -91,12 +88,11 @@ class KeptRooms:
         booking = None if is_deleted else booking_of(snapshot, task)
         if booking is None and not self.slots:
             return
-        if booking is not None:
-            rooms = self.slots.setdefault(_slot_id(task), {})
-            if booking.node_id not in rooms:
-                rooms[booking.node_id] = _SlotRoom(_held_by_slot(snapshot, task, booking.node_id))
+        slot_id = _slot_id(task)
+        if booking is not None and booking.node_id not in self.slots.setdefault(slot_id, {}):
+            self.slots[slot_id][booking.node_id] = _SlotRoom(_held_by_slot(snapshot, task, booking.node_id))
 
-        for node_id, room in self._editing(task):
+        for node_id, room in list(self.slots.get(slot_id, {}).items()):
             previous = room.bookings.pop(task.id, None)
             if previous is not None and previous != booking:
                 self.freed_node_ids.add(node_id)
@@ -106,38 +102,34 @@ class KeptRooms:
             room.held.pop(task.id, None)
             if not is_deleted and task.node_id == node_id and holds_resources(task):
                 room.held[task.id] = room_of(snapshot.revision_of(task))
+            self._recount(slot_id, node_id)
 
     def task_placed(self, task: Task, node_id: str, needed: Room) -> None:
         """Count a placement that is not written yet. A booking on another node stays, because the write may fail."""
-        for booked_node_id, room in self._editing(task):
-            if booked_node_id == node_id:
-                room.held[task.id] = needed
+        slot_id = _slot_id(task)
+        if (room := self.slots.get(slot_id, {}).get(node_id)) is not None:
+            room.held[task.id] = needed
+            self._recount(slot_id, node_id)
 
-    def roll_back(self, task: Task) -> None:
-        for _, room in self._editing(task):
+    def roll_back(self, task: Task, node_id: str) -> None:
+        slot_id = _slot_id(task)
+        if (room := self.slots.get(slot_id, {}).get(node_id)) is not None:
             room.held.pop(task.id, None)
+            self._recount(slot_id, node_id)
 
-    def _editing(self, task: Task) -> Iterator[tuple[str, _SlotRoom]]:
-        """Yield the records of the task's slot, and update the totals after the caller has changed each."""
-        rooms = self.slots.get(_slot_id(task))
-        if rooms is None:
-            return
-        for node_id, room in list(rooms.items()):
-            yield node_id, room
+    def _recount(self, slot_id: _SlotId, node_id: str) -> None:
+        rooms = self.slots[slot_id]
+        room = rooms[node_id]
+        kept = largest_room(room.bookings.values()) - sum(room.held.values(), NO_ROOM)
+        if kept != room.kept:
+            _update_total(self._totals, node_id, old=room.kept, new=kept)
+            _update_total(self._service_totals, (slot_id[0], node_id), old=room.kept, new=kept)
+            room.kept = kept
 
-            kept = largest_room(room.bookings.values())
-            for held in room.held.values():
-                kept -= held
-            if kept != room.kept:
-                difference = kept.copy()
-                difference.subtract(room.kept)
-                _add(self._totals, node_id, difference)
-                _add(self._service_totals, (task.service_id, node_id), difference)
-                room.kept = kept
-            if not room.bookings:
-                del rooms[node_id]
+        if not room.bookings:
+            del rooms[node_id]
         if not rooms:
-            del self.slots[_slot_id(task)]
+            del self.slots[slot_id]
 
 
 def _slot_id(task: Task) -> _SlotId:
@@ -154,6 +146,6 @@ def _held_by_slot(snapshot: Snapshot, task: Task, node_id: str) -> dict[str, Roo
     return held
 
 
-def _add(totals: dict[_Key, Room], key: _Key, difference: Room) -> None:
-    if total := totals.pop(key, _NOTHING) + difference:
+def _update_total(totals: dict[_Key, Room], key: _Key, *, old: Room, new: Room) -> None:
+    if total := totals.pop(key, NO_ROOM) - old + new:
         totals[key] = total

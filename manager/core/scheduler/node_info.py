@@ -137,7 +137,7 @@ class NodeInfo:
         if not kept:
             return []
         needed = room_of(revision).items()
-        return [name for name, amount in needed if kept[name] and amount > self.free_amount(name) - kept[name]]
+        return [name for name, amount in needed if name in kept and amount > self.free_amount(name) - kept[name]]
 
 
 def capacity_of(node: Node) -> Resources:

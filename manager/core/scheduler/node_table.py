@@ -163,7 +163,7 @@ class NodeTable:
 
     def task_changed(self, old: Task | None, new: Task | None, snapshot: Snapshot) -> None:
         """Apply a change of a task. `old` is None for a creation, `new` for a deletion."""
-        if new is not None and self.confirm(new, snapshot):
+        if new is not None and new.id in self._booked and self.confirm(new, snapshot):
             return
         self.addresses.task_changed(old, new)
         if (task := new or old) is not None:
@@ -234,7 +234,7 @@ class NodeTable:
             placement = self._booked.pop(task.id, None)
             if placement is not None:
                 self.writers.release(task.id)
-                self.rooms.roll_back(task)
+                self.rooms.roll_back(task, placement.node_id)
                 self._forget_packed()
                 self._release(placement.node_id, placement.revision, placement.units)
 

@@ -206,7 +206,7 @@ def _claimant_batches(tasks: Sequence[Task], group: PlacementGroup) -> list[list
     singles: list[list[Task]] = []
     for task in tasks:
         rooms = [(table.infos[id], room) for id, room in table.rooms.kept_for(task).items() if id in table.infos]
-        if any(needed <= room and passes_fixed_filters(info, group.revision) for info, room in rooms):
+        if any(not needed - room and passes_fixed_filters(info, group.revision) for info, room in rooms):
             provided.append(task)
         elif any(is_ready(info) for info, _ in rooms):
             singles.append([task])

@@ -3,8 +3,9 @@
 orchestrator/bookings.py passes a slot's room from task to task, and scheduler/kept_rooms.py keeps others out of it.
 """
 
-from collections import Counter
 from collections.abc import Iterable
+from functools import lru_cache
+from typing import Final
 
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.bookings import Booking
@@ -13,11 +14,35 @@ from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.spec import PortConfig, reservations_of
 from pyswarm.proto.model.states import PrefetchState, PublishMode, TaskState
 
-Room = Counter[str]
-"""Amounts by the names that `Booking` describes. A host port is a resource with one unit."""
-
 _ASSIGNED, _RUNNING = TaskState.ASSIGNED, TaskState.RUNNING
 """Looked up once, because every task event is compared with them."""
+
+
+class Room(dict[str, int]):
+    """Positive amounts by the names that `Booking` describes. A host port is a resource with one unit.
+
+    Rooms are shared, and never changed. `Counter` has such operators too, but they take several times as long.
+    """
+
+    __slots__ = ()
+
+    def __add__(self, other: "Room") -> "Room":
+        if not (self and other):
+            return self or other
+        return Room(self, **{name: self.get(name, 0) + amount for name, amount in other.items()})
+
+    def __sub__(self, other: "Room") -> "Room":
+        if not other:
+            return self
+        if self == other:
+            return NO_ROOM
+        return Room({name: left for name, amount in self.items() if (left := amount - other.get(name, 0)) > 0})
+
+    def __and__(self, other: "Room") -> "Room":
+        return self - (self - other)
+
+
+NO_ROOM: Final = Room()
 
 
 def holds_resources(task: Task) -> bool:
@@ -43,20 +68,22 @@ def new_booking(node_id: str, room: Room) -> Booking | None:
 
 def largest_room(bookings: Iterable[Booking]) -> Room:
     """Return the largest amount of each resource. A slot uses its bookings one after the other, so they overlap."""
-    room: Room = Counter()
+    room = NO_ROOM
     for booking in bookings:
-        room |= Counter(booking.amounts)
+        room += Room(booking.amounts) - room
     return room
 
 
 def room_of(revision: Revision | None) -> Room:
-    if revision is None:
-        return Counter()
-    reserved = reservations_of(revision.task_template)
+    return NO_ROOM if revision is None else _room_for(reservations_of(revision.task_template), revision.ports)
+
+
+@lru_cache(maxsize=256)
+def _room_for(reserved: Resources, ports: tuple[PortConfig, ...]) -> Room:
     amounts = scalar_amounts(reserved)
     amounts |= {f"generic {need.kind}": need.count for need in reserved.generic}
-    amounts |= {f"port {number}/{protocol}": 1 for number, protocol in host_ports(revision.ports)}
-    return Counter({name: amount for name, amount in amounts.items() if amount})
+    amounts |= {f"port {number}/{protocol}": 1 for number, protocol in host_ports(ports)}
+    return Room({name: amount for name, amount in amounts.items() if amount})
 
 
 def scalar_amounts(resources: Resources) -> dict[str, int]:
