@@ -138,7 +138,7 @@ class DirtySet:
 
 def _affects_all_services(old: object, new: Cluster) -> bool:
     def fields(cluster: Cluster) -> tuple[object, ...]:
-        return cluster.spec.task_history_retention_limit, cluster.format, cluster.has_data_locations
+        return cluster.spec.task_history_retention_limit, cluster.has_data_locations
 
     return isinstance(old, Cluster) and fields(old) != fields(new)
 

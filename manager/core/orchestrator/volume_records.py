@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.manager.core.legacy.volume_homes import record_homes
 from pyswarm.manager.core.legacy.volumes import are_locations_stored
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.core.tasks.task_data import has_used, may_have_written, storage_of_slot, uses_of_task
+from pyswarm.manager.core.tasks.task_data import has_used, may_have_written, uses_of_task
 from pyswarm.manager.core.volumes.location_draft import DraftLocation, LocationDraft
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.snapshot import Snapshot
@@ -142,7 +142,7 @@ class _Recorder:
     def _record_idle_slots(self, copy: DraftLocation) -> None:
         storage, service = copy.record.storage, self._service
         for use in self._own(copy.slots.values()):
-            if service is not None and storage not in storage_of_slot(self._snapshot, service, use.slot):
+            if service is not None and storage not in self._draft.mounts(service, use.slot):
                 copy.put_slot(replace(use, was_unmounted=True), use.state)
             is_current_writer = use.state is UseState.CURRENT and not use.is_read_only
             if is_current_writer and not self._draft.is_replica(copy, use):

@@ -1,19 +1,19 @@
 """Which volumes and host paths a task mounts, and whether it may have written them (pure)."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from pyswarm.common.rules.host_data import host_data_paths
 from pyswarm.common.rules.host_folders import data_folders, project_stack
 from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.volume_options import is_cluster_mount, is_named_volume, is_node_local_volume
-from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.manager.core.tasks.conditions import is_node_fault, was_withdrawn
 from pyswarm.manager.core.tasks.revisions import fallback_revision
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, location_id
 from pyswarm.proto.model.objects import Node, Revision, Service, Task
-from pyswarm.proto.model.spec import Mount, ServiceSpec, TaskSpec, mounts_of
+from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import TaskState, VolumePolicy
 
 # -- what tasks mount
@@ -42,18 +42,18 @@ def templates_in_use(snapshot: Snapshot, service: Service) -> Iterator[TaskSpec]
 
 def mounted_storage(spec: ServiceSpec, template: TaskSpec, slot: int) -> dict[Storage, bool]:
     """Return the storage whose location is recorded for a slot of a service, and whether each is written."""
-    mounts = mounts_of(template)
-    if not mounts:
-        return {}
-
-    named = [mount for mount in mounts if is_named_volume(mount) and not is_cluster_mount(mount)]
-    local = _writability(filter(is_node_local_volume, named), spec.name, slot)
-    storage = {
-        Storage(name, StorageKind.VOLUME if name in local else StorageKind.SHARED_VOLUME): is_written
-        for name, is_written in _writability(named, spec.name, slot).items()
-    }
-    if spec.mode.is_per_node:
-        return storage  # the host paths of a global service describe or serve their own node
+    storage: dict[Storage, bool] = {}
+    has_other_mounts = False
+    for mount in mounts_of(template):
+        is_local = is_node_local_volume(mount)
+        has_other_mounts |= not is_local
+        if is_named_volume(mount) and not is_cluster_mount(mount):
+            kind = StorageKind.VOLUME if is_local else StorageKind.SHARED_VOLUME
+            volume = Storage(name_in_slot(mount.source, spec.name, slot), kind)
+            storage[volume] = storage.get(volume, False) or not mount.read_only
+    # The host paths of a global service describe or serve their own node.
+    if not has_other_mounts or spec.mode.is_per_node:
+        return storage
 
     written_paths = host_data_paths(template)
     if not spec.mode.is_job and spec.volume_policy is not VolumePolicy.EMPTY:
@@ -68,16 +68,11 @@ def local_volumes(template: TaskSpec, service_name: str, slot: int) -> dict[str,
 
     A volume that is named after one task, or after the service's id, cannot be shared and is left out.
     """
-    volumes = _writability(filter(is_node_local_volume, mounts_of(template)), service_name, slot)
-    private = (".Task.ID", ".Task.Name", ".Service.ID")
-    return {name: is_written for name, is_written in volumes.items() if not any(field in name for field in private)}
-
-
-def _writability(mounts: Iterable[Mount], service_name: str, slot: int) -> dict[str, bool]:
     volumes: dict[str, bool] = {}
-    for mount in mounts:
+    for mount in filter(is_node_local_volume, mounts_of(template)):
         name = name_in_slot(mount.source, service_name, slot)
-        volumes[name] = volumes.get(name, False) or not mount.read_only
+        if not any(placeholder in name for placeholder in (".Task.ID", ".Task.Name", ".Service.ID")):
+            volumes[name] = volumes.get(name, False) or not mount.read_only
     return volumes
 
 
@@ -93,7 +88,7 @@ def written_directories(template: TaskSpec) -> frozenset[str]:
 
 
 def name_in_slot(source: str, service_name: str, slot: int) -> str:
-    return expand_placeholders(source, slot_values(service_name, slot))
+    return expand_placeholders(source, slot_values(service_name, slot)) if has_placeholder(source) else source
 
 
 def name_on_node(volume: str, node: Node | None) -> str:

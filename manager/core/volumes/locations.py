@@ -109,6 +109,7 @@ class VolumeLocations:
         self._ignored_task_id = without_task_id
         self._volumes: dict[str, VolumeNodes | None] = {}
         self._services: dict[str, dict[int, dict[Storage, list[SlotCopy]]]] = {}
+        self._uses: dict[str, dict[str, list[DataUse]]] = {}
         self._takeovers: dict[tuple[str, Storage], dict[int, SlotCopy]] = {}
         self._predecessors: dict[str, dict[tuple[int, str], Task]] = {}
         self.groups: object = None
@@ -127,7 +128,7 @@ class VolumeLocations:
         return dict(node_of(self.snapshot, location) for location in locations_of_volume(self.snapshot, volume))
 
     def is_relocated(self, volume: str) -> bool:
-        return any(location.is_relocated for location in locations_of_volume(self.snapshot, volume))
+        return any("" in self._uses_by_service(location) for location in locations_of_volume(self.snapshot, volume))
 
     def of_slot(self, service_name: str, slot: int, storage: Storage) -> SlotCopy | None:
         """Return the slot's own copy. Until it has one, that is where its first task may be writing."""
@@ -141,8 +142,8 @@ class VolumeLocations:
             by_slot = self._services[service_name] = {}
             for location in locations_of_service(self.snapshot, service_name):
                 node = node_of(self.snapshot, location)
-                for use in location.uses:
-                    if use.service_name == service_name and self._counts(use, location.storage):
+                for use in self._uses_by_service(location)[service_name]:
+                    if self._counts(use, location.storage):
                         by_slot.setdefault(use.slot, {}).setdefault(location.storage, []).append(SlotCopy(*node, use))
         return self._services[service_name]
 
@@ -176,6 +177,14 @@ class VolumeLocations:
                 nodes.node_names[node_id] = node_id if node is None else node_name(node)
                 changed.append(volume)
         return changed
+
+    def _uses_by_service(self, location: DataLocation) -> Mapping[str, Sequence[DataUse]]:
+        """Hundreds of services may share a copy."""
+        if location.id not in self._uses:
+            by_name = self._uses[location.id] = {}
+            for use in location.uses:
+                by_name.setdefault(use.service_name, []).append(use)
+        return self._uses[location.id]
 
     def _plan_takeovers(self, service_name: str, storage: Storage) -> dict[int, SlotCopy]:
         service = self.snapshot.service_by_name(service_name)

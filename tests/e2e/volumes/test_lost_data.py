@@ -179,3 +179,20 @@ def test_a_worker_that_missed_a_forced_rotation_keeps_its_volume_by_following_th
     shop.run("volume", "backup", VOLUME)
     status = cluster_status(cluster, VOLUME)
     assert (status.state, list(status.problems)) == ("in use", [])
+
+
+def test_a_volume_that_was_removed_on_its_node_no_longer_ties_a_new_service_to_that_node(shop: Shop):
+    shop.deploy()
+    node = shop.node()
+    shop.run("stack", "rm", "shop")
+    shop.run("node", "update", "--availability", "drain", node)
+
+    def is_on_record() -> bool:
+        plan = shop.run("stack", "plan", "-c", str(shop.cluster.lab.directory / "shop.yaml"), "shop", check=False)
+        return f"is on node {node}" in plan
+
+    assert is_on_record()
+    shop.remove_volume(node)
+    shop.cluster.until(lambda: not is_on_record(), "the managers to forget the volume", 150)
+    shop.deploy()
+    assert shop.node() != node

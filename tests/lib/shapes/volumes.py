@@ -12,6 +12,8 @@ from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.api.explain.volume_waits import single_node_remedies
 from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
 from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
+from pyswarm.manager.core.legacy.volumes import derive_locations
+from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
 from pyswarm.manager.core.scheduler.mounts.holds import stopping_hold
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.features.volumes.api.volumes import list_volumes
@@ -29,6 +31,7 @@ from pyswarm.manager.features.volumes.transitions import advance, prune_operatio
 from pyswarm.manager.features.volumes.unrecorded import unrecorded_volumes
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import ContainerSpec, Mount
 from pyswarm.proto.model.states import MountType
@@ -206,6 +209,18 @@ def _(size: int) -> Work:
 @shape(required_volumes_on, "one node has the volumes of all replicas")
 def _(size: int) -> Work:
     return partial(required_volumes_on, _written(size), nodes(1)[0].id)
+
+
+@shape(record_data_locations, "every replica has just started")
+def _(size: int) -> Work:
+    snapshot = _written(size)
+    deletions = [Delete("location", location.id) for location in snapshot.all(DataLocation)]
+    return partial(record_data_locations, snapshot.with_changes(deletions, version=2), _database().id)
+
+
+@shape(derive_locations, "one node has the volumes of all replicas")
+def _(size: int) -> Work:
+    return partial(derive_locations, _written(size))
 
 
 @shape(unrecorded_volumes, "the node with all volumes was removed")
