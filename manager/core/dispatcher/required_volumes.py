@@ -16,9 +16,9 @@ from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.core.legacy.volume_homes import nodes_of_homes
 from pyswarm.manager.core.legacy.volumes import are_locations_stored
 from pyswarm.manager.core.tasks.task_data import (
+    MountReader,
     data_node,
     data_node_id,
-    mounted_storage,
     name_in_slot,
     name_on_node,
     templates_in_use,
@@ -36,7 +36,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, location_id
 from pyswarm.proto.model.objects import Revision, Service, Task
-from pyswarm.proto.model.spec import ServiceSpec, mounts_of
+from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
 
 
@@ -63,14 +63,11 @@ def _must_exist(snapshot: Snapshot, service: Service, use: DataUse, storage: Sto
 def unrecorded_task_ids(snapshot: Snapshot, node_id: str, tasks: Iterable[Task]) -> set[str]:
     """Return the newly assigned tasks that the node must not get yet, because their data would be on no record."""
     missing: defaultdict[Storage, set[str]] = defaultdict(set)
+    mounts = MountReader(snapshot)
     for task in tasks if are_locations_stored(snapshot) else ():
-        revision = snapshot.revision_of(task) if task.state is TaskState.ASSIGNED and task.is_wanted else None
-        if revision is None or not mounts_of(revision.task_template):
-            continue
-        service = snapshot.service(task.service_id)
-        spec = ServiceSpec(name=revision.service_name) if service is None else service.spec
-        for storage in mounted_storage(spec, revision.task_template, task.slot):
-            missing[storage].add(task.id)
+        if task.state is TaskState.ASSIGNED and task.is_wanted:
+            for storage, _ in mounts.of_task(task):
+                missing[storage].add(task.id)
 
     for storage, task_ids in missing.items():
         if (location := snapshot.find(DataLocation, location_id(storage, node_id))) is not None:

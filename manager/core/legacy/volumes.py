@@ -12,6 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.task_data import (
+    MountReader,
     data_node,
     data_node_id,
     has_run,
@@ -21,7 +22,6 @@ from pyswarm.manager.core.tasks.task_data import (
     name_in_slot,
     new_location,
     placed_at,
-    uses_of_task,
 )
 from pyswarm.manager.store.changes import Change, Expect
 from pyswarm.manager.store.formats import can_store
@@ -160,14 +160,12 @@ def _in_volume_home(snapshot: Snapshot, home: VolumeHome) -> Iterator[_Sighting]
 
 def _in_tasks(snapshot: Snapshot) -> Iterator[_Sighting]:
     """Yield a sighting for the slot of each task that may have written, oldest first, and one for each unended task."""
+    mounts = MountReader(snapshot)
     for service_id in _services_with_mounts(snapshot):
-        service = snapshot.service(service_id)
         for task in snapshot.tasks_of_service(service_id):
-            revision = snapshot.revision_of(task)
-            if revision is None or not task.node_id or task.state < TaskState.ASSIGNED:
+            if not task.node_id or task.state < TaskState.ASSIGNED:
                 continue
-            spec = ServiceSpec(name=revision.service_name) if service is None else service.spec
-            for storage, use in uses_of_task(spec, revision, task):
+            for storage, use in mounts.of_task(task):
                 yield from _of_task(task, storage, replace(use, has_run=has_used(task, storage)))
 
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.manager.core.legacy.volume_homes import record_homes
 from pyswarm.manager.core.legacy.volumes import are_locations_stored
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.core.tasks.task_data import has_used, may_have_written, uses_of_task
+from pyswarm.manager.core.tasks.task_data import has_used, may_have_written
 from pyswarm.manager.core.volumes.location_draft import DraftLocation, LocationDraft
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.snapshot import Snapshot
@@ -82,8 +82,7 @@ class _Recorder:
             # A lost node gets no assignments, and its volumes may have been restored elsewhere.
             if not task.is_live or task.state < TaskState.ASSIGNED or is_lost(self._snapshot.node(task.node_id)):
                 continue
-            revision = self._snapshot.revision_of(task)
-            for storage, use in () if revision is None else uses_of_task(service.spec, revision, task):
+            for storage, use in self._draft.mounts.of_task(task):
                 copy = self._draft.at(storage, task.node_id)
                 copy.tasks.setdefault(task.id, use)
                 self._copies[copy.record.id] = copy
@@ -142,7 +141,7 @@ class _Recorder:
     def _record_idle_slots(self, copy: DraftLocation) -> None:
         storage, service = copy.record.storage, self._service
         for use in self._own(copy.slots.values()):
-            if service is not None and storage not in self._draft.mounts(service, use.slot):
+            if service is not None and storage not in self._draft.mounts.of_slot(service, use.slot):
                 copy.put_slot(replace(use, was_unmounted=True), use.state)
             is_current_writer = use.state is UseState.CURRENT and not use.is_read_only
             if is_current_writer and not self._draft.is_replica(copy, use):

@@ -1,6 +1,6 @@
 """Which volumes and host paths a task mounts, and whether it may have written them (pure)."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from pyswarm.common.rules.host_data import host_data_paths
 from pyswarm.common.rules.host_folders import data_folders, project_stack
@@ -12,26 +12,46 @@ from pyswarm.manager.core.tasks.conditions import is_node_fault, was_withdrawn
 from pyswarm.manager.core.tasks.revisions import fallback_revision
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, location_id
-from pyswarm.proto.model.objects import Node, Revision, Service, Task
+from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import TaskState, VolumePolicy
 
 # -- what tasks mount
 
 
-def uses_of_task(spec: ServiceSpec, revision: Revision, task: Task) -> Iterator[tuple[Storage, DataUse]]:
-    """Yield what must be on record before the task is sent to its node. `spec` is that of its service."""
-    for storage, is_written in mounted_storage(spec, revision.task_template, task.slot).items():
+class MountReader:
+    """Answers as `mounted_storage` does, and reads a version's mounts once for all slots that have the same."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self._snapshot = snapshot
+        self._cache: dict[tuple[str, int, int | None], Mapping[Storage, bool]] = {}
+
+    def of_task(self, task: Task) -> Iterator[tuple[Storage, DataUse]]:
+        """Yield what must be on record before the task is sent to its node. Its service may have been removed."""
+        revision = self._snapshot.revision_of(task)
+        if revision is None or not mounts_of(revision.task_template):
+            return
+        service = self._snapshot.service(task.service_id)
+        service = service or Service(task.service_id, spec=ServiceSpec(name=revision.service_name))
         identity = revision.service_name, task.slot, task.service_id, task.id
-        yield storage, DataUse(*identity, is_read_only=not is_written, is_job=spec.mode.is_job)
+        for storage, is_written in self._read(service, task.spec_version, revision.task_template, task.slot).items():
+            yield storage, DataUse(*identity, is_read_only=not is_written, is_job=service.spec.mode.is_job)
 
+    def of_slot(self, service: Service, slot: int) -> Mapping[Storage, bool]:
+        """Return what the slot's next task mounts, whether it gets the current or the last working version."""
+        current = self._read(service, service.spec_version, service.spec.task_template, slot)
+        if (fallback := fallback_revision(self._snapshot, service)) is None:
+            return current
+        return {**self._read(service, fallback.spec_version, fallback.task_template, slot), **current}
 
-def storage_of_slot(snapshot: Snapshot, service: Service, slot: int) -> dict[Storage, bool]:
-    """Like `mounted_storage`, for any version that the slot's next task may get."""
-    storage: dict[Storage, bool] = {}
-    for template in templates_in_use(snapshot, service):
-        storage |= mounted_storage(service.spec, template, slot)
-    return storage
+    def _read(self, service: Service, version: int, template: TaskSpec, slot: int) -> Mapping[Storage, bool]:
+        for_all_slots, for_this_slot = (service.id, version, None), (service.id, version, slot)
+        storage = self._cache.get(for_all_slots, self._cache.get(for_this_slot))
+        if storage is None:
+            storage = mounted_storage(service.spec, template, slot)
+            may_differ = any(has_placeholder(mount.source) for mount in mounts_of(template))
+            self._cache[for_this_slot if may_differ else for_all_slots] = storage
+        return storage
 
 
 def templates_in_use(snapshot: Snapshot, service: Service) -> Iterator[TaskSpec]:

@@ -4,12 +4,12 @@ The rules for superseded copies are here. orchestrator/volume_records.py and rel
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.core.tasks.task_data import new_location, storage_of_slot
+from pyswarm.manager.core.tasks.task_data import MountReader, new_location
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, UseState, location_id
@@ -40,7 +40,7 @@ class LocationDraft:
         """Pass `records` if the locations are not those of `snapshot`."""
         self._snapshot, self._records = snapshot, records or snapshot
         self._copies: defaultdict[Storage, dict[str, DraftLocation]] = defaultdict(dict)
-        self._mounts: dict[tuple[str, int], Mapping[Storage, bool]] = {}
+        self.mounts = MountReader(snapshot)
         self._slot_keys: dict[str, set[int | str]] = {}
 
     def at(self, storage: Storage, node_id: str, known_node_name: str = "") -> DraftLocation:
@@ -72,13 +72,8 @@ class LocationDraft:
         service = self._snapshot.service(use.service_id)
         if service is None or use.is_job or use.state is not UseState.CURRENT:
             return False
-        is_written = self.mounts(service, use.slot).get(copy.record.storage, False)
+        is_written = self.mounts.of_slot(service, use.slot).get(copy.record.storage, False)
         return is_written and (use.slot or copy.record.node_id) in self.slot_keys(service)
-
-    def mounts(self, service: Service, slot: int) -> Mapping[Storage, bool]:
-        if (service.id, slot) not in self._mounts:
-            self._mounts[service.id, slot] = storage_of_slot(self._snapshot, service, slot)
-        return self._mounts[service.id, slot]
 
     def slot_keys(self, service: Service) -> set[int | str]:
         if service.id not in self._slot_keys:

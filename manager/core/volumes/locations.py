@@ -18,11 +18,11 @@ from pyswarm.common.specs.volume_options import (
 from pyswarm.manager.core.legacy.volumes import LocationInputs, are_locations_stored, derive_locations
 from pyswarm.manager.core.tasks.conditions import was_withdrawn
 from pyswarm.manager.core.tasks.task_data import (
+    MountReader,
     data_node,
     has_run,
     local_volumes,
     may_have_written,
-    storage_of_slot,
 )
 from pyswarm.manager.core.volumes.location_draft import LocationDraft, existing_slots
 from pyswarm.manager.store.formats import can_store
@@ -95,9 +95,10 @@ def node_of(snapshot: Snapshot, location: DataLocation) -> tuple[str, str]:
 
 def services_needing(snapshot: Snapshot, location: DataLocation) -> Iterator[tuple[Service, DataUse]]:
     """Yield each slot that would return to a copy, with its service: that exists, and still mounts the storage."""
+    mounts = MountReader(snapshot)
     for use in location.slots:
         service = None if use.state is UseState.LEFT else snapshot.service_by_name(use.service_name)
-        if service is not None and location.storage in storage_of_slot(snapshot, service, use.slot):
+        if service is not None and location.storage in mounts.of_slot(service, use.slot):
             yield service, use
 
 
