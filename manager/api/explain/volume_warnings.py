@@ -26,6 +26,8 @@ from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
 from pyswarm.manager.api.explain.host_data import HostPathWarnings
 from pyswarm.manager.api.explain.volume_waits import split_remedies, volume_recovery_steps
+from pyswarm.manager.core.orchestrator.scaling import decide_scaling
+from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.core.scheduler.mounts.destination import (
     Destination,
     VolumeNode,
@@ -368,12 +370,15 @@ def _agent_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[s
 
 
 def _destination(locations: VolumeLocations, spec: ServiceSpec) -> Destination:
-    """Return where the scheduler would send the next task of the service's first slot."""
+    """Return where the scheduler would send the next task of the first slot that the service keeps."""
     snapshot = locations.snapshot
-    deployed = snapshot.service_by_name(spec.name)
-    tasks = () if deployed is None else snapshot.tasks_of_service(deployed.id)
-    slot = min((task.slot for task in tasks if task.is_live), default=1)
-    return destination_of(locations, replace(deployed or Service(""), spec=spec), spec.task_template, slot)
+    service = replace(snapshot.service_by_name(spec.name) or Service(""), spec=spec)
+    tasks = snapshot.tasks_of_service(service.id)
+    live_slots = {task.slot for task in tasks if task.is_live}
+    if spec.replicas_max and len(live_slots) > spec.replicas_max:
+        scaling = decide_scaling(snapshot, service, slots_of(service, tasks), spec.replicas_max)
+        live_slots -= {slot.newest.slot for slot in scaling.remove}
+    return destination_of(locations, service, spec.task_template, min(live_slots, default=1))
 
 
 def _obstacle(snapshot: Snapshot, spec: ServiceSpec, volume_node: VolumeNode) -> tuple[str, str] | None:
