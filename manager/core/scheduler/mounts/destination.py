@@ -7,6 +7,7 @@ single-node volumes, single_node.py chooses the node.
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from pyswarm.common.specs.constraint import parse_constraint
 from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.manager.core.scheduler.mounts.single_node import DataNodes, NodesByVolume, data_nodes, nodes_by_volume
 from pyswarm.manager.core.tasks.placement import satisfies
@@ -20,7 +21,7 @@ from pyswarm.manager.core.volumes.locations import (
 )
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import Storage, UseState
-from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.objects import Node, NodeDescription, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 
 
@@ -112,7 +113,16 @@ def _allowed(locations: VolumeLocations, template: TaskSpec, copies: Sequence[Sl
     """A user chooses among copies with a constraint."""
     if not template.placement.constraints:
         return list(copies)
-    return [copy for copy in copies if _meets_constraints(locations.snapshot, template, copy.node_id)]
+    return [copy for copy in copies if not _is_excluded(locations.snapshot, template, copy)]
+
+
+def _is_excluded(snapshot: Snapshot, template: TaskSpec, copy: SlotCopy) -> bool:
+    """Of a removed node only the id and the name are known, so no other constraint gives up its copy."""
+    node, constraints = snapshot.node(copy.node_id), template.placement.constraints
+    if node is None:
+        node = Node(copy.node_id, description=NodeDescription(hostname=copy.node_name))
+        constraints = tuple(text for text in constraints if parse_constraint(text).key in ("node.id", "node.hostname"))
+    return not satisfies(node, constraints)
 
 
 def _restored_copies(
