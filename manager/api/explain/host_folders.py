@@ -12,6 +12,7 @@ from pyswarm.manager.api.explain.volume_waits import TASKS_MAX, awaited_volume_n
 from pyswarm.manager.core.scheduler.mounts.folder_placement import FolderGroup
 from pyswarm.manager.core.tasks.names import name_of_node, node_reference
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
+from pyswarm.manager.core.tasks.revisions import spec_of_revision
 from pyswarm.manager.core.volumes.host_folders import ProjectFolders, project_folders
 from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list, reattach_command
 from pyswarm.manager.store.formats import can_store
@@ -67,9 +68,11 @@ def found_folders(
 
 def folder_remedies(snapshot: Snapshot, service: Service, tasks: Iterable[Task]) -> tuple[str, ...]:
     """Return the ways to continue for tasks that wait for a host folder or for its node, safest first."""
-    spec = service.spec
     waiting = [task for task in tasks if awaited_folder(task) or _waits_for_node(task)][:TASKS_MAX]
-    if not waiting or not protected_folders(spec):
+    if not waiting:
+        return ()
+    spec = spec_of_revision(service, snapshot.revision_of(waiting[0]))
+    if not protected_folders(spec):
         return ()
     folders, advice = project_folders(snapshot, spec), list[str]()
     group = FolderGroup(VolumeLocations(snapshot), spec)

@@ -15,6 +15,7 @@ from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.core.legacy.volume_homes import nodes_of_homes
 from pyswarm.manager.core.legacy.volumes import are_locations_stored
+from pyswarm.manager.core.tasks.revisions import spec_of_revision
 from pyswarm.manager.core.tasks.task_data import (
     MountReader,
     data_node,
@@ -81,15 +82,14 @@ def with_required_folders(snapshot: Snapshot, task: Task, revision: Revision) ->
     if is_admitted or not task.is_live or not mounts_of(revision.task_template):
         return task
     service = snapshot.service(task.service_id)
-    if service is None or not protected_folders(service.spec) or not can_store(snapshot, "TaskStatus.folders"):
+    spec = None if service is None else spec_of_revision(service, revision)
+    if spec is None or not protected_folders(spec) or not can_store(snapshot, "TaskStatus.folders"):
         return task
     node = snapshot.node(task.node_id)
     if node is None or HOST_FOLDERS not in node.description.features:
         return task
-    folders, paths = project_folders(snapshot, service.spec), data_folders(revision.task_template)
-    return replace(
-        task, required_folders=tuple(folders.requirement(service.spec, task.slot, p, node.id) for p in paths)
-    )
+    folders, paths = project_folders(snapshot, spec), data_folders(revision.task_template)
+    return replace(task, required_folders=tuple(folders.requirement(spec, task.slot, p, node.id) for p in paths))
 
 
 def nodes_with_changed_requirements(event: Event, snapshot: Snapshot) -> set[str]:

@@ -96,7 +96,9 @@ from pyswarm.manager.core.tasks.placement import (
 )
 from pyswarm.manager.core.tasks.prefetch import with_prefetch
 from pyswarm.manager.core.tasks.replica_count import change_text, desired_replicas
+from pyswarm.manager.core.tasks.revisions import spec_of_revision
 from pyswarm.manager.core.tasks.rooms import room_of
+from pyswarm.manager.core.tasks.task_data import templates_in_use
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.core.volumes.cluster_users import is_fenced
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data
@@ -476,7 +478,8 @@ class _Pass:
         for task, why in step.stop:
             self._stop_replaced(slots[slot_key(self.service, task)], task, why)
         for slot, why in step.replace:
-            stops_first = not starts_first(self.service)
+            running_spec = spec_of_revision(self.service, self.snapshot.revision_of(slot.live[0]))
+            stops_first = not (starts_first(self.service) and starts_first(replace(self.service, spec=running_spec)))
             kept = self.prefetches.task_to_keep(slot) if stops_first else None
             if stops_first and kept is None:
                 self._stop_replaced(slot, slot.live[0], why)
@@ -501,6 +504,9 @@ class _Pass:
     def _update(self) -> None:
         step = self._next_update_step()
         self.service_after = without_spent_fallback(self.snapshot, step.service, self._slots())
+        if not self._slots() and self.versions.may_have_converted_data():
+            # Scaled to zero: the tasks that knew this are removed, but the data stays.
+            self.service_after = replace(self.service_after, working_version=self.service_after.spec_version)
         self.extra += step.extra
         self.recheck_times += step.recheck_times
         if step.why:
@@ -636,7 +642,8 @@ class _Pass:
         stopping = [t for t in slot.tasks if t.id != task.id and blocks_replacement(self.snapshot, t)]
         if all(is_fenced(self.snapshot, t) for t in stopping):
             return True
-        if self.service.spec.stable_slots or has_writable_mount(self.service.spec.task_template):
+        writes_data = any(map(has_writable_mount, templates_in_use(self.snapshot, self.service)))
+        if self.service.spec.stable_slots or writes_data:
             # Never overlap two writers, or two members with the same identity, however long the first takes to stop.
             return False
         deadline = task.start_after + STOP_WAIT_SECONDS + max(map(self._stop_allowance_seconds, stopping))

@@ -1,5 +1,7 @@
 """The revisions from which a service's tasks may still start, and whose secrets, networks and images must stay."""
 
+from msgspec.structs import replace
+
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES
 from pyswarm.common.rules.slot_history import attempts_by_slot
 from pyswarm.common.rules.task_waits import current_update_config
@@ -7,7 +9,7 @@ from pyswarm.manager.core.tasks.attempts import version_in_use
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import BUILT_IN
 from pyswarm.proto.model.objects import Network, Revision, Service, revision_id
-from pyswarm.proto.model.spec import TaskSpec, payload_ids_of
+from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, payload_ids_of
 
 
 def revisions_in_use(snapshot: Snapshot, service: Service) -> list[Revision]:
@@ -21,6 +23,13 @@ def fallback_revision(snapshot: Snapshot, service: Service) -> Revision | None:
     """Return the last working revision of a service whose update is unfinished."""
     version = service.fallback_version
     return snapshot.revision(revision_id(service.id, version)) if version else None
+
+
+def spec_of_revision(service: Service, revision: Revision | None) -> ServiceSpec:
+    """Return the service's spec as it applies to a revision's tasks, which may have other mounts and constraints."""
+    if revision is None or revision.spec_version == service.spec_version:
+        return service.spec
+    return replace(service.spec, task_template=revision.task_template)
 
 
 def is_fallback(snapshot: Snapshot, revision: Revision) -> bool:

@@ -23,6 +23,7 @@ from pyswarm.manager.core.tasks.task_data import (
     has_run,
     local_volumes,
     may_have_written,
+    templates_in_use,
 )
 from pyswarm.manager.core.volumes.location_draft import LocationDraft, existing_slots
 from pyswarm.manager.store.formats import can_store
@@ -259,7 +260,7 @@ def is_pinned_to_data(snapshot: Snapshot, service: Service | None) -> bool:
         service is not None
         and waits_for_data(snapshot, service)
         and not service.spec.mode.is_per_node
-        and keeps_data(service.spec.task_template)
+        and any(map(keeps_data, templates_in_use(snapshot, service)))
     )
 
 

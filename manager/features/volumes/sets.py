@@ -24,6 +24,7 @@ from pyswarm.manager.core.tasks.task_data import (
     data_node,
     local_volumes,
     name_on_node,
+    templates_in_use,
 )
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
@@ -252,7 +253,8 @@ def _users(snapshot: Snapshot, names: Collection[str], node_id: str) -> Iterator
     for slot in _slots_on(snapshot, node_id):
         service = snapshot.service_by_name(slot.service_name)
         if service is not None:
-            mounted = local_volumes(service.spec.task_template, slot.service_name, slot.slot)
+            templates = templates_in_use(snapshot, service)
+            mounted = [name for each in templates for name in local_volumes(each, slot.service_name, slot.slot)]
             if slot.volumes.intersection(names, [name_on_node(volume, node) for volume in mounted]):
                 yield service, slot
 

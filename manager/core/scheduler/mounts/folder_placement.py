@@ -47,7 +47,7 @@ class FolderGroup:
             others = [other for other in others if other not in connected]
             self.members += connected
             pending += (other.spec for other in connected)
-        self.paths = sorted({path for member in self.members for path in protected_folders(member.spec)})
+        self.paths = sorted({path for member in pending for path in protected_folders(member)})
         self.new_paths = [path for member, path in product(self.members, self.paths) if is_to_create(member.spec, path)]
 
     def route(self, slot: int) -> FolderRoute | None:

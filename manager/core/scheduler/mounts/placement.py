@@ -23,6 +23,7 @@ from pyswarm.manager.core.scheduler.mounts.folder_placement import FolderGroup
 from pyswarm.manager.core.scheduler.mounts.holds import VolumeHold, converted_volume_wait, start_holds
 from pyswarm.manager.core.scheduler.mounts.host_placement import place_with_folders, place_with_host_data
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.revisions import spec_of_revision
 from pyswarm.manager.core.volumes.host_data import host_data_of
 from pyswarm.manager.core.volumes.locations import (
     follows_volumes,
@@ -66,7 +67,7 @@ def place_by_mounts(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[Pl
     unplaced_slots: set[int | str] = set()
     folder_group = None
     if service is not None and not tasks[0].node_id and project_stack(service.spec):
-        folder_group = FolderGroup(locations, service.spec)
+        folder_group = FolderGroup(locations, spec_of_revision(service, revision))
     for task in tasks:
         placed: PlacementResult | None = None
         slot = task.slot or task.node_id
@@ -88,7 +89,7 @@ def place_by_mounts(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[Pl
         if placed is None and folder_group is not None and folder_group.paths:
             placed = place_with_folders(task, folder_group, group)
         elif placed is None and service is not None and not task.node_id:
-            data = host_data_of(locations, service.spec, task.slot)
+            data = host_data_of(locations, spec_of_revision(service, revision), task.slot)
             placed = None if data is None else place_with_host_data(task, data.node_id, group)
         if placed is None and destination is not None and not destination.volume_nodes:
             placed = place_with_former_volumes(task, group)

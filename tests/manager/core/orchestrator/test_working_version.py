@@ -148,3 +148,15 @@ def test_a_version_that_never_ran_is_no_fallback(world):
     world.scale("db", 2)
     world.run_for(60)
     assert [task.spec_version for task in world.tasks("db") if task.is_wanted] == [2, 2]
+
+
+@pytest.mark.parametrize("world", [7], indirect=True)
+@pytest.mark.parametrize(("image", "expected"), [("db:broken", "db:broken"), ("db:typo", "db:1")])
+def test_scaling_to_zero_and_back_does_not_start_the_old_version_on_converted_data(world, image, expected):
+    pause_at(world, image, LOCAL)
+    world.scale("db", 0)
+    world.run_for(60)
+    world.broken.clear()
+    world.scale("db", 1)
+    world.run_for(60)
+    assert images(world) == [expected]

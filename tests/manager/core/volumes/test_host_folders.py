@@ -276,3 +276,19 @@ def test_the_assignments_of_many_new_replicas_read_the_project_once(monkeypatch:
     monkeypatch.setattr(host_folders, "location_records", lambda snapshot: reads.append(snapshot) or snapshot)
     assigned = [item.task for id in world.dead for item in assignments_of(world.snapshot, id).tasks.values()]
     assert (sum(bool(task.required_folders) for task in assigned), len(reads)) == (30, 1)
+
+
+@pytest.mark.parametrize("mount", [LOCAL, replace(BIND, source="/srv/other")], ids=["a volume", "another folder"])
+def test_the_last_working_version_needs_a_folder_that_a_failed_update_has_replaced(mount: Mount):
+    world = created_on_n1()
+    world.missing.add("db:typo")
+    world.run(project(mount, image="db:typo"))
+
+    world.set_availability("n1", Availability.DRAIN)
+    assert not world.nodes_of("db")
+    assert f"which has host folder {PATH} and is drained" in world.wait_reason("db")
+    assert "--availability active" in world.remedies()[0]
+
+    world.disks["n1"] = EMPTY
+    world.set_availability("n1", Availability.ACTIVE)
+    assert not world.nodes_of("db")
