@@ -61,11 +61,12 @@ class ReplicaSimulation(Simulation):
         self._format = OLD_FORMAT if seed % UPGRADE_EVERY == UPGRADE_EVERY - 1 else FORMAT
         """What the oldest manager reads."""
         self._specs = specs.random_services(self._choices)
+        self._has_filler = self._choices.random() < 0.5
         self._tags = count(1)
 
     async def _scenario(self) -> None:
         await asyncio.sleep(self._choices.uniform(1.0, 4.0))
-        if self._choices.random() < 0.6:
+        if self._has_filler:
             await self._create(specs.random_filler(self._choices, len(self.agents), self._choices.choice(self._specs)))
 
         upgrade_step = self._choices.randrange(2, ACTIONS - 3)
@@ -123,6 +124,7 @@ class ReplicaSimulation(Simulation):
     # -- actions
 
     async def _act(self, rng: Random) -> None:
+        data_weight = 1.5 if self._has_filler else 4  # only a node with room can attract a replica away from its data
         weights = {
             self._crash_replica: 3,
             self._reboot: 2,
@@ -131,12 +133,12 @@ class ReplicaSimulation(Simulation):
             self._change_leader: 1,
             self._good_update: 2,
             self._bad_update: 3,
-            self._change_volume: 2,
+            self._change_volume: data_weight,
             self._roll_back: 1,
             self._pause_or_resume: 1,
-            self._scale: 2,
+            self._scale: 3,
             self._stop_and_start: 1,
-            self._recreate: 1.5,
+            self._recreate: data_weight / 2,
         }
         (action,) = rng.choices(list(weights), list(weights.values()))
         name, what = rng.choice(self._specs).name, action.__name__.lstrip("_")
