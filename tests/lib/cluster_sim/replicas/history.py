@@ -37,6 +37,7 @@ T = TypeVar("T")
 
 TICK_SECONDS = 0.0317
 CONTEXT_LINES = 6
+LIMIT_BEFORE_UPGRADE = 3
 
 _RAFT_INDEX = re.compile(r'(index |"index":"|"version":)\d+')
 
@@ -88,8 +89,7 @@ class LockstepSimulation(ReplicaSimulation):
         self.consensus = _InstantConsensus(self.store)
         self.writer = self._new_writer()
         self._limit = limit
-        if self._format == FORMAT:
-            self.history_limit = limit
+        self.history_limit = limit if self._format == FORMAT else LIMIT_BEFORE_UPGRADE
 
     async def _decide_in_thread(self, decide: Callable[[], T], *, tasks: int) -> T:
         return decide()

@@ -32,7 +32,8 @@ class _Rollout:
 
     service: Service
     fallback: TaskSpec | None = None
-    reached: set[Replica] = field(default_factory=set)
+    reached: list[tuple[Replica, TaskSpec]] = field(default_factory=list)
+    """What has been placed since the last complete rollout, unless its image is missing."""
     first_ran_at: float | None = None
 
     @property
@@ -62,10 +63,9 @@ class VersionModel:
             elif old.state is not task.state:
                 self._note_state(task)
         for task in placed_tasks(commit):
-            rollout = self._rollouts[task.service_id]
-            can_start = MISSING not in template_of(snapshot, task).container_spec.image
-            if task.spec_version == rollout.service.spec_version and can_start:
-                rollout.reached.add(replica_of(task))
+            template = template_of(snapshot, task)
+            if MISSING not in template.container_spec.image:
+                self._rollouts[task.service_id].reached.append((replica_of(task), template))
         for event in commit.events:
             if isinstance(event.object, Service):
                 self._note_service(snapshot, event.object)
@@ -86,7 +86,8 @@ class VersionModel:
             self._verdicts.excuse("the versions of an update that began before the upgrade")
             self._rollouts[service.id] = _Rollout(service)
         else:
-            self._rollouts[service.id] = _Rollout(service, fallback=rollout.working)
+            reached = [] if rollout.is_complete else rollout.reached
+            self._rollouts[service.id] = _Rollout(service, rollout.working, reached)
 
     def _note_state(self, task: Task) -> None:
         self._failures[replica_of(task), task.spec_version] += task.state.is_failure
@@ -99,8 +100,14 @@ class VersionModel:
     def _check_version(self, snapshot: Snapshot, task: Task, now: float) -> None:
         rollout = self._rollouts[task.service_id]
         service, template = rollout.service, template_of(snapshot, task)
-        if not self.has_fallback(service) or service.spec.mode.is_job or replica_of(task) in rollout.reached:
+        if not self.has_fallback(service) or service.spec.mode.is_job:
             return
+        if template != rollout.fallback and (replica_of(task), template) in rollout.reached:
+            if template == service.spec.task_template:
+                return
+            if template.container_spec.mounts:
+                self._verdicts.excuse("a replica with data keeps the version of an earlier, unfinished update")
+                return
 
         violation = f"{name_of(snapshot, task)} gets version {task.spec_version}, {template.container_spec.image}"
         if service.update_status.state in PAUSED:
