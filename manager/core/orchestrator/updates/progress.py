@@ -26,7 +26,7 @@ from pyswarm.common.rules.task_waits import progress_due_at, waits_for_volume_op
 from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.updates.port_waits import port_deadline
-from pyswarm.manager.core.orchestrator.updates.retry import awaits_restart, last_exit_in, last_failed_attempt
+from pyswarm.manager.core.orchestrator.updates.retry import last_exit_in, last_failed_attempt
 from pyswarm.manager.core.tasks.attempts import update_failure
 from pyswarm.manager.core.tasks.conditions import is_node_fault
 from pyswarm.proto.model.attempts import TaskExit
@@ -122,7 +122,7 @@ def progress_of(
             settled += 1
             idle += not slot.is_running
             lapsed += 1
-        elif not slot.live and not _awaits_next_task(service, slot, retries=retries):
+        elif not slot.live and not slot.newest.is_wanted:  # a dead task stays wanted until its retry is due
             settled += 1
             idle += 1
             has_failed = slot.newest.state.is_failure and not is_node_fault(slot.newest)
@@ -137,10 +137,6 @@ def progress_of(
     later = tuple(at for at in (*recheck_times, proven_at) if at > now)
     counts = (len(taken) + len(dirty), len(taken), attempted, settled, idle, lapsed, proven)
     return UpdateProgress(*counts, tuple(broken), later, tuple(retried))
-
-
-def _awaits_next_task(service: Service, slot: Slot, *, retries: bool) -> bool:
-    return (slot.newest.is_wanted and is_node_fault(slot.newest)) or (retries and awaits_restart(service, slot))
 
 
 def _failure_in(service: Service, slot: Slot, config: UpdateConfig, now: float) -> SlotFailure | None:

@@ -90,6 +90,9 @@ def decide_update(
         return UpdateStep(done, why="every task fits the new spec")
     if state in PAUSED_UPDATES:
         return _while_paused(service, slots, now)
+    if not dirty and _is_about_to_begin(service, slots) and service.hold is None:
+        # The slots were stopped or had just crashed, and so got the new version at once. It is monitored all the same.
+        return UpdateStep(_mark_started(service, now))
     if not dirty and not state.is_in_progress:
         return UpdateStep(service)
     progress = progress_of(service, slots, dirty, config, now=now)
@@ -107,7 +110,11 @@ def without_spent_fallback(snapshot: Snapshot, service: Service, slots: Mapping[
         return service
     is_outdated = Outdated(snapshot, service)
     has_old_tasks = any(is_outdated(task) for slot in slots.values() for task in slot.live)
-    return service if has_old_tasks else replace(service, working_version=0)
+    return service if has_old_tasks or _is_about_to_begin(service, slots) else replace(service, working_version=0)
+
+
+def _is_about_to_begin(service: Service, slots: Mapping[SlotKey, Slot]) -> bool:
+    return bool(service.fallback_version and slots) and service.update_status.state is UpdateState.UNSET
 
 
 def _while_paused(service: Service, slots: Mapping[SlotKey, Slot], now: float) -> UpdateStep:

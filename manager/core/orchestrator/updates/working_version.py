@@ -34,7 +34,13 @@ def working_version_for_update(snapshot: Snapshot, service: Service) -> int:
     if service.fallback_version:
         return service.fallback_version
     slots = slots_of(service, snapshot.tasks_by_id(service.id).values())
-    return service.spec_version if any(map(_has_worked, slots.values())) else service.spec_version + 1
+    version = max((version_in_use(slot.tasks) for slot in slots.values() if _has_worked(slot)), default=0)
+    if version and service.update_status.completed_at:
+        return service.spec_version  # that update may have had no task to replace
+
+    # If the last update is unfinished, an earlier version may have begun to work since.
+    has_task = any(task.spec_version == version for slot in slots.values() for task in slot.tasks)
+    return version if has_task else service.spec_version + 1
 
 
 def proven_at(service: Service, slots: Mapping[SlotKey, Slot]) -> float | None:

@@ -71,6 +71,32 @@ def test_a_stopped_service_starts_again(world, image, options, upgrades):
     assert images(world) == ["db:1"] * 3
 
 
+@pytest.mark.parametrize("options", [{}, {"is_global": True}, {"depends_on": (Dependency("cache", is_optional=True),)}])
+@pytest.mark.parametrize("is_stopped", [True, False], ids=["stopped", "crashed"])
+def test_a_bad_update_is_noticed_although_it_finds_no_task_to_replace(world, options, is_stopped):
+    set_format(world, 7)
+    world.run(mounting(**options))
+    before = images(world)
+    set_stopped(world, is_stopped)
+    for task in world.running("db"):
+        world.fail(task)
+
+    world.update(mounting(image="db:typo", **options))
+    world.run_for(120)
+    assert world.service("db").update_status.state is UpdateState.PAUSED
+    assert images(world) == before
+
+
+def test_a_version_that_never_started_does_not_become_the_working_one(world):
+    set_format(world, 7)
+    world.create(mounting(image="db:broken"))
+    world.run_for(120)
+    world.update(mounting(image="db:typo"))
+    world.run_for(2)
+    world.update(mounting(image="db:2"))
+    assert world.service("db").fallback_version == 0
+
+
 def test_new_replicas_run_it_until_the_update_is_resumed(world):
     pause_at(world, "db:typo")
     world.scale("db", 3)
