@@ -78,6 +78,8 @@ class InvariantChecker:
             if isinstance(subject, Service) and isinstance(old, Service):
                 added = range(_replicas(old) + 1, _replicas(subject) + 1)
                 self._slot_added_at.update({(subject.id, slot): now for slot in added})
+            if isinstance(subject, Service) and subject.is_stopped:
+                self._unreplaced = {slot: id for slot, id in self._unreplaced.items() if slot[0] != subject.id}
             if isinstance(subject, Service):
                 self._service_written(subject)
             elif isinstance(subject, Task):

@@ -127,6 +127,10 @@ class DiskModel:
                 node_ids &= self._nodes_with(_source(mount, task), writes)
         return node_ids
 
+    def has_several_copies(self, held: AgentTask) -> bool:
+        names = (_source(mount, held.assigned.task) for mount in _mounts(held))
+        return any(sum(name in agent.disk for agent in self._agents.values()) > 1 for name in names)
+
     def _check_data(self, agent: DiskAgent, task: Task, name: str, snapshot: Snapshot) -> None:
         writes, service = self._expected_writes(snapshot, task, name), snapshot.service(task.service_id)
         if not writes or service is None:

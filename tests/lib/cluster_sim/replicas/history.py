@@ -37,6 +37,8 @@ T = TypeVar("T")
 
 TICK_SECONDS = 0.0317
 CONTEXT_LINES = 6
+UPGRADE_SECONDS = 30.0
+WRITES_MAX = 3000
 LIMIT_BEFORE_UPGRADE = 3
 
 _RAFT_INDEX = re.compile(r'(index |"index":"|"version":)\d+')
@@ -62,6 +64,8 @@ def compare_history_limits(seed: int) -> Report:
 
 class _InstantConsensus(SingleNodeConsensus):
     async def _require_leader(self) -> None:
+        if self.applied_index > WRITES_MAX:
+            raise InvariantBroken("the managers never stop writing")
         if not self.leadership.is_leader:
             raise NotLeader(leader="")
 
@@ -96,8 +100,9 @@ class LockstepSimulation(ReplicaSimulation):
 
     async def _upgrade(self) -> None:
         await super()._upgrade()
-        while has_older_managers(self.store.view):
-            await self.store.wait_for_change(self.store.view.version, ("cluster",))
+        async with asyncio.timeout(UPGRADE_SECONDS):
+            while has_older_managers(self.store.view):
+                await self.store.wait_for_change(self.store.view.version, ("cluster",))
         await self._write(self._set_limit)
 
     def _set_limit(self, snapshot: Snapshot) -> Plan:
@@ -107,7 +112,7 @@ class LockstepSimulation(ReplicaSimulation):
 
     def _committed(self, commit: Commit) -> None:
         super()._committed(commit)
-        for event in commit.events:
+        for event in sorted(commit.events, key=lambda event: event.object.id):  # a commit is atomic
             if event.kind != "cluster" and not _clears_history(event):
                 record = _RAFT_INDEX.sub(r"\g<1>0", msgspec.json.encode(event.object).decode())
                 self.report.decisions.append(f"{self.clock.now():.6f} {event.action} {record}")

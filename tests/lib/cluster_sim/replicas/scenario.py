@@ -28,7 +28,7 @@ from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.formats import FORMAT, has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
-from pyswarm.proto.model.objects import Cluster, Service
+from pyswarm.proto.model.objects import Cluster, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec, ReplicatedMode, ServiceSpec
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 from pyswarm.proto.v1.raft_pb2 import RaftPingResponse
@@ -62,6 +62,8 @@ class ReplicaSimulation(Simulation):
         """What the oldest manager reads."""
         self._specs = specs.random_services(self._choices)
         self._has_filler = self._choices.random() < 0.5
+        self._ambiguous: set[str] = set()
+        """Services that wrote one volume on several nodes before the upgrade. They may ask the user to choose."""
         self._tags = count(1)
 
     async def _scenario(self) -> None:
@@ -80,12 +82,16 @@ class ReplicaSimulation(Simulation):
 
         await self._heal()
         await self._converge(PEACE_SECONDS)
+        if any(map(self._awaits_choice, self.store.view.tasks())):
+            self.verdicts.excuse("a replica waits for a choice among copies from before the upgrade")
 
     # -- the cluster
 
     def _new_cluster(self) -> Cluster:
         spec = ClusterSpec(task_history_retention_limit=self.history_limit, heartbeat_period_seconds=HEARTBEAT_SECONDS)
-        return replace(super()._new_cluster(), spec=spec, format=self._format)
+        if self._format == FORMAT:
+            return replace(super()._new_cluster(), spec=spec)
+        return Cluster("cluster1", spec=spec, format=OLD_FORMAT)
 
     def _new_agents(self) -> Sequence[SimAgent]:
         agents = [self._new_agent(number + 1, self.agent_kind) for number in range(self._choices.randint(2, 3))]
@@ -120,6 +126,8 @@ class ReplicaSimulation(Simulation):
         super()._container_started(agent, held)
         assert isinstance(agent, DiskAgent)
         self.disks.started(agent, held, self.store.view)
+        if has_older_managers(self.store.view) and self.disks.has_several_copies(held):
+            self._ambiguous.add(held.assigned.revision.service_name)
 
     # -- actions
 
@@ -281,15 +289,20 @@ class ReplicaSimulation(Simulation):
     async def _heal(self) -> None:
         """Correct the bad versions. A paused update that could start nothing stays: it must not cause an outage."""
         self._trace("peace")
-        for service in list(self.store.view.services()):
+        snapshot = self.store.view
+        for service in snapshot.services():
             template, is_paused = service.spec.task_template, service.update_status.state in PAUSED
-            if is_paused and specs.never_starts(template) and self.versions.has_fallback(service):
+            templates = (template_of(snapshot, t) for t in snapshot.tasks_of_service(service.id) if t.is_wanted)
+            is_failing = any(specs.fails(t) or (t != template and not specs.works(t)) for t in templates)
+            if is_paused and specs.never_starts(template) and self.versions.has_fallback(service) and not is_failing:
                 self.report.faults["left_paused"] += 1
-            elif is_paused or not specs.works(template):
-                await self._edit(service.spec.name, self._program(specs.GOOD))
+            elif is_paused or is_failing or not specs.works(template):
+                await self._edit(service.spec.name, self._program(specs.GOOD), partial(specs.with_memory, gib=1))
 
     def _what_is_wrong(self) -> str:
         snapshot = self.store.view
+        if has_older_managers(snapshot):
+            return "the format was not raised"
         if any(node.status.state is not NodeState.READY for node in snapshot.nodes()):
             return "a node is not ready"
         return "; ".join(problem for service in snapshot.services() for problem in self._problems(snapshot, service))
@@ -302,7 +315,7 @@ class ReplicaSimulation(Simulation):
             yield f"{service.spec.name} has {len(replicas)} replicas, not {wanted}"
 
         state = service.update_status.state
-        is_due = state.is_in_progress or (not state and service.spec_version > 1 and wanted and not mode.is_job)
+        is_due = state.is_in_progress or (not state and self.versions.has_fallback(service))
         if is_due and not any(task.is_live and task.state is TaskState.PENDING for task in tasks):
             yield f"the update of {service.spec.name} does not end"
         yield from filter(None, (self._problem_of(snapshot, service, replica) for replica in sorted(replicas)))
@@ -317,12 +330,19 @@ class ReplicaSimulation(Simulation):
             is_over = service.spec.mode.is_job or self.versions.may_give_up(service, replica)
             return "" if is_over else f"{name_of(snapshot, tasks[-1])} has no successor"
 
+        if self._awaits_choice(live[-1]):
+            return ""
         for task in live:
             if task.state is not TaskState.PENDING or self.room.nodes_with_room(snapshot, task):
                 return f"{name_of(snapshot, task)} could run, but is {task.state.name}: {task.status.err}"
         if self.versions.has_fallback(service) and not any(specs.works(template_of(snapshot, t)) for t in live):
             return f"{name_of(snapshot, live[-1])} waits with a version that cannot run"
         return ""
+
+    def _awaits_choice(self, task: Task) -> bool:
+        service = self.store.view.service(task.service_id)
+        is_ambiguous = service is not None and service.spec.name in self._ambiguous
+        return is_ambiguous and task.is_live and "choose the copy" in task.status.err
 
 
 def _summary(spec: ServiceSpec) -> str:

@@ -99,6 +99,10 @@ def works(template: TaskSpec) -> bool:
     return template.container_spec.image.startswith(GOOD) and not _is_too_large(template)
 
 
+def fails(template: TaskSpec) -> bool:
+    return template.container_spec.image.startswith(FAILING)
+
+
 def never_starts(template: TaskSpec) -> bool:
     return MISSING in template.container_spec.image or _is_too_large(template)
 

@@ -19,7 +19,7 @@ from pyswarm.manager.store.formats import has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.proto.model.objects import Service, Task
-from pyswarm.proto.model.spec import TaskSpec
+from pyswarm.proto.model.spec import ReplicatedMode, TaskSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 PAUSED = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
@@ -35,6 +35,7 @@ class _Rollout:
     reached: list[tuple[Replica, TaskSpec]] = field(default_factory=list)
     """What has been placed since the last complete rollout, unless its image is missing."""
     first_ran_at: float | None = None
+    written_at: float = 0.0
 
     @property
     def is_complete(self) -> bool:
@@ -69,10 +70,11 @@ class VersionModel:
         for event in commit.events:
             if isinstance(event.object, Service):
                 self._note_service(snapshot, event.object)
+                self._rollouts[event.object.id].written_at = now
 
     def has_fallback(self, service: Service) -> bool:
         rollout = self._rollouts[service.id]
-        return rollout.fallback is not None and not rollout.is_complete
+        return rollout.fallback is not None and not rollout.is_complete and not service.spec.mode.is_job
 
     def may_give_up(self, service: Service, replica: Replica) -> bool:
         attempts = service.spec.task_template.restart_policy.max_attempts
@@ -80,7 +82,9 @@ class VersionModel:
 
     def _note_service(self, snapshot: Snapshot, service: Service) -> None:
         rollout = self._rollouts.setdefault(service.id, _Rollout(service))
-        if service.spec_version == rollout.service.spec_version:
+        if service.spec.mode.replicated == ReplicatedMode(0) and service.update_status.state not in PAUSED:
+            self._rollouts[service.id] = _Rollout(service)  # with no replica, there is nothing left to update
+        elif service.spec_version == rollout.service.spec_version:
             rollout.service = service
         elif has_older_managers(snapshot):
             self._verdicts.excuse("the versions of an update that began before the upgrade")
@@ -100,7 +104,10 @@ class VersionModel:
     def _check_version(self, snapshot: Snapshot, task: Task, now: float) -> None:
         rollout = self._rollouts[task.service_id]
         service, template = rollout.service, template_of(snapshot, task)
-        if not self.has_fallback(service) or service.spec.mode.is_job:
+        if not self.has_fallback(service):
+            return
+        if task.created_at < rollout.written_at:
+            self._verdicts.excuse("the version of a task whose commit a command has overtaken")
             return
         if template != rollout.fallback and (replica_of(task), template) in rollout.reached:
             if template == service.spec.task_template:
