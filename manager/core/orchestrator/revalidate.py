@@ -52,10 +52,18 @@ def still_valid(
     if touched is None:
         touched = {task.id for snapshot in (then, now) for task in snapshot.tasks_of_service(service_id)}
     changed_slots = {_slot(service, task) for task in _changed_tasks(touched, then, now, own)}
-    valid = [c for c in changes if (task := _task_of(c, then)) is None or _slot(service, task) not in changed_slots]
+
+    rebased = []
+    for change in changes:
+        if (current := _rebased(now, change, then)) is not None:
+            rebased.append(current)
+        elif (slot := _slot_of(change, service, then)) is not None:
+            changed_slots.add(slot)  # a replacement must not be written without the stop of its predecessor
+
+    valid = tuple(change for change in rebased if _slot_of(change, service, then) not in changed_slots)
     if len(valid) < len(changes) and service is not None and current_update_config(service).canary:
         return ()
-    return tuple(rebased for change in valid if (rebased := _rebased(now, change, then)) is not None)
+    return valid
 
 
 class Revalidator:
@@ -134,7 +142,8 @@ def _rebased(now: Snapshot, change: Change, then: Snapshot) -> Change | None:
     old, current = then.task(change.object.id), now.task(change.object.id)
     if old is None or current is None or current.version == change.object.version:
         return change
-    if change.object.status not in (old.status, current.status):
+    was_rebased = change.object.version != old.version
+    if change.object.status != old.status and not was_rebased:
         return None
     return Update(replace(change.object, status=current.status, version=current.version))
 

@@ -120,3 +120,24 @@ def test_a_change_is_rebased_on_a_task_that_has_progressed():
     assert still_valid((start,), WEB.id, then=then, now=after(failed(new), snapshot=then)) == ()
     orphaned = Update(replace(new, status=replace(new.status, state=TaskState.ORPHANED)))
     assert still_valid((orphaned,), WEB.id, then=then, now=now) == ()
+
+
+def reported(snapshot: Snapshot, state: TaskState) -> Snapshot:
+    task = snapshot.task("t1")
+    change = Update(replace(task, status=replace(task.status, state=state)))
+    return after(change, version=snapshot.version + 1, snapshot=snapshot)
+
+
+def test_a_stop_stays_with_its_replacement_however_often_the_task_reports():
+    then = now = reported(THEN, TaskState.ASSIGNED)
+    changes = (Update(with_desired_state(then.task("t1"), TaskState.SHUTDOWN)), STARTS[1])
+    for state in (TaskState.READY, TaskState.STARTING):
+        now = reported(now, state)
+        changes = still_valid(changes, WEB.id, then=then, now=now)
+    assert changes == (Update(with_desired_state(now.task("t1"), TaskState.SHUTDOWN)), STARTS[1])
+
+
+def test_a_replacement_is_dropped_with_the_status_that_a_report_has_overtaken():
+    then = reported(THEN, TaskState.ASSIGNED)
+    changes = (failed(then.task("t1")), STARTS[1], STOPS[2])
+    assert still_valid(changes, WEB.id, then=then, now=reported(then, TaskState.READY)) == (STOPS[2],)
