@@ -82,7 +82,10 @@ class VersionModel:
 
     def _note_service(self, snapshot: Snapshot, service: Service) -> None:
         rollout = self._rollouts.setdefault(service.id, _Rollout(service))
-        if service.spec.mode.replicated == ReplicatedMode(0) and service.update_status.state not in PAUSED:
+        template = service.spec.task_template
+        has_new_data = template.container_spec.mounts and any(placed == template for _, placed in rollout.reached)
+        outlasts_replicas = service.update_status.state in PAUSED and not has_new_data
+        if service.spec.mode.replicated == ReplicatedMode(0) and not outlasts_replicas:
             self._rollouts[service.id] = _Rollout(service)  # with no replica, there is nothing left to update
         elif service.spec_version == rollout.service.spec_version:
             rollout.service = service
