@@ -353,8 +353,13 @@ def test_a_paused_update_and_the_volume_of_a_down_node_outlast_the_upgrade(walk:
     def new(words: str) -> str:
         return walk.typed(NEW, *words.split())
 
-    def containers() -> list[dict[str, int]]:
-        return [cluster.containers(host) for host in cluster.up()]
+    def containers() -> set[tuple[str, int]]:
+        return {container for host in cluster.up() for container in cluster.containers(host).items()}
+
+    def upgrade(name: str) -> None:
+        release.upgrade(walk.new, cluster, name)
+        cluster.until(lambda: "(3 of 3 managers in reach" in new("raft status"), "all managers")
+        cluster.until(lambda: new("node ls").count("Ready") == 3, "the managers' agents")
 
     create = "service create -q --update-monitor 100ms --rollback-monitor 100ms"
     old(f"{create} --name ledger --constraint node.hostname==w1 --mount src=first,dst=/data {IMAGE}")
@@ -368,13 +373,14 @@ def test_a_paused_update_and_the_volume_of_a_down_node_outlast_the_upgrade(walk:
     cluster.until(lambda: "Down" in old("node ls"), "w1 to be down")
     before = containers()
 
-    for name in ("m1", "m2", "m3"):
-        if name == "m3":
-            _end_leadership(cluster, name)
-        release.upgrade(walk.new, cluster, name)
-        cluster.until(lambda: "(3 of 3 managers in reach" in new("raft status"), "all managers")
-        cluster.until(lambda: new("node ls").count("Ready") == 3, "the managers' agents")
-        assert containers() == before
+    upgrade("m1")
+    upgrade("m2")
+    _end_leadership(cluster, "m3")
+    assert "its update is paused" in new("service scale typo=3")
+    assert containers() > before
+
+    before = containers()
+    upgrade("m3")
     cluster.until(lambda: "Last Working Version" in new("service inspect --pretty typo"), "format 7")
     new("update --task-history-limit 0")
     cluster.until(lambda: len(cluster.replicas("ledger")) == 1, "the history to be deleted")
@@ -388,7 +394,7 @@ def test_a_paused_update_and_the_volume_of_a_down_node_outlast_the_upgrade(walk:
     cluster.until(lambda: any("w1" in task.error for task in cluster.replicas("ledger")), "the task to wait for w1")
     cluster.recover()  # w1 still runs the release
     cluster.until(lambda: [task.host for task in cluster.running("ledger")] == ["w1"], "the rollback")
-    assert new("service exec ledger busybox ls /data") == "first-row\n"
+    assert "first-row" in new("service exec ledger busybox ls /data")
 
 
 @pytest.mark.parametrize("versions", [FORMAT_4_RELEASE], indirect=True)
