@@ -40,6 +40,7 @@ from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.orchestrator.reinstatement import reinstate_tasks
 from pyswarm.manager.core.ownership.volume_owners import record_owners
 from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, may_lift_drain, reboot_request
+from pyswarm.manager.core.tasks.revisions import has_dependencies
 from pyswarm.manager.features.usage.disk_quotas import disk_quota_alerts, plan_disk_quotas
 from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.formats import FORMAT
@@ -59,7 +60,15 @@ from pyswarm.proto.model.objects import (
     UpdateStatus,
 )
 from pyswarm.proto.model.reasons import ReasonCode
-from pyswarm.proto.model.spec import ConfigSpec, ContainerSpec, Mount, SecretReference, SecretSpec, ServiceSpec
+from pyswarm.proto.model.spec import (
+    ConfigSpec,
+    ContainerSpec,
+    Mount,
+    SecretReference,
+    SecretSpec,
+    ServiceSpec,
+    TaskSpec,
+)
 from pyswarm.proto.model.states import MountType, NodeState, PublishMode, Role, TaskState, UpdateState
 from pyswarm.proto.model.users import Quota, User, UserRole, UserSpec
 from pyswarm.proto.v1 import relay_pb2
@@ -269,6 +278,12 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     (secret,) = secrets(1)
     return partial(remove_payload, snapshot_of([secret], services(size, container=using("other"))), secret)
+
+
+@shape(has_dependencies, "many secrets")
+def _(size: int) -> Work:
+    stored = secrets(size)
+    return partial(has_dependencies, snapshot_of(stored), TaskSpec(using(*(secret.id for secret in stored))))
 
 
 def a_family(size: int) -> list[Secret]:
