@@ -214,9 +214,7 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
                 else remedies(snapshot, revision, groups)
             )
     if is_retrying(service) or status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
-        # An automatic rollback leaves no previous spec.
-        rollback = f", or go back: `pyswarm service rollback {service.spec.name}`" if service.previous_spec else ""
-        advice.append(f"Fix it and update again{rollback}.")
+        advice.append(_failed_update_remedy(snapshot, service))
     if failed and health.missing:
         advice += host_path_remedies(snapshot, service, failed)
     if is_retrying(service) or (failed and health.missing) or health.state == HealthState.CRASH_LOOP:
@@ -244,6 +242,16 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
         steps=tuple(steps[-STEPS_MAX:]),
         remedies=tuple(advice),
     )
+
+
+def _failed_update_remedy(snapshot: Snapshot, service: Service) -> str:
+    previous, working = service.previous_spec, fallback_revision(snapshot, service)
+    if previous is None:  # after an automatic rollback
+        return "Fix it and update again."
+    was_updated_twice = working is not None and working.spec_version < service.spec_version - 1
+    if working is not None and was_updated_twice and working.task_template != previous.task_template:
+        return "Fix it and update again. A rollback would return to an update that did not complete either."
+    return f"Fix it and update again, or go back: `pyswarm service rollback {service.spec.name}`."
 
 
 def explain_node(snapshot: Snapshot, node: Node, commits: Commits) -> Explanation:

@@ -435,6 +435,8 @@ class _Pass:
                 continue
             if keeps_room_for_reboot(self.snapshot, slot, node):
                 continue
+            if is_drained(node) and self.versions.may_have_converted_data(key):
+                continue  # a new slot would get the working version
             # A reboot lifts its drain for a task that has crashed, so it must see the crash.
             has_crashed = any(t.state.is_failure and t.status.timestamp >= node.availability_since for t in slot.tasks)
             if not (has_crashed and may_lift_drain(self.snapshot, node)):

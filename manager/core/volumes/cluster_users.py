@@ -14,6 +14,7 @@ from pyswarm.common.specs.cluster_volumes import (
 )
 from pyswarm.common.specs.volume_options import is_cluster_mount, is_named_volume
 from pyswarm.common.template.placeholders import expand_placeholders
+from pyswarm.manager.core.tasks.revisions import active_fallback_revision
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume, has_hung_disk
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
@@ -123,6 +124,16 @@ class ClusterUsers:
                 for name in volumes:
                     by_volume[name].append(VolumeUser(service, slot, volumes, tuple(tasks[slot])))
         return by_volume
+
+
+def fallback_users(snapshot: Snapshot, name: str) -> Iterator[Service]:
+    """Yield the services whose new tasks get a last working version that mounts the cluster volume."""
+    for service in snapshot.services():
+        if (revision := active_fallback_revision(snapshot, service)) is None:
+            continue
+        slots = slot_numbers(snapshot, service)
+        if any(name in cluster_mounts(revision.task_template, service.spec.name, slot) for slot in slots):
+            yield service
 
 
 def named_mounts(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, Mount]]:

@@ -80,12 +80,13 @@ class VersionPolicy:
         """Whether a task has an earlier version on purpose."""
         return self._service.spec_version != task.spec_version == self.next_version(key, task)
 
-    def may_have_converted_data(self) -> bool:
-        """Whether a paused update has reached a slot that writes data."""
+    def may_have_converted_data(self, key: SlotKey | None = None) -> bool:
+        """Whether a paused update has reached a slot that writes data: this one, or any without `key`."""
         service = self._service
         if not (self._is_paused and service.fallback_version and has_writable_mount(service.spec.task_template)):
             return False
-        return any(version_in_use(slot.tasks) == service.spec_version for slot in self._slots.values())
+        slots = self._slots.values() if key is None else [self._slots[key]]
+        return any(version_in_use(slot.tasks) == service.spec_version for slot in slots)
 
     def _holds_back(self, slot: Slot | None) -> bool:
         if self._is_paused or current_update_config(self._service).canary:

@@ -1,13 +1,16 @@
 """Slots that a paused or canary update has not reached get the last version that worked, also without task history."""
 
 import pytest
+from lib.worlds.cluster_volume_world import ClusterVolumeWorld, cluster
 from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, mounting
 from msgspec.structs import replace
 
+from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.core.operations.services import pause_or_resume_update, stop_or_start_service
+from pyswarm.manager.features.volumes.cluster.requests import users_of_cluster_volume
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.spec import Dependency, UpdateConfig
-from pyswarm.proto.model.states import UpdateState
+from pyswarm.proto.model.states import Availability, UpdateState
 
 
 @pytest.fixture(params=[7, 6], ids=["stored", "with older managers"])
@@ -186,3 +189,35 @@ def test_scaling_to_zero_and_back_does_not_start_the_old_version_on_converted_da
     world.scale("db", 1)
     world.run_for(60)
     assert images(world) == [expected]
+
+
+def test_a_drain_does_not_start_a_global_services_old_version_on_converted_data(world):
+    pause_at(world, "db:broken", LOCAL, is_global=True)
+    (reached,) = world.fresh("db")
+    world.drain(reached.node_id)
+    world.run_for(60)
+    world.broken.clear()
+    world.drain(reached.node_id, Availability.ACTIVE)
+    world.run_for(120)
+    assert images(world) == ["db:1", "db:1", "db:broken"]
+
+
+@pytest.mark.parametrize("world", [7], indirect=True)
+def test_why_advises_no_rollback_to_a_version_that_has_failed_too(world):
+    def advice():
+        return " ".join(explain_service(world.snapshot, world.service("db"), []).remedies)
+
+    pause_at(world, "db:typo")
+    assert "service rollback" in advice()
+    world.missing.add("db:typo2")
+    world.run(mounting(image="db:typo2"))
+    assert "service rollback" not in advice()
+
+
+def test_a_cluster_volume_that_only_the_working_version_mounts_is_in_use():
+    world = ClusterVolumeWorld()
+    world.missing.add("db:typo")
+    world.run(mounting(cluster()))
+    world.run(mounting(image="db:typo"))
+    set_stopped(world, True)
+    assert users_of_cluster_volume(world.snapshot, world.volume()) == [world.service("db")]
