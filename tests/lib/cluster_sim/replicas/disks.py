@@ -24,6 +24,7 @@ from lib.cluster_sim.replicas.model import (
 from msgspec.structs import replace
 
 from pyswarm.common.values.required_volume import RequiredVolume
+from pyswarm.manager.store.formats import has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.proto.model.objects import HostFolder, Service, Task
@@ -92,6 +93,10 @@ class DiskModel:
         """By volume and slot. A write of a service's only replica makes those of its former replicas obsolete."""
         self._used: defaultdict[Replica, set[str]] = defaultdict(set)
         """The volumes that each replica has written since its slot was added."""
+        self._last_nodes: dict[tuple[str, int], str] = {}
+        """By volume and slot."""
+        self._ambiguous: set[str] = set()
+        """Volumes that were on several nodes before the upgrade. The old format does not store which is the latest."""
         self._placed_alone: dict[str, bool] = {}
         """By task: whether its service had one replica when it was placed."""
 
@@ -127,9 +132,15 @@ class DiskModel:
                 node_ids &= self._nodes_with(_source(mount, task), writes)
         return node_ids
 
-    def has_several_copies(self, held: AgentTask) -> bool:
-        names = (_source(mount, held.assigned.task) for mount in _mounts(held))
-        return any(sum(name in agent.disk for agent in self._agents.values()) > 1 for name in names)
+    def former_nodes(self, snapshot: Snapshot, task: Task) -> set[str]:
+        """Return the nodes on which the slot wrote last, unless the task needs a copy that is not there."""
+        keys = ((_source(mount, task), task.slot) for mount in template_of(snapshot, task).container_spec.mounts)
+        return {self._last_nodes[key] for key in keys if key in self._last_nodes} & self.nodes_for(snapshot, task)
+
+    def is_ambiguous(self, snapshot: Snapshot, task: Task) -> bool:
+        return any(
+            _source(mount, task) in self._ambiguous for mount in template_of(snapshot, task).container_spec.mounts
+        )
 
     def _check_data(self, agent: DiskAgent, task: Task, name: str, snapshot: Snapshot) -> None:
         writes, service = self._expected_writes(snapshot, task, name), snapshot.service(task.service_id)
@@ -170,7 +181,10 @@ class DiskModel:
             if _has_one_replica(service) and slots == {task.slot}:
                 self._last_writes[name].clear()
             self._last_writes[name][task.slot] = number
+            self._last_nodes[name, task.slot] = agent.node_id
             self._used[replica_of(task)].add(name)
+            if has_older_managers(snapshot) and sum(name in other.disk for other in self._agents.values()) > 1:
+                self._ambiguous.add(name)
 
 
 def _has_one_replica(service: Service | None) -> bool:

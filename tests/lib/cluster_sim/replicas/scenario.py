@@ -1,10 +1,10 @@
 """Replicas on full nodes go through crashes, bad updates, rollbacks, reboots and the upgrade of the store's format.
 
-The rules are in disks.py, room.py and versions.py. In the end, every replica that can run must do so.
+The rules are in disks.py, room.py and versions.py, and those for the final state in outcome.py.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
 from random import Random
@@ -12,7 +12,8 @@ from random import Random
 from lib.cluster_sim.agent import CRASHING, MISSING, AgentTask, SimAgent
 from lib.cluster_sim.replicas import specs
 from lib.cluster_sim.replicas.disks import DiskAgent, DiskModel
-from lib.cluster_sim.replicas.model import OLD_FORMAT, Replica, Verdicts, name_of, replica_of, tasks_of, template_of
+from lib.cluster_sim.replicas.model import OLD_FORMAT, Verdicts, template_of
+from lib.cluster_sim.replicas.outcome import Outcome
 from lib.cluster_sim.replicas.room import RoomModel
 from lib.cluster_sim.replicas.versions import PAUSED, VersionModel
 from lib.cluster_sim.simulation import Simulation
@@ -28,9 +29,9 @@ from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.formats import FORMAT, has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
-from pyswarm.proto.model.objects import Cluster, Service, Task
+from pyswarm.proto.model.objects import Cluster, Service
 from pyswarm.proto.model.spec import ClusterSpec, ReplicatedMode, ServiceSpec
-from pyswarm.proto.model.states import Availability, NodeState, TaskState
+from pyswarm.proto.model.states import Availability
 from pyswarm.proto.v1.raft_pb2 import RaftPingResponse
 
 HISTORY_LIMITS = (-1, 5, 1, 0)
@@ -62,8 +63,6 @@ class ReplicaSimulation(Simulation):
         """What the oldest manager reads."""
         self._specs = specs.random_services(self._choices)
         self._has_filler = self._choices.random() < 0.5
-        self._ambiguous: set[str] = set()
-        """Services that wrote one volume on several nodes before the upgrade. They may ask the user to choose."""
         self._tags = count(1)
 
     async def _scenario(self) -> None:
@@ -82,8 +81,6 @@ class ReplicaSimulation(Simulation):
 
         await self._heal()
         await self._converge(PEACE_SECONDS)
-        if any(map(self._awaits_choice, self.store.view.tasks())):
-            self.verdicts.excuse("a replica waits for a choice among copies from before the upgrade")
 
     # -- the cluster
 
@@ -126,8 +123,6 @@ class ReplicaSimulation(Simulation):
         super()._container_started(agent, held)
         assert isinstance(agent, DiskAgent)
         self.disks.started(agent, held, self.store.view)
-        if has_older_managers(self.store.view) and self.disks.has_several_copies(held):
-            self._ambiguous.add(held.assigned.revision.service_name)
 
     # -- actions
 
@@ -300,49 +295,13 @@ class ReplicaSimulation(Simulation):
                 await self._edit(service.spec.name, self._program(specs.GOOD), partial(specs.with_memory, gib=1))
 
     def _what_is_wrong(self) -> str:
-        snapshot = self.store.view
-        if has_older_managers(snapshot):
-            return "the format was not raised"
-        if any(node.status.state is not NodeState.READY for node in snapshot.nodes()):
-            return "a node is not ready"
-        return "; ".join(problem for service in snapshot.services() for problem in self._problems(snapshot, service))
-
-    def _problems(self, snapshot: Snapshot, service: Service) -> Iterator[str]:
-        tasks, mode = snapshot.tasks_of_service(service.id), service.spec.mode
-        replicas = {replica_of(task) for task in tasks if task.desired_state < TaskState.REMOVE}
-        wanted = mode.replicated.replicas if mode.replicated else len(self.agents)
-        if len(replicas) != wanted and not mode.is_job:
-            yield f"{service.spec.name} has {len(replicas)} replicas, not {wanted}"
-
-        state = service.update_status.state
-        is_due = state.is_in_progress or (not state and self.versions.has_fallback(service))
-        if is_due and not any(task.is_live and task.state is TaskState.PENDING for task in tasks):
-            yield f"the update of {service.spec.name} does not end"
-        yield from filter(None, (self._problem_of(snapshot, service, replica) for replica in sorted(replicas)))
-
-    def _problem_of(self, snapshot: Snapshot, service: Service, replica: Replica) -> str:
-        tasks = tasks_of(snapshot, replica)
-        live = [task for task in tasks if task.is_live]
-        running = {id for _, id in self._containers(service.spec.name)}
-        if any(task.id in running and task.state is TaskState.RUNNING for task in live):
-            return ""
-        if not live:
-            is_over = service.spec.mode.is_job or self.versions.may_give_up(service, replica)
-            return "" if is_over else f"{name_of(snapshot, tasks[-1])} has no successor"
-
-        if self._awaits_choice(live[-1]):
-            return ""
-        for task in live:
-            if task.state is not TaskState.PENDING or self.room.nodes_with_room(snapshot, task):
-                return f"{name_of(snapshot, task)} could run, but is {task.state.name}: {task.status.err}"
-        if self.versions.has_fallback(service) and not any(specs.works(template_of(snapshot, t)) for t in live):
-            return f"{name_of(snapshot, live[-1])} waits with a version that cannot run"
-        return ""
-
-    def _awaits_choice(self, task: Task) -> bool:
-        service = self.store.view.service(task.service_id)
-        is_ambiguous = service is not None and service.spec.name in self._ambiguous
-        return is_ambiguous and task.is_live and "choose the copy" in task.status.err
+        running_ids = {id for agent in self.agents.values() for id, held in agent.tasks.items() if held.is_running}
+        outcome = Outcome(self.store.view, running_ids, self.disks, self.room, self.versions)
+        problems = "; ".join(outcome.problems())
+        if not problems:
+            for why in outcome.excuses:
+                self.verdicts.excuse(why)
+        return problems
 
 
 def _summary(spec: ServiceSpec) -> str:

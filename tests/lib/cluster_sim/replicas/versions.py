@@ -10,17 +10,19 @@ from lib.cluster_sim.replicas.model import (
     name_of,
     placed_tasks,
     replica_of,
+    tasks_of,
     template_of,
     written_tasks,
 )
 from lib.cluster_sim.replicas.specs import works
 
+from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS
 from pyswarm.manager.store.formats import has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import ReplicatedMode, TaskSpec
-from pyswarm.proto.model.states import TaskState, UpdateState
+from pyswarm.proto.model.states import FailureAction, TaskState, UpdateState
 
 PAUSED = (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
 COMPLETED = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
@@ -92,9 +94,20 @@ class VersionModel:
         elif has_older_managers(snapshot):
             self._verdicts.excuse("the versions of an update that began before the upgrade")
             self._rollouts[service.id] = _Rollout(service)
+        elif rollout.is_complete and rollout.working is not None and self._is_crash_looping(snapshot, service):
+            self._verdicts.excuse("the versions of an update that began while every replica was in a crash loop")
+            self._rollouts[service.id] = _Rollout(service)
         else:
             reached = [] if rollout.is_complete else rollout.reached
             self._rollouts[service.id] = _Rollout(service, rollout.working, reached)
+
+    def _is_crash_looping(self, snapshot: Snapshot, service: Service) -> bool:
+        """The managers cannot tell injected crashes from those of a bad version."""
+        tasks = snapshot.tasks_of_service(service.id)
+        if any(task.is_live and task.state is TaskState.RUNNING for task in tasks):
+            return False
+        versions = {replica_of(task): task.spec_version for task in tasks if task.node_id}
+        return bool(versions) and all(self._failures[key] >= CRASH_LOOP_EXITS for key in versions.items())
 
     def _note_state(self, task: Task) -> None:
         self._failures[replica_of(task), task.spec_version] += task.state.is_failure
@@ -120,13 +133,22 @@ class VersionModel:
                 return
 
         violation = f"{name_of(snapshot, task)} gets version {task.spec_version}, {template.container_spec.image}"
-        if service.update_status.state in PAUSED:
+        is_paused = service.update_status.state in PAUSED
+        if is_paused and _is_retry_beside_old_task(snapshot, service, task):
+            self._verdicts.excuse("the failure action `retry` goes on beside the old task during a pause")
+        elif is_paused:
             self._verdicts.check("a paused update leaves the working version", template == rollout.fallback, violation)
         elif _watches_canary(rollout, now):
             live = (other for other in snapshot.tasks_of_service(service.id) if other.is_live)
             canaries = {replica_of(other) for other in live if other.spec_version == service.spec_version}
             is_canary = canaries == {replica_of(task)}
             self._verdicts.check("only the canary is updated", is_canary or template == rollout.fallback, violation)
+
+
+def _is_retry_beside_old_task(snapshot: Snapshot, service: Service, task: Task) -> bool:
+    live = (other for other in tasks_of(snapshot, replica_of(task)) if other.is_live)
+    has_old_task = any(other.spec_version < task.spec_version for other in live)
+    return has_old_task and service.spec.update_config.failure_action is FailureAction.RETRY
 
 
 def _watches_canary(rollout: _Rollout, now: float) -> bool:
