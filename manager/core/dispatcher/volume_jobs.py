@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from pyswarm.common.rules.slot_health import PAUSED_UPDATES
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
@@ -28,9 +29,19 @@ def arriving_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, Ser
             users = ClusterUsers(snapshot).services([part.name for part in operation.volumes])
             source_ids = sorted({task.service_id for task in snapshot.tasks_of_node(operation.source_node_id)})
             for service in users or filter(None, map(snapshot.service, source_ids)):  # `local` volumes have no users
-                for image in images_of(service.spec.task_template):
+                for image in images_after_move(snapshot, service):
                     if image in operation.images:
                         yield image, service
+
+
+def images_after_move(snapshot: Snapshot, service: Service) -> list[str]:
+    """While an update is paused, replicas keep their versions, and the new version's images may not exist."""
+    templates = [service.spec.task_template]
+    if service.fallback_version and service.update_status.state in PAUSED_UPDATES:
+        versions = {task.spec_version for task in snapshot.tasks_of_service(service.id) if task.is_live}
+        revisions = snapshot.revisions_of_service(service.id)
+        templates = [revision.task_template for revision in revisions if revision.spec_version in versions]
+    return sorted({image for template in templates for image in images_of(without_seeds(template))})
 
 
 def standby_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, str, Service]]:

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.backup_labels import TARGET_LABEL, lacks_target, policy_problems
-from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.manager.api.selection import one_node
+from pyswarm.manager.core.dispatcher.volume_jobs import images_after_move
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.prefetch import can_prefetch
 from pyswarm.manager.core.volumes.cluster_state import matching_snapshots
@@ -33,7 +33,6 @@ from pyswarm.manager.store.changes import Delete, NewId, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
-from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.volumes import (
     BackupPolicy,
     CopyState,
@@ -156,9 +155,7 @@ def _images_to_prefetch(
     if not (can_store(snapshot, "Task.prefetch") and can_prefetch(one_node(snapshot, destination_id))):
         return ()
     services = filter(None, (snapshot.service(task.service_id) for task in tasks_using(snapshot, names, source_id)))
-    return tuple(
-        sorted({image for service in services for image in images_of(without_seeds(service.spec.task_template))})
-    )
+    return tuple(sorted({image for service in services for image in images_after_move(snapshot, service)}))
 
 
 def discard(snapshot: Snapshot, volume: ManagedVolume, copy_id: str) -> Plan:

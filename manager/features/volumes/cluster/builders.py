@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.specs.cluster_volumes import cluster_options
-from pyswarm.common.specs.image_mounts import without_seeds
+from pyswarm.manager.core.dispatcher.volume_jobs import images_after_move
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, with_cluster, with_job
 from pyswarm.manager.features.volumes.operations import new_operation, start_changes
 from pyswarm.manager.features.volumes.policies import with_policy
@@ -17,7 +17,6 @@ from pyswarm.manager.store.changes import Change, NewId
 from pyswarm.manager.store.kinds import nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.volumes import (
     ClusterVolume,
     ManagedVolume,
@@ -92,7 +91,7 @@ def start_move(
     reason: str = "",
 ) -> list[Change]:
     services = services_using(snapshot, [volume.name for volume in volumes], volumes[0].node_id)
-    images = {image for service in services for image in images_of(without_seeds(service.spec.task_template))}
+    images = {image for service in services for image in images_after_move(snapshot, service)}
     if cluster_of(volumes[0]).device is None:
         operation = replacing_operation(OperationKind.MOVE, volumes, destination.id, now, new_id)
     else:  # DRBD has two nodes, so standbys.py first makes any other destination the standby

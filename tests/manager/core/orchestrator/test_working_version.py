@@ -6,8 +6,11 @@ from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.explanation import explain_service
+from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images
 from pyswarm.manager.core.operations.services import pause_or_resume_update, stop_or_start_service
+from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.features.volumes.cluster.requests import users_of_cluster_volume
+from pyswarm.manager.features.volumes.requests import move
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.spec import Dependency, UpdateConfig
 from pyswarm.proto.model.states import Availability, UpdateState
@@ -221,3 +224,14 @@ def test_a_cluster_volume_that_only_the_working_version_mounts_is_in_use():
     world.run(mounting(image="db:typo"))
     set_stopped(world, True)
     assert users_of_cluster_volume(world.snapshot, world.volume()) == [world.service("db")]
+
+
+@pytest.mark.parametrize("mount", [LOCAL, cluster()], ids=["local", "cluster"])
+def test_a_volume_move_pulls_the_image_that_will_run(mount):
+    world = ClusterVolumeWorld()
+    world.missing.add("db:typo")
+    pause_at(world, "db:typo", mount)
+    volume = record_for(world.snapshot, "pg", "n1")
+    world.apply(move(world.snapshot, volume, to_node="n2", now=world.clock.now(), new_id=world.new_id).changes)
+    assert world.operations()[-1].images == ("db:1",)
+    assert [image for image, _ in arriving_images(world.snapshot, "n2")] == ["db:1"]
