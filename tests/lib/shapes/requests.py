@@ -21,6 +21,7 @@ from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.access.scope import check_new_stack, check_scope
 from pyswarm.manager.api.access.view import view_of
 from pyswarm.manager.api.explain.explanation import Explanation, explained_tasks
+from pyswarm.manager.core.dispatcher.volume_jobs import images_after_move
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.operations.dead_nodes import remove_if_dead
 from pyswarm.manager.core.operations.nodes import keep_only_manager, remove_node, sync_manager_addresses
@@ -57,6 +58,7 @@ from pyswarm.proto.model.objects import (
     Secret,
     Service,
     Stack,
+    Task,
     UpdateStatus,
 )
 from pyswarm.proto.model.reasons import ReasonCode
@@ -284,6 +286,13 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     stored = secrets(size)
     return partial(has_dependencies, snapshot_of(stored), TaskSpec(using(*(secret.id for secret in stored))))
+
+
+@shape(images_after_move, "a paused update of many replicas")
+def _(size: int) -> Work:
+    service = Service("db", spec_version=2, working_version=1, update_status=UpdateStatus(UpdateState.PAUSED))
+    tasks = [Task(f"task{slot}", service_id=service.id, slot=slot, spec_version=1) for slot in range(1, size + 1)]
+    return partial(images_after_move, Snapshot.of(service, *tasks), service)
 
 
 def a_family(size: int) -> list[Secret]:
