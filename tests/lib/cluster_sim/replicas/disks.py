@@ -97,6 +97,8 @@ class DiskModel:
         """By volume and slot."""
         self._ambiguous: set[str] = set()
         """Volumes that were on several nodes before the upgrade. The old format does not store which is the latest."""
+        self._forgettable: set[tuple[str, int]] = set()
+        """The volumes that a slot left behind on a node before the upgrade. The old format stores one node per slot."""
         self._placed_alone: dict[str, bool] = {}
         """By task: whether its service had one replica when it was placed."""
 
@@ -151,6 +153,9 @@ class DiskModel:
         if agent.node_id not in node_ids and service.spec.volume_policy is VolumePolicy.EMPTY:
             self._verdicts.excuse("a start without the data, with the volume policy `empty`")
             return
+        if agent.node_id not in node_ids and (name, task.slot) in self._forgettable:
+            self._verdicts.excuse("a start without a volume that its slot left behind before the upgrade")
+            return
 
         copy = "an older" if agent.disk.get(name) else "an empty"
         violation = f"{name_of(snapshot, task)} starts on {copy} {name} on {agent.node_id}, not on {sorted(node_ids)}"
@@ -183,8 +188,16 @@ class DiskModel:
             self._last_writes[name][task.slot] = number
             self._last_nodes[name, task.slot] = agent.node_id
             self._used[replica_of(task)].add(name)
-            if has_older_managers(snapshot) and sum(name in other.disk for other in self._agents.values()) > 1:
-                self._ambiguous.add(name)
+            self._forgettable.discard((name, task.slot))
+            if has_older_managers(snapshot):
+                self._note_limits_of_old_format(name, task)
+
+    def _note_limits_of_old_format(self, name: str, task: Task) -> None:
+        if sum(name in agent.disk for agent in self._agents.values()) > 1:
+            self._ambiguous.add(name)
+        for (former_name, slot), node_id in self._last_nodes.items():
+            if slot == task.slot and node_id != task.node_id:
+                self._forgettable.add((former_name, slot))
 
 
 def _has_one_replica(service: Service | None) -> bool:
