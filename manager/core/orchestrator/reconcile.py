@@ -364,7 +364,7 @@ class _Pass:
     def _restore_working_version(self) -> None:
         """Refill the slots that have lost their old task, and whose new task was rejected or has found no node."""
         for slot in self._slots().values():
-            new = slot.newest
+            new = slot.live[-1] if slot.live else slot.newest  # the old version may have restarted beside it
             is_stuck = all(t.spec_version == new.spec_version and t.state is TaskState.PENDING for t in slot.live)
             if not is_stuck or new.spec_version != self.service.spec_version or not self._is_slot_eligible(slot):
                 continue

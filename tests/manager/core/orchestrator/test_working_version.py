@@ -103,6 +103,21 @@ def test_a_version_that_never_started_does_not_become_the_working_one(world):
     assert world.service("db").fallback_version == 0
 
 
+def test_a_task_that_restarted_beside_a_replacement_that_fits_nowhere_returns_after_a_reboot(world):
+    world.run(mounting(LOCAL))
+    world.update(mounting(LOCAL, image="db:2", reserve_cpus=1000))
+    world.run_for(700)
+    (task,) = world.running("db")
+    world.fail(task)
+    world.run_for(60)
+
+    world.kill(task.node_id)
+    world.run_for(60)
+    world.boot(task.node_id)
+    world.run_for(60)
+    assert images(world) == ["db:1"]
+
+
 def test_new_replicas_run_it_until_the_update_is_resumed(world):
     pause_at(world, "db:typo")
     world.scale("db", 3)
