@@ -130,6 +130,10 @@ class RoomModel:
             return
 
         fits = bool(self.nodes_with_room(snapshot, live[-1]))
+        if not fits and live[-1].job_iteration != stopped.job_iteration:
+            self._verdicts.excuse("a job's update ends its run, although the next run fits nowhere")
+            return
+
         violation = f"{name_of(snapshot, stopped)} stops for {live[-1].id[:6]}, which fits on no node"
         self._verdicts.check("a task stops only for one that fits", fits, violation)
         if fits:
