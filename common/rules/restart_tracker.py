@@ -18,7 +18,7 @@ from pyswarm.common.rules.task_ends import (
     was_interrupted,
     was_withdrawn,
 )
-from pyswarm.proto.model.attempts import EarlierAttempts, RestartTracker
+from pyswarm.proto.model.attempts import EarlierAttempts, LackedFolder, RestartTracker
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition, TaskState
@@ -45,11 +45,10 @@ def tracker_after(service: Service, tracker: RestartTracker, task: Task, *, now:
     if is_node_fault(task):
         return replace(tracker, node_faults=tracker.node_faults + 1)
     if was_withdrawn(task):
-        lacked = {task.node_id: path} if (path := lacked_folder(task)) else {}
-        return replace(tracker, lacked_folders={**tracker.lacked_folders, **lacked})
+        return _after_withdrawal(tracker, task)
 
     has_run = bool(task.status.running_at) or task.state is TaskState.COMPLETE
-    tracker = replace(tracker, node_faults=0, lacked_folders={} if has_run else tracker.lacked_folders)
+    tracker = replace(tracker, node_faults=0, lacked_folders=() if has_run else tracker.lacked_folders)
     if has_exited(task):
         return _after_exit(service, tracker, task, now)
     return _after_stop(tracker, task, now)
@@ -97,6 +96,13 @@ def restarts_after_success(service: Service) -> bool:
 def is_periodic(service: Service) -> bool:
     """Whether the service imitates a scheduled job, with a restart delay such as `24h`."""
     return service.spec.task_template.restart_policy.delay_seconds > STABLE_SECONDS
+
+
+def _after_withdrawal(tracker: RestartTracker, task: Task) -> RestartTracker:
+    if not (path := lacked_folder(task)):
+        return tracker
+    others = [folder for folder in tracker.lacked_folders if folder.node_id != task.node_id]
+    return replace(tracker, lacked_folders=(*others, LackedFolder(task.node_id, path)))
 
 
 def _after_exit(service: Service, tracker: RestartTracker, task: Task, now: float) -> RestartTracker:

@@ -1,7 +1,5 @@
 """What a task remembers of the earlier tasks of its slot, so that no decision needs the task history."""
 
-from collections.abc import Mapping
-
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.strict import Struct
 
@@ -18,6 +16,13 @@ class TaskExit(Struct, frozen=True, omit_defaults=True, gc=False):
     ran_seconds: float = 0.0
     exit_code: int = 0
     layer_full: bool = False
+
+
+class LackedFolder(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A host folder for lack of which a task was withdrawn from a node."""
+
+    node_id: str = ""
+    path: str = ""
 
 
 class RestartTracker(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -39,8 +44,8 @@ class RestartTracker(Struct, frozen=True, omit_defaults=True, gc=False):
     last_exit: TaskExit | None = None
     """None once a later task has run stably and was stopped."""
     has_completed: bool = False
-    lacked_folders: Mapping[str, str] = {}
-    """By node id, the host folder for lack of which the slot was withdrawn from that node since it last ran."""
+    lacked_folders: tuple[LackedFolder, ...] = ()
+    """Since the slot last ran; one for each node."""
 
 
 class EarlierAttempts(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -87,3 +87,12 @@ def test_tasks_that_never_found_a_node_are_deleted_too(limit):
         world.update(a_service_spec("web", image=f"web:{number}", reserve_cpus=1000))
     world.run_for(1)
     assert len(world.tasks("web")) == world.snapshot.count("revision") == limit + 1
+
+
+def test_a_client_can_put_a_restarted_task_into_a_set():
+    world = World()
+    world.create(a_service_spec("web"))
+    world.settle()
+    world.fail(world.running("web")[0])
+    world.settle()
+    assert len(set(world.tasks("web"))) == 2

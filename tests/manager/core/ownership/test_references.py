@@ -135,7 +135,7 @@ RebootStep: node_id hostname request_id instance_id
 RebootWindow: time_zone
 RemovedUser: name key_ids
 EarlierAttempts: drained_node_id
-RestartTracker: lacked_folders
+LackedFolder: node_id path
 Revision: service_id service_name
 RootCA: certificate_pem key_pem digest ticket_key_pem
 RootRotation: certificate_pem key_pem skipped_node_ids
