@@ -20,9 +20,9 @@ from pyswarm.cli.progress.watch import Watch, is_checked, is_listening, unchecke
 from pyswarm.cli.view.table import natural_key
 from pyswarm.common.rules.health import Assessment, assess
 from pyswarm.common.rules.host_folders import awaited_folder
-from pyswarm.common.rules.restart_tracker import tracker_of
+from pyswarm.common.rules.restart_tracker import STABLE_SECONDS, tracker_of
 from pyswarm.common.rules.served_ports import PortProblem, lost_port_problem
-from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, PAUSED_UPDATES, STABLE_SECONDS, SlotHealth, is_ready
+from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, PAUSED_UPDATES, SlotHealth, is_ready
 from pyswarm.common.rules.slot_history import SlotKey, age_key, slot_key, without_history
 from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.rules.task_ends import has_exited

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate, exit_counts
 from pyswarm.cli.progress.watch import Watch, is_listening, watched_until
 from pyswarm.common.rules.health import Assessment
-from pyswarm.common.rules.restart_tracker import earlier_of, tracker_of
-from pyswarm.common.rules.slot_health import STABLE_SECONDS, is_periodic, is_ready, stable_at
+from pyswarm.common.rules.restart_tracker import STABLE_SECONDS, earlier_of, is_periodic, tracker_of
+from pyswarm.common.rules.slot_health import is_ready, stable_at
 from pyswarm.common.rules.slot_history import without_history
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Service, Task, UpdateStatus

@@ -9,17 +9,16 @@ from typing import Final
 
 from msgspec import Struct
 
-from pyswarm.common.rules.restart_tracker import STABLE_SECONDS as STABLE_SECONDS
-from pyswarm.common.rules.restart_tracker import is_periodic as is_periodic
 from pyswarm.common.rules.restart_tracker import (
+    STABLE_SECONDS,
+    is_periodic,
     is_unplanned_exit,
     replayed_tracker,
     restarts_after_success,
     tracker_after,
 )
 from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS, PortCheck
-from pyswarm.common.rules.task_ends import has_exited, is_node_fault
-from pyswarm.common.rules.task_ends import was_stopped_with_service as was_stopped_with_service
+from pyswarm.common.rules.task_ends import has_exited, is_node_fault, was_stopped_with_service
 from pyswarm.common.rules.task_waits import waits_for_volume_operation
 from pyswarm.proto.model.attempts import RestartTracker, TaskExit
 from pyswarm.proto.model.health import HealthReason, HealthState

@@ -11,7 +11,9 @@ from msgspec import Struct
 
 from pyswarm.common.rules.health import Assessment
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.slot_history import slot_key
 from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.common.rules.task_ends import is_node_fault
 from pyswarm.common.rules.task_waits import is_retrying, update_wait_reason, wait_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.specs.image_mounts import describe_written_files
@@ -47,10 +49,9 @@ from pyswarm.manager.core.legacy.tasks import with_working_version
 from pyswarm.manager.core.orchestrator.moves.drain import disruption_budget, drain_deadline, starts_first
 from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling
-from pyswarm.manager.core.orchestrator.slots import slot_key, slots_of
+from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.tasks.conditions import is_node_fault
 from pyswarm.manager.core.tasks.names import service_name_of, task_name
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import is_drained

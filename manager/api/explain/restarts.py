@@ -7,11 +7,12 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.rules.slot_history import SlotKey
+from pyswarm.common.rules.task_ends import was_withdrawn
 from pyswarm.common.values.human import iso_time
 from pyswarm.manager.core.orchestrator.jobs import effective_restart_policy, has_timed_out, timeout_reason
 from pyswarm.manager.core.orchestrator.restart import RestartDecision, restart_after_exit, restart_after_node_loss
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
-from pyswarm.manager.core.tasks.conditions import was_withdrawn
+from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task

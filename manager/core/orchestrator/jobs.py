@@ -16,6 +16,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.slot_history import SlotKey
 from pyswarm.common.rules.task_ends import was_interrupted
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.units import format_duration
@@ -23,7 +24,7 @@ from pyswarm.manager.core.health.counts import completed_slots
 from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit, restart_after_node_loss
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
+from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.core.orchestrator.successors import as_successor
 from pyswarm.manager.core.orchestrator.updates.pending_revision import with_current_version
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold

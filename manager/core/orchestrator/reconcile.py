@@ -18,9 +18,10 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.host_folders import has_created_folder
 from pyswarm.common.rules.mount_claims import has_writable_mount
-from pyswarm.common.rules.slot_health import PAUSED_UPDATES, was_stopped_with_service
+from pyswarm.common.rules.slot_health import PAUSED_UPDATES
+from pyswarm.common.rules.slot_history import SlotKey, slot_key
 from pyswarm.common.rules.state_reasons import update_reason
-from pyswarm.common.rules.task_ends import was_interrupted
+from pyswarm.common.rules.task_ends import is_node_fault, was_interrupted, was_stopped_with_service
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.human import plural
 from pyswarm.manager.core.allocator.virtual_ips import with_retained_virtual_ips
@@ -47,7 +48,7 @@ from pyswarm.manager.core.orchestrator.restart import (
     retry_after_node_fault,
 )
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling, slot_being_removed
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, SlotTable, slot_key
+from pyswarm.manager.core.orchestrator.slots import Slot, SlotTable
 from pyswarm.manager.core.orchestrator.start_order import apply_start_order
 from pyswarm.manager.core.orchestrator.stopping import reconcile_stopped
 from pyswarm.manager.core.orchestrator.successors import as_successor
@@ -83,7 +84,6 @@ from pyswarm.manager.core.orchestrator.updates.rolling_update import (
 from pyswarm.manager.core.orchestrator.updates.working_version import VersionPolicy
 from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
 from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
-from pyswarm.manager.core.tasks.conditions import is_node_fault
 from pyswarm.manager.core.tasks.node_reboots import may_lift_drain
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import (

@@ -9,9 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 
 from pyswarm.common.rules.slot_health import is_ready
-from pyswarm.common.rules.slot_history import SlotKey as SlotKey
-from pyswarm.common.rules.slot_history import age_key
-from pyswarm.common.rules.slot_history import slot_key as slot_key
+from pyswarm.common.rules.slot_history import SlotKey, age_key
 from pyswarm.manager.core.health.current_tasks import current_among
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState

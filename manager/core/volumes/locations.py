@@ -10,13 +10,13 @@ from heapq import nsmallest
 from typing import NamedTuple
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.task_ends import was_withdrawn
 from pyswarm.common.specs.volume_options import (
     VOLUMES_OF_LABEL,
     is_cluster_mount,
     is_node_local_volume,
 )
 from pyswarm.manager.core.legacy.volumes import LocationInputs, are_locations_stored, derive_locations
-from pyswarm.manager.core.tasks.conditions import was_withdrawn
 from pyswarm.manager.core.tasks.task_data import (
     MountReader,
     data_node,

@@ -9,7 +9,8 @@ from pyswarm.common.rules.host_data import preferred_host_paths
 from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.quorum import is_current_voter, is_majority
-from pyswarm.common.rules.slot_health import STABLE_SECONDS, SlotHealth, is_ready, stable_at
+from pyswarm.common.rules.restart_tracker import STABLE_SECONDS
+from pyswarm.common.rules.slot_health import SlotHealth, is_ready, stable_at
 from pyswarm.common.rules.task_waits import waits_for_volume_operation
 from pyswarm.common.specs.cluster_volumes import cluster_options, has_cluster_mount
 from pyswarm.manager.core.health.assessor import Assessor

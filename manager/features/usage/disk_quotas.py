@@ -11,12 +11,12 @@ from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import Subject, new_alert
 from pyswarm.common.rules.layer_usage import failed_with_full_layer
+from pyswarm.common.rules.slot_history import slot_key
 from pyswarm.common.specs.cluster_volumes import cluster_options
 from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.api.access.quotas import FREE_DISK
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.core.operations.defaults import restricting_users
-from pyswarm.manager.core.orchestrator.slots import slot_key
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot

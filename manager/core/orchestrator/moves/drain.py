@@ -14,9 +14,10 @@ from msgspec.structs import replace
 from pyswarm.common.rules.health import assess
 from pyswarm.common.rules.mount_claims import has_exclusive_mount, has_writable_mount
 from pyswarm.common.rules.slot_health import stable_at
+from pyswarm.common.rules.slot_history import SlotKey
 from pyswarm.manager.core.health.assessor import LostNodes
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.tasks.placement import has_stopping_task, is_drained, is_lost
 from pyswarm.manager.core.tasks.prefetch import prefetch_state
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on

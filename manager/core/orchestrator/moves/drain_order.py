@@ -11,10 +11,9 @@ from typing import Final
 
 from pyswarm.common.rules.host_data import preferred_host_paths
 from pyswarm.common.rules.host_folders import has_created_folder, protected_folders
-from pyswarm.common.rules.restart_tracker import tracker_of
+from pyswarm.common.rules.restart_tracker import is_periodic, tracker_of
 from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS
-from pyswarm.common.rules.slot_health import is_periodic
-from pyswarm.common.rules.slot_history import is_dead
+from pyswarm.common.rules.slot_history import SlotKey, is_dead
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_waits import waits_for_volume_operation
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
@@ -22,7 +21,7 @@ from pyswarm.manager.core.allocator.network_usage import networks_of
 from pyswarm.manager.core.legacy import tasks as legacy
 from pyswarm.manager.core.orchestrator.moves.drain import starts_first
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
+from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.scheduler.filters import CONDITIONS, refusal
 from pyswarm.manager.core.scheduler.node_table import NodeTable

@@ -26,8 +26,9 @@ from pyswarm.common.rules.served_ports import (
     published_tcp_ports,
     routed_ports,
 )
+from pyswarm.common.rules.slot_history import SlotKey
 from pyswarm.manager.core.orchestrator.moves.drain import reason_to_move
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import PortWait, Service, Task

@@ -16,10 +16,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES
+from pyswarm.common.rules.slot_history import SlotKey, slot_key
 from pyswarm.common.rules.task_waits import current_update_config, stall_limit_seconds
 from pyswarm.manager.core.orchestrator.moves.drain import reason_to_move
 from pyswarm.manager.core.orchestrator.moves.drain_order import DrainOrder
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slot_key
+from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.updates.capacity import ReplacementCapacity
 from pyswarm.manager.core.orchestrator.updates.progress import progress_of
 from pyswarm.manager.core.orchestrator.updates.rolling_update import Outdated

@@ -22,13 +22,14 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.rules.served_ports import lost_port_problem
+from pyswarm.common.rules.slot_history import SlotKey
+from pyswarm.common.rules.task_ends import is_node_fault
 from pyswarm.common.rules.task_waits import progress_due_at, waits_for_volume_operation
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.updates.port_waits import port_deadline
 from pyswarm.manager.core.orchestrator.updates.retry import last_exit_in, last_failed_attempt
 from pyswarm.manager.core.tasks.attempts import update_failure
-from pyswarm.manager.core.tasks.conditions import is_node_fault
 from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import UpdateConfig

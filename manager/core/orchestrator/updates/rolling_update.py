@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.mount_claims import has_exclusive_mount
 from pyswarm.common.rules.served_ports import UNFINISHED_UPDATES
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES
+from pyswarm.common.rules.slot_history import SlotKey
 from pyswarm.common.rules.task_waits import current_update_config, is_retrying
 from pyswarm.common.specs.image_mounts import merges_of
 from pyswarm.manager.core.allocator.network_usage import networks_of
@@ -22,7 +23,7 @@ from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips
 from pyswarm.manager.core.hooks import Hooks, checked
 from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey
+from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.orchestrator.updates.progress import (
     SlotFailure,

@@ -12,8 +12,9 @@ from functools import cached_property
 from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.rules.restart_tracker import tracker_of
 from pyswarm.common.rules.slot_health import CRASH_LOOP_EXITS, PAUSED_UPDATES, stable_at
+from pyswarm.common.rules.slot_history import SlotKey
 from pyswarm.common.rules.task_waits import current_update_config
-from pyswarm.manager.core.orchestrator.slots import Slot, SlotKey, slots_of
+from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.tasks.attempts import has_rejected_update, version_in_use
