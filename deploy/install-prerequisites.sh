@@ -163,7 +163,7 @@ unsupported() {
   exit 1
 }
 
-is_new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' &>/dev/null; }
+is_new_enough() { "$1" -I -c 'import sys; sys.exit(sys.version_info < (3, 11))' &>/dev/null; }
 is_available() { [[ $(LC_ALL=C apt-cache policy "$1") =~ Candidate:\ [0-9] ]]; }
 
 missing=()
@@ -173,7 +173,7 @@ if [ "${PREREQUISITES:-}" = optional ] && [ "$(id -u)" -ne 0 ]; then
   for python in "${PYTHON:-/usr/bin/python3}" python3 python3.1{3,2,1}; do
     if is_new_enough "$python"; then break; fi
   done
-  if ! is_new_enough "$python" || ! "$python" -c 'import ensurepip' &>/dev/null; then
+  if ! is_new_enough "$python" || ! "$python" -I -c 'import ensurepip' &>/dev/null; then
     echo "Python 3.11 or later with its venv module is missing. Install python3-venv, or set PYTHON=PATH." >&2
     echo "On Ubuntu 22.04 the package is python3.11-venv; on RHEL 9 and Amazon Linux 2023, python3.11." >&2
     exit 1

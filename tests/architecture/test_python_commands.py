@@ -18,7 +18,7 @@ OWN_COMMANDS = {
     "deploy/lab/init.py": "imports only the standard library",
     WINDOWS_SERVICE: "the archive's ._pth file fixes the search path",
 }
-_SCRIPTS = ("deploy/*/**/*.sh", "deploy/**/*.service", "deploy/aws/*.yaml", "deploy/azure/*.json", "release/*.sh")
+_SCRIPTS = ("deploy/**/*.sh", "deploy/**/*.service", "deploy/aws/*.yaml", "deploy/azure/*.json", "release/*.sh")
 _COMMAND = re.compile(
     r"""(?:python[\d.]*|sys\.executable)["'})]*(?P<options>(?: -X \w+| -\w+)*? -[A-Za-z]*[mc])\b""", re.IGNORECASE
 )
