@@ -6,9 +6,10 @@ from lib.cluster_sim.agent import AgentTask, SimAgent
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
 from pyswarm.common.rules.mount_claims import has_writable_mount
+from pyswarm.common.rules.slot_history import slot_key
 from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline
 from pyswarm.manager.core.orchestrator.reconcile import STOP_WAIT_SECONDS
-from pyswarm.manager.core.orchestrator.slots import slot_key, slots_of
+from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.core.tasks.placement import accepts_new_tasks, is_drained, is_lost, satisfies
 from pyswarm.manager.core.tasks.prefetch import can_prefetch, pulled_node_id
 from pyswarm.manager.store.snapshot import Snapshot

@@ -29,11 +29,11 @@ from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
+from pyswarm.common.rules.slot_history import slot_key
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.core.operations.networks import create_network
-from pyswarm.manager.core.orchestrator.slots import slot_key
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
