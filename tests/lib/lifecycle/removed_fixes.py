@@ -19,7 +19,7 @@ REMOVED_FIXES = {
     ),
     # A task whose `local` volume has vanished starts with an empty one.
     "lost-volumes": (
-        ("manager/core/dispatcher/required_volumes.py", "in _locations_on(snapshot, node) if", "in () if"),
+        ("manager/core/dispatcher/required_volumes.py", "in locations_on(snapshot, node_id) if", "in () if"),
     ),
     # The advice after a lost node leaves out the copy of the last move.
     "newest-copy": (("manager/core/volumes/data_sources.py", ", *_copy_sources(snapshot, volume)]", "]"),),
