@@ -21,7 +21,7 @@ from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES
 from pyswarm.common.rules.slot_history import SlotKey, slot_key
 from pyswarm.common.rules.state_reasons import update_reason
-from pyswarm.common.rules.task_ends import is_node_fault, was_interrupted, was_stopped_with_service
+from pyswarm.common.rules.task_ends import is_node_fault, was_evicted, was_interrupted, was_stopped_with_service
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.human import plural
 from pyswarm.manager.core.allocator.virtual_ips import with_retained_virtual_ips
@@ -94,7 +94,7 @@ from pyswarm.manager.core.tasks.placement import (
     is_lost,
     reason_to_leave,
 )
-from pyswarm.manager.core.tasks.prefetch import with_prefetch
+from pyswarm.manager.core.tasks.prefetch import fits_nowhere, with_prefetch
 from pyswarm.manager.core.tasks.replica_count import change_text, desired_replicas
 from pyswarm.manager.core.tasks.revisions import spec_of_revision
 from pyswarm.manager.core.tasks.rooms import room_of
@@ -251,9 +251,12 @@ class _Pass:
                 if task.id in reasons:
                     self._set_desired_state(task, TaskState.SHUTDOWN, reasons[task.id])
             # In the middle of an update a slot has two tasks, and both may be lost at once.
-            if len(reasons) == len(slot.live) and self.service.spec.mode.global_mode is None:
-                why = str(reasons[slot.live[-1].id])
-                self._replace(slot, restart_after_node_loss(self.policy, now=self.now, why=why), slot.live[-1])
+            last = next(task for task in reversed(slot.live) if task.id in reasons)
+            others = [task for task in slot.live if task.id not in reasons]
+            is_update_stuck = all(map(fits_nowhere, others)) and self.versions.is_held_back(slot.key, last)
+            if (not others or is_update_stuck) and self.service.spec.mode.global_mode is None:
+                why = str(reasons[last.id])
+                self._replace(slot, restart_after_node_loss(self.policy, now=self.now, why=why), last)
 
     def _reason_to_leave(self, task: Task) -> Why:
         key = (task.node_id, task.spec_version)
@@ -444,7 +447,8 @@ class _Pass:
         first_start = first_start_time(self.service, now=self.now)
         for node in self.snapshot.nodes():
             last = slots[node.id].newest if node.id in slots else None
-            version = self.versions.next_version(node.id, last)
+            # An update goes on without a node that is down, so that node's slot has lost its turn.
+            version = self.versions.next_version(node.id, None if last is None or was_evicted(last) else last)
             start_after = first_start if last is None else self._next_start_time(slots[node.id], version)
             can_start = accepts_new_tasks(node)
             if start_after is not None and can_start and self._is_eligible(node) and self._supports(node):

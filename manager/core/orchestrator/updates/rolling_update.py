@@ -16,6 +16,7 @@ from pyswarm.common.rules.mount_claims import has_exclusive_mount
 from pyswarm.common.rules.served_ports import UNFINISHED_UPDATES
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES
 from pyswarm.common.rules.slot_history import SlotKey
+from pyswarm.common.rules.task_ends import was_evicted
 from pyswarm.common.rules.task_waits import current_update_config, is_retrying
 from pyswarm.common.specs.image_mounts import merges_of
 from pyswarm.manager.core.allocator.network_usage import networks_of
@@ -100,6 +101,8 @@ def decide_update(
     if progress.broken and _exceeds_failure_ratio(progress, config):
         return _on_failure(snapshot, service, config, progress.broken, now, hooks)
     service = _with_retry_reason(service, progress, config)
+    if not dirty and _has_lost_all_nodes(service, slots):
+        return UpdateStep(service)
     if not dirty:
         return _finish(service, progress, now)
     return _advance(snapshot, service, slots, dirty, config, progress, now)
@@ -116,6 +119,13 @@ def without_spent_fallback(snapshot: Snapshot, service: Service, slots: Mapping[
 
 def _is_about_to_begin(service: Service, slots: Mapping[SlotKey, Slot]) -> bool:
     return bool(service.fallback_version and slots) and service.update_status.state is UpdateState.UNSET
+
+
+def _has_lost_all_nodes(service: Service, slots: Mapping[SlotKey, Slot]) -> bool:
+    """The update of a global service completes without the nodes that are down, but one node has to prove it."""
+    if not (service.spec.mode.is_per_node and service.fallback_version and slots):
+        return False
+    return all(not slot.live and was_evicted(slot.newest) for slot in slots.values())
 
 
 def _while_paused(service: Service, slots: Mapping[SlotKey, Slot], now: float) -> UpdateStep:

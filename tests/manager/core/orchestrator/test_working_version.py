@@ -118,6 +118,30 @@ def test_a_task_that_restarted_beside_a_replacement_that_fits_nowhere_returns_af
     assert images(world) == ["db:1"]
 
 
+@pytest.mark.parametrize("is_global", [False, True])
+def test_a_replica_returns_after_a_reboot_while_its_replacement_still_waits_for_room(world, is_global):
+    world.run(mounting(LOCAL, is_global=is_global, on="n1"))
+    world.update(mounting(LOCAL, is_global=is_global, on="n1", image="db:2", reserve_cpus=1000))
+    world.run_for(20)
+    world.kill("n1")
+    world.run_for(30)
+    world.boot("n1")
+    world.run_for(30)
+    assert images(world) == ["db:1"]
+
+
+def test_a_canary_that_was_lost_before_it_started_does_not_return_as_a_second_one(world):
+    canary = UpdateConfig(canary=("1",), monitor_seconds=600)
+    world.run(mounting(is_global=True, update=canary))
+    world.update(mounting(image="db:2", is_global=True, update=canary))
+    world.round()
+    world.kill("n1")
+    world.run_for(30)
+    world.boot("n1")
+    world.run_for(30)
+    assert images(world) == ["db:1", "db:1", "db:2"]
+
+
 def test_new_replicas_run_it_until_the_update_is_resumed(world):
     pause_at(world, "db:typo")
     world.scale("db", 3)
