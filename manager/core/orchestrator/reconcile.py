@@ -447,8 +447,9 @@ class _Pass:
         first_start = first_start_time(self.service, now=self.now)
         for node in self.snapshot.nodes():
             last = slots[node.id].newest if node.id in slots else None
-            # An update goes on without a node that is down, so that node's slot has lost its turn.
-            version = self.versions.next_version(node.id, None if last is None or was_evicted(last) else last)
+            # An update goes on without a node that is down. A stop of the service hides such an eviction.
+            has_lost_turn = last is not None and (was_evicted(last) or was_stopped_with_service(last))
+            version = self.versions.next_version(node.id, None if has_lost_turn else last)
             start_after = first_start if last is None else self._next_start_time(slots[node.id], version)
             can_start = accepts_new_tasks(node)
             if start_after is not None and can_start and self._is_eligible(node) and self._supports(node):

@@ -38,6 +38,7 @@ class _Rollout:
     """What has been placed since the last complete rollout, unless its image is missing."""
     first_ran_at: float | None = None
     written_at: float = 0.0
+    was_paused: bool = False
 
     @property
     def is_complete(self) -> bool:
@@ -91,6 +92,7 @@ class VersionModel:
             self._rollouts[service.id] = _Rollout(service)  # with no replica, there is nothing left to update
         elif service.spec_version == rollout.service.spec_version:
             rollout.service = service
+            rollout.was_paused |= service.update_status.state in PAUSED
         elif has_older_managers(snapshot):
             self._verdicts.excuse("the versions of an update that began before the upgrade")
             self._rollouts[service.id] = _Rollout(service)
@@ -108,6 +110,10 @@ class VersionModel:
             return False
         versions = {replica_of(task): task.spec_version for task in tasks if task.node_id}
         return bool(versions) and all(self._failures[key] >= CRASH_LOOP_EXITS for key in versions.items())
+
+    def _has_given_up_canary(self, service: Service) -> bool:
+        attempts, reached = service.spec.task_template.restart_policy.max_attempts, self._rollouts[service.id].reached
+        return any(0 < attempts < self._failures[replica, service.spec_version] for replica, _ in reached)
 
     def _note_state(self, task: Task) -> None:
         self._failures[replica_of(task), task.spec_version] += task.state.is_failure
@@ -138,6 +144,8 @@ class VersionModel:
             self._verdicts.excuse("the failure action `retry` goes on beside the old task during a pause")
         elif is_paused:
             self._verdicts.check("a paused update leaves the working version", template == rollout.fallback, violation)
+        elif _watches_canary(rollout, now) and rollout.was_paused and self._has_given_up_canary(service):
+            self._verdicts.excuse("the user has resumed an update past a canary that was given up")
         elif _watches_canary(rollout, now):
             live = (other for other in snapshot.tasks_of_service(service.id) if other.is_live)
             canaries = {replica_of(other) for other in live if other.spec_version == service.spec_version}

@@ -130,13 +130,16 @@ def test_a_replica_returns_after_a_reboot_while_its_replacement_still_waits_for_
     assert images(world) == ["db:1"]
 
 
-def test_a_canary_that_was_lost_before_it_started_does_not_return_as_a_second_one(world):
+@pytest.mark.parametrize("is_stopped_meanwhile", [False, True])
+def test_a_canary_that_was_lost_before_it_started_does_not_return_as_a_second_one(world, is_stopped_meanwhile):
     canary = UpdateConfig(canary=("1",), monitor_seconds=600)
-    world.run(mounting(is_global=True, update=canary))
-    world.update(mounting(image="db:2", is_global=True, update=canary))
+    world.run(mounting(is_global=True, update=canary, reserve_cpus=1))
+    world.update(mounting(image="db:2", is_global=True, update=canary, reserve_cpus=1))
     world.round()
     world.kill("n1")
     world.run_for(30)
+    set_stopped(world, is_stopped_meanwhile)
+    set_stopped(world, False)
     world.boot("n1")
     world.run_for(30)
     assert images(world) == ["db:1", "db:1", "db:2"]
