@@ -71,9 +71,9 @@ def test_the_example_is_deployed_and_its_url_answers(workstation):
 
 
 def test_a_host_resolves_names_through_systemd_resolved(workstation):
-    # Only systemd-resolved answers for this name, with the address of its stub.
-    lookup = "busybox nslookup -type=a _localdnsstub"
-    assert "Address: 127.0.0.53" in workstation.type(f"sudo {CLONE}/.venv/bin/pyswarm lab exec m1 {lookup}")
+    # systemd-resolved answers for such names itself, and the machine reaches no other server.
+    lookup = "busybox nslookup -type=a shop.localhost"
+    assert "Address: 127.0.0.1" in workstation.type(f"sudo {CLONE}/.venv/bin/pyswarm lab exec m1 {lookup}")
 
 
 def test_make_test_and_lab_down_leave_nothing(workstation):
