@@ -1,5 +1,7 @@
 """What a task remembers of the earlier tasks of its slot, so that no decision needs the task history."""
 
+from collections.abc import Mapping
+
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.strict import Struct
 
@@ -62,3 +64,23 @@ class EarlierAttempts(Struct, frozen=True, omit_defaults=True, gc=False):
     """The failure that an unfinished update counts for this slot."""
     drained_node_id: str = ""
     """The drained node that the slot has left. The tasks that are bound to that node stop once this one has started."""
+
+
+class Booking(Struct, frozen=True, omit_defaults=True, gc=False):
+    """The room on a node that a slot keeps for its next task.
+
+    The keys of `amounts` are "cpus" (in billionths), "memory" (in bytes), "pids", "generic KIND" and "port 80/tcp".
+    """
+
+    node_id: str = ""
+    amounts: Mapping[str, int] = {}
+
+
+class NodeFailure(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A recent failure on a node of an earlier task of the same slot and version."""
+
+    node_id: str = ""
+    failed_at: float = 0.0
+    is_failed_start: bool = False
+    """Whether the program never ran, and the slot has not run on that node since."""
+    is_node_fault: bool = False

@@ -7,8 +7,7 @@ is set at apply; `created_at` and `updated_at` (seconds since the epoch) are sta
 from collections.abc import Mapping
 
 from pyswarm.proto.legacy_imports import serve_old_names
-from pyswarm.proto.model.attempts import EarlierAttempts
-from pyswarm.proto.model.bookings import Booking, NodeFailure
+from pyswarm.proto.model.attempts import Booking, EarlierAttempts, NodeFailure
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.logins import StoredLogin

@@ -13,7 +13,7 @@ from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_drained
 from pyswarm.manager.core.tasks.rooms import booking_of, holds_resources, largest_room, new_booking, room_of
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.bookings import Booking
+from pyswarm.proto.model.attempts import Booking
 from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.states import TaskState
 

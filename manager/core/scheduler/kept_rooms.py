@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from pyswarm.manager.core.tasks.rooms import NO_ROOM, Room, booking_of, holds_resources, largest_room, room_of
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.bookings import Booking
+from pyswarm.proto.model.attempts import Booking
 from pyswarm.proto.model.objects import Task
 
 _SlotId = tuple[str, int | str]

@@ -18,7 +18,7 @@ from typing import Final
 from pyswarm.common.rules.slot_history import attempts_by_slot, without_history
 from pyswarm.manager.core.tasks.node_failures import FAILURE_WINDOW_SECONDS, slot_failures
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.bookings import NodeFailure
+from pyswarm.proto.model.attempts import NodeFailure
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
 

@@ -25,7 +25,7 @@ from pyswarm.manager.core.volumes.locations import follows_volumes
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.bookings import Booking
+from pyswarm.proto.model.attempts import Booking
 from pyswarm.proto.model.objects import Revision, Task
 from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
 from pyswarm.proto.model.states import PrefetchState, TaskState

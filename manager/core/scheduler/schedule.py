@@ -44,7 +44,7 @@ from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.bookings import Booking
+from pyswarm.proto.model.attempts import Booking
 from pyswarm.proto.model.objects import Revision, Task, TaskStatus, revision_id
 from pyswarm.proto.model.reasons import Why
 from pyswarm.proto.model.spec import mounts_of, reservations_of

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.proto.model.bookings import NodeFailure
+from pyswarm.proto.model.attempts import NodeFailure
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState
 

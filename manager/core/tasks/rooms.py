@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Final
 
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.bookings import Booking
+from pyswarm.proto.model.attempts import Booking
 from pyswarm.proto.model.objects import Revision, Task
 from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.spec import PortConfig, reservations_of

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from pyswarm.proto.codec.messages import NOT_SENT, check_match, check_understood, from_message, sent_values, to_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model import attempts, confinement, networks, objects, resources, spec, states, strict
-from pyswarm.proto.model.bookings import Booking, NodeFailure
+from pyswarm.proto.model.attempts import Booking, NodeFailure
 from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.logins import StoredLogin
