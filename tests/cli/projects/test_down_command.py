@@ -23,7 +23,8 @@ from pyswarm.manager.features.volumes import stack_volumes as stack_volume_rules
 from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
 from pyswarm.manager.store.changes import Create, Delete
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import STACK_LABEL, VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation
+from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import ManagedVolume
 from pyswarm.proto.v1 import node_storage_pb2 as pb
@@ -65,7 +66,7 @@ class Shop:
     @property
     def expected_volumes(self) -> set[str]:
         """Those for whose data a new task would wait."""
-        return {name for home in self.live.snapshot.all(VolumeHome) for name in home.volumes}
+        return {location.storage.name for location in self.live.snapshot.all(DataLocation) if location.slots}
 
     @property
     def recorded_copies(self) -> dict[str, int]:

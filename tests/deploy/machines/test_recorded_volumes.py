@@ -15,7 +15,7 @@ from pyswarm.deploy.machines.steps.cluster_state import Member, Node
 from pyswarm.deploy.machines.steps.policy import MachineVolumes
 from pyswarm.deploy.machines.steps.volumes import read_volumes
 from pyswarm.manager.store.changes import Create
-from pyswarm.proto.model.objects import VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, location_id
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume
 
@@ -32,7 +32,15 @@ def test_the_volumes_of_a_node_that_is_down_come_from_the_records() -> None:
 
         cluster.write(
             Create(a_node("n1", state=NodeState.DOWN, version=0)),
-            Create(VolumeHome("db.1", node_id="n1", volumes=("rows",))),
+            Create(
+                DataLocation(
+                    location_id(Storage("rows"), "n1"),
+                    storage=Storage("rows"),
+                    node_id="n1",
+                    name_on_node="rows",
+                    slots=(DataUse("db", 1, has_run=True),),
+                )
+            ),
             Create(ManagedVolume("v1", name="pg", node_id="n1", cluster=ClusterVolume(epoch=1))),
         )
         options = ("--detach", "--no-resolve-image", "--name=db", "--mount=source=rows,target=/data")
