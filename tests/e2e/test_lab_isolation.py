@@ -24,7 +24,7 @@ def test_no_process_of_a_lab_with_an_uplink_is_in_the_machines_mount_namespace(t
             try:
                 control.configure(lab, {"PYSWARM_CONFIG": str(tmp_path)}, print)
                 control.start_network(lab)
-                assert leaks.mounts() == mounts_before
+                assert leaks.mount_table() == mounts_before
                 lab.switch.ip("link", "show", "uplink")  # slirp4netns runs
 
                 lab.host("m1").can_reboot = True
@@ -37,9 +37,9 @@ def test_no_process_of_a_lab_with_an_uplink_is_in_the_machines_mount_namespace(t
     with private_mounts():
         if tmp_is_mounted:
             subprocess.run(["mount", "--bind", "/tmp", "/tmp"], check=True)
-        mounts_before = leaks.mounts()
+        mounts_before = leaks.mount_table()
         namespaces.run_in_temporary(start_lab)  # the uplink leads nowhere
-        assert leaks.mounts() == mounts_before
+        assert leaks.mount_table() == mounts_before
 
 
 def test_a_host_shares_its_mounts_and_releases_a_disk_that_the_machine_unmounts(tmp_path):
