@@ -76,6 +76,8 @@ def loops(monkeypatch: pytest.MonkeyPatch) -> set[str]:
     for module in [module for name, module in sys.modules.items() if name.startswith("pyswarm.manager.")]:
         for name in SHORT_TIMES.keys() & vars(module).keys():
             monkeypatch.setattr(module, name, SHORT_TIMES[name])
+    # Both managers run in this process. When it stalls, as in a garbage collection, the leader must not step down.
+    monkeypatch.setattr("pyswarm.manager.config.QUORUM_LOST_ELECTIONS", 60)
     monkeypatch.setattr("pyswarm.manager.core.leader.dead_nodes.POLL_SECONDS", 0.2)
     monkeypatch.setattr("pyswarm.manager.features.usage.collector.STEP_SECONDS", 0.2)
     monkeypatch.setattr("pyswarm.manager.features.backups.loop.back_up_to", lambda *_: asyncio.Future())

@@ -101,8 +101,7 @@ class UserCluster:
 
     @property
     def leader(self) -> Manager:
-        self.do(self._until(lambda: any(manager.is_leader for manager in self.managers)))
-        return next(manager for manager in self.managers if manager.is_leader)
+        return self.do(self._leader())
 
     @property
     def follower(self) -> Manager:
@@ -206,6 +205,11 @@ class UserCluster:
         if manager.task.done():
             manager.task.result()
         return manager
+
+    async def _leader(self) -> Manager:
+        """Runs on the managers' loop, so that leadership cannot change between the wait and the answer."""
+        await self._until(lambda: any(manager.is_leader for manager in self.managers))
+        return next(manager for manager in self.managers if manager.is_leader)
 
     async def _until(self, holds: Callable[[], bool]) -> None:
         async with asyncio.timeout(TIMEOUT_SECONDS):
