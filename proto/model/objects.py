@@ -144,6 +144,8 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     is_update_repeated: bool = False
     working_version: int = 0
     """While an update is unfinished, the last spec version that worked. Without one, it is `spec_version` or 0."""
+    removed_slots: Mapping[str, int] = {}
+    """For as long: the slots that were removed after a later version had written their data, with that version."""
 
     @property
     def stack(self) -> str:

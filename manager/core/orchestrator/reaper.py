@@ -146,5 +146,6 @@ def _versions_to_keep(service: Service | None, tasks: Collection[Task]) -> set[i
     if service is None:
         return versions
     if service.fallback_version:
-        versions |= {service.fallback_version, *(earlier_of(task).version_in_use for task in tasks)}
+        versions |= {service.fallback_version, *service.removed_slots.values()}
+        versions |= {earlier_of(task).version_in_use for task in tasks}
     return versions | {service.spec_version}

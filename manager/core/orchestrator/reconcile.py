@@ -161,6 +161,7 @@ class _Pass:
         # Whether a task must leave depends only on its node and its spec, so it is cached by both.
         self.eviction_reasons: dict[tuple[str, int], Why] = {}
         self.service_after = service
+        self.removed_slots: dict[str, int] = {}
         self.has_adopted_version = False
         self.extra: list[Change] = []
         self.leaving_last = tasks_that_leave_last(snapshot, service, self.table.slots.values(), now=now)
@@ -510,7 +511,10 @@ class _Pass:
 
     def _update(self) -> None:
         step = self._next_update_step()
-        self.service_after = without_spent_fallback(self.snapshot, step.service, self._slots())
+        updated = step.service
+        if self.removed_slots and can_store(self.snapshot, "Service.removed_slots"):
+            updated = replace(updated, removed_slots={**updated.removed_slots, **self.removed_slots})
+        self.service_after = without_spent_fallback(self.snapshot, updated, self._slots())
         if not self._slots() and self.versions.may_have_converted_data():
             # Scaled to zero: the tasks that knew this are removed, but the data stays.
             self.service_after = replace(self.service_after, working_version=self.service_after.spec_version)
@@ -684,6 +688,8 @@ class _Pass:
         self.table.put(task)
 
     def _remove_slot(self, slot: Slot, why: str) -> None:
+        if version := self.versions.converting_version(slot.key):
+            self.removed_slots[str(slot.key)] = version
         for task in slot.tasks:
             self._set_desired_state(task, TaskState.REMOVE, why)
         self.extra += [Delete("task", task.id, task.version) for task in self._history.pop(slot.key, ())]

@@ -43,7 +43,8 @@ def fallback_versions(snapshot: Snapshot, service: Service) -> set[int]:
         return set()
     replaced = range(service.fallback_version + 1, service.spec_version)
     slots = attempts_by_slot(service, snapshot.tasks_of_service(service.id)) if replaced else ()
-    return {service.fallback_version, *(version for version in map(version_in_use, slots) if version in replaced)}
+    used = (*map(version_in_use, slots), *service.removed_slots.values())
+    return {service.fallback_version, *(version for version in used if version in replaced)}
 
 
 def has_dependencies(snapshot: Snapshot, template: TaskSpec) -> bool:

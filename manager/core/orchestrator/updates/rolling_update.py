@@ -114,7 +114,9 @@ def without_spent_fallback(snapshot: Snapshot, service: Service, slots: Mapping[
         return service
     is_outdated = Outdated(snapshot, service)
     has_old_tasks = any(is_outdated(task) for slot in slots.values() for task in slot.live)
-    return service if has_old_tasks or _is_about_to_begin(service, slots) else replace(service, working_version=0)
+    if has_old_tasks or _is_about_to_begin(service, slots):
+        return service
+    return replace(service, working_version=0, removed_slots={})
 
 
 def _is_about_to_begin(service: Service, slots: Mapping[SlotKey, Slot]) -> bool:

@@ -72,7 +72,7 @@ class VersionPolicy:
         if is_being_updated or not self._holds_back(self._slots.get(key)):
             return current
 
-        revision = self._earlier_revision(self._slots.get(key))
+        revision = self._earlier_revision(key)
         if revision is None or self._is_like_current(revision) or not self._may_run(revision, key):
             return current
         return revision.spec_version
@@ -89,21 +89,36 @@ class VersionPolicy:
         slots = self._slots.values() if key is None else [self._slots[key]]
         return any(version_in_use(slot.tasks) == service.spec_version for slot in slots)
 
+    def converting_version(self, key: SlotKey) -> int:
+        """Return the version of an unfinished update that may have converted the slot's data; 0 if there is none."""
+        in_use = self._revision_in_use(key) if self._service.fallback_version else None
+        return in_use.spec_version if in_use is not None and self._may_convert_data(in_use) else 0
+
     def _holds_back(self, slot: Slot | None) -> bool:
         if self._is_paused or current_update_config(self._service).canary:
             return True
         return self._is_unavailable or (slot is not None and (self._needs_more_room or self._lacks_images(slot)))
 
-    def _earlier_revision(self, slot: Slot | None) -> Revision | None:
+    def _earlier_revision(self, key: SlotKey) -> Revision | None:
         """Return None if the update has reached the slot."""
-        in_use = None if slot is None else self._revision(version_in_use(slot.tasks))
+        in_use = self._revision_in_use(key)
         if in_use is not None and self._is_like_current(in_use):
             return None
         # An earlier update may have reached the slot and converted its data, and then been replaced by this one.
-        is_ahead = in_use is not None and in_use.spec_version > self._service.fallback_version
-        if in_use is not None and is_ahead and has_writable_mount(in_use.task_template):
+        if in_use is not None and self._may_convert_data(in_use):
             return in_use
         return self._revision(self._service.fallback_version)
+
+    def _revision_in_use(self, key: SlotKey) -> Revision | None:
+        """Return the revision whose program last had the slot to itself, also before the slot was removed."""
+        slot = self._slots.get(key)
+        version = 0 if slot is None else version_in_use(slot.tasks)
+        if not version and self._service.removed_slots.get(str(key), 0) > self._service.fallback_version:
+            version = self._service.removed_slots[str(key)]
+        return self._revision(version)
+
+    def _may_convert_data(self, revision: Revision) -> bool:
+        return 0 < self._service.fallback_version < revision.spec_version and has_writable_mount(revision.task_template)
 
     def _lacks_images(self, slot: Slot) -> bool:
         is_pulling = any(task.is_prefetching and not pulled_node_id(task) for task in slot.live)

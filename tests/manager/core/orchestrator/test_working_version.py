@@ -236,6 +236,28 @@ def test_scaling_to_zero_and_back_does_not_start_the_old_version_on_converted_da
     assert images(world) == [expected]
 
 
+@pytest.mark.parametrize("world", [7], indirect=True)
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["paused", "replaced by another bad update"])
+def test_a_reached_slot_that_is_scaled_away_returns_with_the_version_that_wrote_its_data(world, is_replaced):
+    pause_at(world, "db:broken", LOCAL, replicas=2)
+    (reached,) = world.fresh("db")
+    world.scale("db", 1)
+    world.run_for(60)
+    if is_replaced:
+        world.update(mounting(LOCAL, image="db:typo"))
+        world.run_for(120)
+
+    world.broken.clear()
+    world.scale("db", 3)
+    world.run_for(60)
+    assert images(world) == ["db:1", "db:1", "db:broken"]
+    assert [task.slot for task in world.running("db") if task.spec_version == 2] == [reached.slot]
+
+    world.update(mounting(LOCAL, image="db:3", replicas=3))
+    world.settle()
+    assert (images(world), world.service("db").removed_slots) == (["db:3"] * 3, {})
+
+
 def test_a_drain_does_not_start_a_global_services_old_version_on_converted_data(world):
     pause_at(world, "db:broken", LOCAL, is_global=True)
     (reached,) = world.fresh("db")
