@@ -4,7 +4,7 @@ A node renames the directory under the running container, so nothing is copied, 
 was. api/stack_volumes.py calls the nodes.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -21,7 +21,7 @@ from pyswarm.manager.core.volumes.relocation import adopt_volume
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import STACK_LABEL, Node, Service
+from pyswarm.proto.model.objects import STACK_LABEL, Node, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1.runtime_pb2 import AdoptVolumeRequest
 
@@ -33,12 +33,11 @@ class Adoption(NamedTuple):
 
 
 def plan_adoptions(snapshot: Snapshot, service: Service, volume: ReplicaVolume) -> list[Adoption]:
-    """Return a request for the last task that has run in each slot. Raises FailedPrecondition."""
+    """Return a request for the task that has each slot's latest files. Raises FailedPrecondition."""
     if not can_name(service.spec, volume):
         return []
-    tasks = {slot_key(service, task): task for task in snapshot.tasks_of_service(service.id) if has_run(task)}
     locations, adoptions = VolumeLocations(snapshot), []
-    for task in tasks.values():
+    for task in _tasks_with_files(snapshot, service):
         if (node := snapshot.node(task.node_id)) is None:
             continue
         if is_lost(node):
@@ -63,3 +62,15 @@ def record_adoptions(snapshot: Snapshot, service: Service, volume: ReplicaVolume
     if (stack := snapshot.stack(service.stack)) is not None:
         changes.append(Update(replace(stack, services=with_mount(stack.services), previous=with_mount(stack.previous))))
     return Plan(tuple(changes), why=f"an anonymous volume of {service.spec.name} got a name")
+
+
+def _tasks_with_files(snapshot: Snapshot, service: Service) -> Iterable[Task]:
+    """Return each slot's running task or, without one, the last that has run.
+
+    That may be a task of the history: an anonymous volume is deleted with its task, so no record could stand in for it.
+    """
+    tasks = [task for task in snapshot.tasks_of_service(service.id) if has_run(task)]
+    last = {slot_key(service, task): task for task in tasks}
+    # Under start-first, a newer task has an empty volume, whether it still runs or has failed.
+    oldest_live = {slot_key(service, task): task for task in reversed(tasks) if task.is_live}
+    return (last | oldest_live).values()
