@@ -16,14 +16,15 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.image_mounts import without_seeds
 from pyswarm.common.values.image_reference import parse_reference, pinned
+from pyswarm.manager.core.legacy.tasks import with_working_version
 from pyswarm.manager.core.tasks.conditions import is_short_of_space
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.core.tasks.revisions import active_fallback_revision
+from pyswarm.manager.core.tasks.revisions import active_fallback_revision, revisions_in_use
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
-from pyswarm.proto.model.objects import ClusterImage, Node
+from pyswarm.proto.model.objects import ClusterImage, Node, Revision, Service
 from pyswarm.proto.model.resources import oci_architecture
 from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.states import Availability
@@ -303,7 +304,7 @@ def _images_in_use(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str
     for service in snapshot.services():
         templates = [service.spec.task_template]
         if with_rollbacks:
-            earlier = [revision.task_template for revision in snapshot.revisions_of_service(service.id)]
+            earlier = [revision.task_template for revision in _startable_revisions(snapshot, service)]
             earlier += [service.previous_spec.task_template] if service.previous_spec else []
             templates += map(without_seeds, earlier)
         elif (fallback := active_fallback_revision(snapshot, service)) is not None:
@@ -316,6 +317,12 @@ def _images_in_use(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str
             for image in images_of(without_seeds(spec.task_template))
         }
     return used
+
+
+def _startable_revisions(snapshot: Snapshot, service: Service) -> Collection[Revision]:
+    """Leave out the revisions that only dead tasks have. A service with a single one needs no scan of its tasks."""
+    revisions = snapshot.revisions_of_service(service.id)
+    return revisions if len(revisions) == 1 else revisions_in_use(snapshot, with_working_version(snapshot, service))
 
 
 def _familiar(image: str) -> str:
