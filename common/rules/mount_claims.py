@@ -81,6 +81,11 @@ def blocking_claim(waiter: Writer, holder: Writer) -> Claim | None:
     return None
 
 
+def data_mounts(template: TaskSpec) -> set[tuple[str, str, str]]:
+    """Return the source, subpath and target of each mount that holds the program's data."""
+    return {(mount.source, mount.subpath, mount.target) for mount in mounts_of(template) if writes_data(mount)}
+
+
 def writes_data(mount: Mount) -> bool:
     """Whether another task could write the same files. Sockets and the kernel's file systems hold no data."""
     if is_cluster_mount(mount):

@@ -19,6 +19,7 @@ from pyswarm.common.rules.task_ends import (
     was_withdrawn,
 )
 from pyswarm.proto.model.attempts import EarlierAttempts, LackedFolder, RestartTracker
+from pyswarm.proto.model.health import FAILURES_MAX
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition, TaskState
@@ -28,6 +29,9 @@ STABLE_SECONDS: Final = 60.0
 
 RESTART_TIMES_MAX: Final = 1000
 """Bounds a task's size. A policy that allows more attempts than this within its window never gives up."""
+
+FAILURE_TIMES_MAX: Final = FAILURES_MAX + 1
+"""This many failures of one slot suffice to make its service unstable."""
 
 NO_ATTEMPTS: Final = EarlierAttempts()
 
@@ -42,6 +46,10 @@ def tracker_of(task: Task) -> RestartTracker:
 
 def tracker_after(service: Service, tracker: RestartTracker, task: Task, *, now: float) -> RestartTracker:
     """Return the tracker for a successor that is created at `now`. `tracker` is that of `task`."""
+    if task.state.is_failure:
+        failure_times = (*tracker.failure_times, task.status.timestamp)
+        tracker = replace(tracker, failure_times=failure_times[-FAILURE_TIMES_MAX:])
+
     if is_node_fault(task):
         return replace(tracker, node_faults=tracker.node_faults + 1)
     if was_withdrawn(task):

@@ -48,6 +48,8 @@ class RestartTracker(Struct, frozen=True, omit_defaults=True, gc=False):
     has_completed: bool = False
     lacked_folders: tuple[LackedFolder, ...] = ()
     """Since the slot last ran; one for each node."""
+    failure_times: tuple[float, ...] = ()
+    """When the latest tasks failed, for any reason. No more are kept than make a service unstable."""
 
 
 class EarlierAttempts(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -64,6 +66,8 @@ class EarlierAttempts(Struct, frozen=True, omit_defaults=True, gc=False):
     """The failure that an unfinished update counts for this slot."""
     drained_node_id: str = ""
     """The drained node that the slot has left. The tasks that are bound to that node stop once this one has started."""
+    data_changed_at: float = 0.0
+    """When the slot last got a task that writes other volumes or host paths than its predecessor; 0 if never."""
 
 
 class Booking(Struct, frozen=True, omit_defaults=True, gc=False):

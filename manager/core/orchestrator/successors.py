@@ -4,11 +4,13 @@ from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.mount_claims import data_mounts
 from pyswarm.common.rules.restart_tracker import earlier_of
 from pyswarm.common.rules.slot_history import age_key
-from pyswarm.manager.core.tasks.attempts import earlier_attempts
+from pyswarm.manager.core.tasks.attempts import earlier_attempts, version_in_use
 from pyswarm.manager.core.tasks.node_failures import inherited_failures
 from pyswarm.manager.core.tasks.placement import is_drained
+from pyswarm.manager.core.tasks.revisions import spec_of_revision
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState
@@ -24,8 +26,12 @@ def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Colle
     if not predecessors:
         return task  # the slot was scaled away, and begins anew
     task = replace(task, node_failures=inherited_failures(predecessors, task))
-    earlier = earlier_attempts(service, predecessors, task)
-    return replace(task, earlier=replace(earlier, drained_node_id=_drained_node_id(snapshot, predecessors)))
+    earlier = replace(
+        earlier_attempts(service, predecessors, task),
+        drained_node_id=_drained_node_id(snapshot, predecessors),
+        data_changed_at=_data_changed_at(snapshot, service, predecessors, task),
+    )
+    return replace(task, earlier=earlier)
 
 
 def _drained_node_id(snapshot: Snapshot, predecessors: Sequence[Task]) -> str:
@@ -33,3 +39,14 @@ def _drained_node_id(snapshot: Snapshot, predecessors: Sequence[Task]) -> str:
     node_ids = [task.node_id for task in reversed(predecessors)] + [earlier_of(predecessors[-1]).drained_node_id]
     nodes = filter(None, map(snapshot.node, node_ids))
     return next((node.id for node in nodes if is_drained(node)), "")
+
+
+def _data_changed_at(snapshot: Snapshot, service: Service, predecessors: Sequence[Task], successor: Task) -> float:
+    """Compare with the task that last had the slot: the newest may be that of a failed update, which wrote nothing."""
+    version = version_in_use(predecessors)
+    previous = next((task for task in reversed(predecessors) if task.spec_version == version), predecessors[-1])
+    if previous.spec_version != successor.spec_version:
+        before, after = (spec_of_revision(service, snapshot.revision_of(task)) for task in (previous, successor))
+        if data_mounts(before.task_template) != data_mounts(after.task_template):
+            return successor.created_at
+    return earlier_of(previous).data_changed_at
