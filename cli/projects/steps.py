@@ -12,9 +12,11 @@ from msgspec.structs import replace
 
 from pyswarm.cli.projects.selection import with_dependencies
 from pyswarm.cli.records import StackDeploy, TaskList
-from pyswarm.common.rules.mount_claims import writes_data
-from pyswarm.proto.model.objects import Service
-from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
+from pyswarm.common.rules.mount_claims import data_mounts
+from pyswarm.common.rules.restart_tracker import earlier_of
+from pyswarm.common.rules.slot_history import without_history
+from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import StartCondition, TaskState, UpdateState
 
 
@@ -34,14 +36,14 @@ def outdated_steps(
     """
     planned, reasons = {spec.name: spec for spec in specs}, dict[str, str]()
     for step in completed:
-        own = (task for task in tasks.tasks if task.service_id == deployed[step].id)
+        own = without_history(deployed[step], _tasks_of(deployed[step], tasks))
         ran_at = max((task.status.timestamp for task in own if task.state is TaskState.COMPLETE), default=None)
         if ran_at is None:
             continue
         for name in sorted(with_dependencies(specs, [step]) & planned.keys() - {step}):
             if name not in deployed or deployed[name].created_at > ran_at:
                 reasons.setdefault(step, f"{name} is new")
-            elif _data_of(_template_at(deployed[name], tasks, ran_at)) != _data_of(planned[name].task_template):
+            elif _has_other_data(deployed[name], planned[name].task_template, tasks, since=ran_at):
                 reasons.setdefault(step, f"{name} has other data")
     return reasons
 
@@ -103,9 +105,26 @@ def _stage_numbers(
     return numbers
 
 
-def _template_at(service: Service, tasks: TaskList, at: float) -> TaskSpec:
-    """Return what the service ran at that time or, if the task history does not reach so far back, the oldest known."""
-    known = [task for task in tasks.tasks if task.service_id == service.id and task.revision_id in tasks.revisions]
+def _has_other_data(service: Service, planned: TaskSpec, tasks: TaskList, *, since: float) -> bool:
+    """Whether the service has written other volumes or host paths since that time, or is about to."""
+    known = [task for task in _tasks_of(service, tasks) if task.revision_id in tasks.revisions]
+    if not any(task.earlier for task in known):
+        return data_mounts(_inferred_template(service, known, tasks, since)) != data_mounts(planned)
+
+    # A failed update may have left the old task running, although its own task is newer.
+    running = [task for task in known if task.is_live and task.state is TaskState.RUNNING]
+    return any(
+        earlier_of(task).data_changed_at > since
+        or data_mounts(tasks.revisions[task.revision_id].task_template) != data_mounts(planned)
+        for task in running or without_history(service, known)
+    )
+
+
+def _inferred_template(service: Service, known: Sequence[Task], tasks: TaskList, at: float) -> TaskSpec:
+    """Return what the service ran at that time or, if its tasks do not reach so far back, the oldest known template.
+
+    This is for tasks without `earlier`: the first ones of their slots, and those of managers up to 0.6.0.
+    """
     earlier = [task for task in known if task.created_at <= at]
     # A failed update may have left the old task running, although its own task is newer.
     present = [task for task in earlier if task.is_live or task.status.timestamp > at]
@@ -123,5 +142,5 @@ def _template_at(service: Service, tasks: TaskList, at: float) -> TaskSpec:
     return oldest.task_template
 
 
-def _data_of(template: TaskSpec) -> set[tuple[str, str, str]]:
-    return {(mount.source, mount.subpath, mount.target) for mount in mounts_of(template) if writes_data(mount)}
+def _tasks_of(service: Service, tasks: TaskList) -> list[Task]:
+    return [task for task in tasks.tasks if task.service_id == service.id]
