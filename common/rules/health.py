@@ -4,20 +4,21 @@ Pure. The managers apply it to their snapshot (manager/core/health) and report t
 tasks if its managers are too old to. slot_health.py judges each slot, and has the thresholds.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Container, Generator, Iterable, Mapping, Sequence
-from itertools import islice
+from itertools import chain, islice
 from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.rules.restart_tracker import STABLE_SECONDS
+from pyswarm.common.rules.restart_tracker import STABLE_SECONDS, tracker_of
 from pyswarm.common.rules.served_ports import PortCheck, PortProblem, describe_unserved, port_problem
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES, SlotHealth, assess_slot
-from pyswarm.common.rules.task_ends import exit_cause
-from pyswarm.common.rules.task_waits import task_error, wait_reason
+from pyswarm.common.rules.task_ends import exit_cause, exit_of
+from pyswarm.common.rules.task_waits import wait_reason
+from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.health import FAILURE_WINDOW_SECONDS, FAILURES_MAX, HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import JobStatus, Service, Task
 from pyswarm.proto.model.states import JobState, TaskState
@@ -124,7 +125,7 @@ def assess_in_steps(
     if problem := port_problem(service, (task for slot in slots for task in slot.live)):
         problem = replace(problem, running=problem.running + len(steady))
     facts = Assessment(ServiceHealth(), slots, list(steady.values()), failed, recent, problem)
-    return replace(facts, health=_service_health(service, facts, desired, ports))
+    return replace(facts, health=_service_health(service, facts, desired, ports, now))
 
 
 def last_ended_run(service: Service) -> JobStatus | None:
@@ -144,7 +145,7 @@ def _is_vacated(service: Service, slot: SlotHealth) -> bool:
     return service.spec.mode.global_mode is not None and not slot.task.is_wanted and not is_final
 
 
-def _service_health(service: Service, facts: Assessment, desired: int, ports: PortCheck) -> ServiceHealth:
+def _service_health(service: Service, facts: Assessment, desired: int, ports: PortCheck, now: float) -> ServiceHealth:
     serving = len(facts.steady) + sum(slot.is_serving for slot in facts.slots)
     # A job's desired count already leaves out its completed slots.
     slots = [slot for slot in facts.slots if not (service.spec.mode.is_job and slot.state is HealthState.COMPLETED)]
@@ -171,7 +172,7 @@ def _service_health(service: Service, facts: Assessment, desired: int, ports: Po
         message = f"{_replicas(missing, desired)} starting"
         health = ServiceHealth(HealthState.STARTING, HealthReason.STARTING, message, since=service.updated_at)
     else:
-        health = _complete_health(service, facts, serving)
+        health = _complete_health(service, facts, serving, now)
     is_updating = service.update_status.state.is_in_progress
     if is_updating and health.reason in (HealthReason.STARTING, HealthReason.READY):
         health = replace(health, reason=HealthReason.UPDATING, message=f"it is being updated, and {health.message}")
@@ -212,7 +213,7 @@ def _slot_cause(slot: SlotHealth, ports: PortCheck) -> tuple[str, str]:
     return (task.status.err or wait_reason(task) if task.is_live else exit_cause(task)), task.id
 
 
-def _complete_health(service: Service, facts: Assessment, serving: int) -> ServiceHealth:
+def _complete_health(service: Service, facts: Assessment, serving: int, now: float) -> ServiceHealth:
     """Return the health of a service that misses nothing."""
     since = max([*(slot.since for slot in facts.slots), *map(attrgetter("status.running_at"), facts.steady)])
     if not serving:
@@ -225,13 +226,37 @@ def _complete_health(service: Service, facts: Assessment, serving: int) -> Servi
     if service.update_status.state in PAUSED_UPDATES:
         message += ", but its update is paused"
         return replace(health, reason=HealthReason.UPDATE_PAUSED, message=message, cause=service.update_status.message)
-    if len(facts.recent_failures) > FAILURES_MAX:
-        last = max(facts.recent_failures, key=attrgetter("status.timestamp", "id"))
-        message += f", but {len(facts.recent_failures)} tasks have failed in 15 minutes"
-        return replace(health, reason=HealthReason.UNSTABLE, message=message, cause=task_error(last), task_id=last.id)
+    failures, last = _count_failures(service, facts, now)
+    if failures > FAILURES_MAX:
+        message += f", but at least {failures} tasks have failed in 15 minutes"
+        return replace(health, reason=HealthReason.UNSTABLE, message=message, cause=last.cause, task_id=last.task_id)
     if any(slot.reason is HealthReason.RESTARTED for slot in facts.slots):
         return replace(health, reason=HealthReason.RESTARTED, message=f"{message}, after a recent restart")
     return health
+
+
+def _count_failures(service: Service, facts: Assessment, now: float) -> tuple[int, TaskExit]:
+    """Return how many tasks of the current version have failed within the window, and the last known failure.
+
+    Each slot's newest task remembers the earlier failures. Only under older managers is the history counted instead.
+    """
+    newest: dict[int | str, Task] = {}
+    for task in chain(facts.steady, (slot.task for slot in facts.slots), facts.recent_failures):
+        if task.earlier is not None and task.spec_version == service.spec_version:
+            key = task.slot or task.node_id
+            newest[key] = max(newest[key], task, key=_AGE) if key in newest else task
+
+    failed = [task for task in facts.recent_failures if newest.get(task.slot or task.node_id, task) is task]
+    counts = Counter(task.slot or task.node_id for task in failed)
+    exits = [exit_of(task) for task in failed]
+    for key, task in newest.items():
+        if (tracker := tracker_of(task)).failure_times:
+            counts[key] += sum(at > now - FAILURE_WINDOW_SECONDS for at in tracker.failure_times)
+            if tracker.last_exit is not None and tracker.last_exit.state.is_failure:
+                exits.append(tracker.last_exit)
+
+    last = max(exits, key=attrgetter("ended_at", "task_id"), default=TaskExit())
+    return sum(counts.values()), last
 
 
 def _job_health(service: Service, troubled: Sequence[SlotHealth], serving: int, ports: PortCheck) -> ServiceHealth:
