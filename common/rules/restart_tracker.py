@@ -63,10 +63,18 @@ def tracker_after(service: Service, tracker: RestartTracker, task: Task, *, now:
 
 
 def replayed_tracker(service: Service, attempts: Sequence[Task]) -> RestartTracker:
-    """Return the tracker of the last of a slot's tasks, also if it comes from a manager that stored none."""
+    """Return the stored tracker of the last of a slot's tasks. The others are read only if it has none."""
+    stored = attempts[-1].earlier
+    return _legacy_tracker(service, attempts) if stored is None else stored.tracker
+
+
+def _legacy_tracker(service: Service, attempts: Sequence[Task]) -> RestartTracker:
+    """Infer the tracker from the task history, as formats 1 to 6 require.
+
+    In format 7, only a slot's first task has no stored tracker, and it has no history. This is not in
+    manager/core/legacy, because clients of older managers need it too.
+    """
     last, oldest = attempts[-1], attempts[0]
-    if last.earlier is not None:
-        return last.earlier.tracker
 
     # Earlier tasks may have been deleted, but only the successor of an exited task has a start delay.
     follows_crash = oldest.spec_version == last.spec_version and oldest.start_after > oldest.created_at > 0
