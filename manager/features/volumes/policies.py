@@ -1,7 +1,7 @@
 """Keep the volumes' backup policies equal to the labels in the services that mount them (pure).
 
 A policy that `volume update` has set takes precedence. If the labels of two services differ, the service whose name
-sorts first decides.
+sorts first decides. The labels of a service's last working version apply until its update has completed.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -14,7 +14,7 @@ from pyswarm.common.rules.mount_claims import slot_values
 from pyswarm.common.specs.backup_labels import backup_label_problems, labelled_mounts, policy_of
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.isolation import Isolate
-from pyswarm.manager.core.tasks.task_data import data_node, name_in_slot
+from pyswarm.manager.core.tasks.task_data import data_node, name_in_slot, templates_in_use
 from pyswarm.manager.core.volumes.location_draft import existing_slots
 from pyswarm.manager.core.volumes.locations import locations_of_service
 from pyswarm.manager.core.volumes.records import create_or_update, find_record, record_for, with_current_node
@@ -24,6 +24,7 @@ from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import UseState
 from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.volumes import BackupPolicy, BackupStatus, ManagedVolume
 
 LABEL_CHECK_SECONDS: Final = 60.0
@@ -62,8 +63,16 @@ def policy_changes(snapshot: Snapshot, *, now: float, isolate: Isolate) -> Plan:
 
 def _labelling_services(snapshot: Snapshot) -> list[Service]:
     """The first one's policy applies. A one-off job may have labels that were never deployed, or are out of date."""
-    services = (service for service in snapshot.services() if labelled_mounts(service.spec.task_template))
+    services = (service for service in snapshot.services() if _labelled_mounts_in_use(snapshot, service))
     return sorted(services, key=lambda service: (service.spec.task_template.one_off is not None, service.spec.name))
+
+
+def _labelled_mounts_in_use(snapshot: Snapshot, service: Service) -> list[Mount]:
+    """The current version's mounts come first, so that its policy applies."""
+    if not service.fallback_version:
+        return labelled_mounts(service.spec.task_template)
+    newest_first = reversed(list(templates_in_use(snapshot, service)))
+    return [mount for template in newest_first for mount in labelled_mounts(template)]
 
 
 def _by_name(uses: Iterable[tuple[str, BackupPolicy, str]]) -> dict[str, LabelledVolume]:
@@ -77,7 +86,7 @@ def _by_name(uses: Iterable[tuple[str, BackupPolicy, str]]) -> dict[str, Labelle
 
 def _labelled_uses(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, BackupPolicy, str]]:
     """Yield a volume's name and policy, with the id of a node that has it, or "" if none has yet."""
-    for mount in labelled_mounts(service.spec.task_template):
+    for mount in _labelled_mounts_in_use(snapshot, service):
         if any(backup_label_problems(mount)):
             continue  # an older version stored these labels without validation
         policy = policy_of(mount)
