@@ -1,5 +1,7 @@
 """The revisions from which a service's tasks may still start, and whose secrets, networks and images must stay."""
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES
@@ -8,7 +10,7 @@ from pyswarm.common.rules.task_waits import current_update_config
 from pyswarm.manager.core.tasks.attempts import version_in_use
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import BUILT_IN
-from pyswarm.proto.model.objects import Network, Revision, Service, revision_id
+from pyswarm.proto.model.objects import Network, Revision, Service, Task, revision_id
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, payload_ids_of
 
 
@@ -23,6 +25,22 @@ def fallback_revision(snapshot: Snapshot, service: Service) -> Revision | None:
     """Return the last working revision of a service whose update is unfinished."""
     version = service.fallback_version
     return snapshot.revision(revision_id(service.id, version)) if version else None
+
+
+def candidate_revisions(snapshot: Snapshot, service: Service, tasks: Iterable[Task]) -> list[Revision]:
+    """Return the revisions that the successors of `tasks` may get. The first one decides where their volumes belong.
+
+    That is the current one, unless the update is paused: then the tasks keep their version. `tasks` are read only then.
+    """
+    versions = [service.spec_version]
+    if (fallback := active_fallback_revision(snapshot, service)) is not None:
+        versions.append(fallback.spec_version)
+        if service.update_status.state in PAUSED_UPDATES:
+            live_versions = (task.spec_version for task in tasks if task.is_live)
+            versions.insert(0, max(live_versions, default=fallback.spec_version))
+
+    revisions = (snapshot.revision(revision_id(service.id, version)) for version in dict.fromkeys(versions))
+    return [revision for revision in revisions if revision is not None]
 
 
 def spec_of_revision(service: Service, revision: Revision | None) -> ServiceSpec:
@@ -59,5 +77,7 @@ def active_fallback_revision(snapshot: Snapshot, service: Service) -> Revision |
 
     An ordinary update does not count: scripts for Swarm remove a secret as soon as they have submitted its replacement.
     """
+    if not service.fallback_version:
+        return None
     is_active = service.update_status.state in PAUSED_UPDATES or current_update_config(service).canary
     return fallback_revision(snapshot, service) if is_active else None

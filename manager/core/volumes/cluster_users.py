@@ -14,21 +14,25 @@ from pyswarm.common.specs.cluster_volumes import (
 )
 from pyswarm.common.specs.volume_options import is_cluster_mount, is_named_volume
 from pyswarm.common.template.placeholders import expand_placeholders
-from pyswarm.manager.core.tasks.revisions import active_fallback_revision
+from pyswarm.manager.core.tasks.revisions import candidate_revisions
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume, has_hung_disk
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
-from pyswarm.proto.model.spec import Mount, mounts_of
+from pyswarm.proto.model.spec import Mount, TaskSpec, mounts_of
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationPhase, VolumeOperation
 
 
 class VolumeUser(NamedTuple):
-    """A slot of a service, all its cluster volumes, and its live tasks."""
+    """A slot of a service, a version that it may run, all cluster volumes of that version, and live tasks."""
 
     service: Service
     slot: int
     volumes: tuple[str, ...]
     tasks: tuple[Task, ...]
+    spec_version: int
+    template: TaskSpec
+    is_preferred: bool
+    """Whether this is the first of the slot's `candidate_revisions`. The others list only their own tasks."""
 
 
 def is_created(volume: ManagedVolume) -> bool:
@@ -77,14 +81,22 @@ def failed_operations(snapshot: Snapshot, kind: OperationKind) -> dict[str, list
 
 
 class ClusterUsers:
-    """Reads the services' current specs once, because the store's indexes do not expand slots."""
+    """Reads the services once, because the store's indexes do not expand slots.
 
-    def __init__(self, snapshot: Snapshot) -> None:
+    Unless `only_current` is set, a last working version counts too while new tasks may get it.
+    """
+
+    def __init__(self, snapshot: Snapshot, *, only_current: bool = False) -> None:
         self._snapshot = snapshot
+        self._only_current = only_current
 
     def of(self, *names: str) -> list[VolumeUser]:
-        """Return the slots that mount any of the volumes, by service name and slot."""
-        users = {(user.service.spec.name, user.slot): user for name in names for user in self._by_volume.get(name, ())}
+        """Return the slots that mount any of the volumes, each once, by service name and slot."""
+        users: dict[tuple[str, int], VolumeUser] = {}
+        for user in self._of_all_revisions(names):
+            key = user.service.spec.name, user.slot
+            if user.is_preferred or key not in users:
+                users[key] = user
         return [users[key] for key in sorted(users)]
 
     def services(self, names: Iterable[str]) -> tuple[Service, ...]:
@@ -95,9 +107,12 @@ class ClusterUsers:
         if name not in self._by_volume:
             return self._unmounted_sets.get(name, (name,))
         names, frontier = {name}, {name}
-        while frontier := {volume for user in self.of(*frontier) for volume in user.volumes} - names:
+        while frontier := {volume for user in self._of_all_revisions(frontier) for volume in user.volumes} - names:
             names |= frontier
         return tuple(sorted(names))
+
+    def _of_all_revisions(self, names: Iterable[str]) -> Iterator[VolumeUser]:
+        return (user for name in names for user in self._by_volume.get(name, ()))
 
     @cached_property
     def _unmounted_sets(self) -> dict[str, tuple[str, ...]]:
@@ -113,27 +128,36 @@ class ClusterUsers:
     def _by_volume(self) -> dict[str, list[VolumeUser]]:
         by_volume: defaultdict[str, list[VolumeUser]] = defaultdict(list)
         for service in self._snapshot.services():
-            if not has_cluster_mount(service.spec.task_template):
-                continue
-            tasks: defaultdict[int, list[Task]] = defaultdict(list)
-            for task in self._snapshot.tasks_of_service(service.id):
-                if task.is_live:
-                    tasks[task.slot].append(task)
-            for slot in slot_numbers(self._snapshot, service):
-                volumes = tuple(cluster_mounts(service.spec.task_template, service.spec.name, slot))
-                for name in volumes:
-                    by_volume[name].append(VolumeUser(service, slot, volumes, tuple(tasks[slot])))
+            if self._may_mount_any(service):
+                for user in self._users_in(service):
+                    for name in user.volumes:
+                        by_volume[name].append(user)
         return by_volume
 
+    def _may_mount_any(self, service: Service) -> bool:
+        if not service.fallback_version:
+            return has_cluster_mount(service.spec.task_template)
+        return any(has_cluster_mount(each.task_template) for each in self._snapshot.revisions_of_service(service.id))
 
-def fallback_users(snapshot: Snapshot, name: str) -> Iterator[Service]:
-    """Yield the services whose new tasks get a last working version that mounts the cluster volume."""
-    for service in snapshot.services():
-        if (revision := active_fallback_revision(snapshot, service)) is None:
-            continue
-        slots = slot_numbers(snapshot, service)
-        if any(name in cluster_mounts(revision.task_template, service.spec.name, slot) for slot in slots):
-            yield service
+    def _users_in(self, service: Service) -> Iterator[VolumeUser]:
+        """Yield a user for each slot and each version that it may run."""
+        snapshot = self._snapshot
+        tasks_by_slot: defaultdict[int, list[Task]] = defaultdict(list)
+        for task in snapshot.tasks_of_service(service.id):
+            if task.is_live:
+                tasks_by_slot[task.slot].append(task)
+
+        for slot in slot_numbers(snapshot, service):
+            tasks = tuple(tasks_by_slot[slot])
+            for index, (version, template) in enumerate(self._templates(service, tasks).items()):
+                volumes = tuple(cluster_mounts(template, service.spec.name, slot))
+                own = tuple(task for task in tasks if task.spec_version == version) if index else tasks
+                yield VolumeUser(service, slot, volumes, own, version, template, is_preferred=index == 0)
+
+    def _templates(self, service: Service, tasks: Iterable[Task]) -> dict[int, TaskSpec]:
+        if self._only_current or not service.fallback_version:
+            return {service.spec_version: service.spec.task_template}
+        return {each.spec_version: each.task_template for each in candidate_revisions(self._snapshot, service, tasks)}
 
 
 def named_mounts(snapshot: Snapshot, service: Service) -> Iterator[tuple[str, Mount]]:

@@ -63,7 +63,7 @@ def move_reason(snapshot: Snapshot, nodes: ClusterNodes, node: Node, volumes: Se
         return "drain"
     users = [user for user in nodes.active_users(volumes) if user.tasks]
     for user in users:
-        if not satisfies(node, user.service.spec.task_template.placement.constraints):
+        if not satisfies(node, user.template.placement.constraints):
             return "placement"
         local = () if _is_running(user) else nodes.local_data(user)
         if local and all(data.node_id != node.id and not is_lost(snapshot.node(data.node_id)) for data in local):

@@ -130,15 +130,15 @@ class ClusterNodes:
             yield unready_state(node)
         users = self.active_users(volumes)
         for user in users:
-            spec, name = user.service.spec, mask_names(user.service.spec.name)
-            if not satisfies(node, spec.task_template.placement.constraints):
+            name = mask_names(user.service.spec.name)
+            if not satisfies(node, user.template.placement.constraints):
                 yield f"cannot run tasks of service {name}: {CONSTRAINTS[0]}"
             # Data on a lost node must not keep a volume from being restored or failed over.
             local = [data for data in self.local_data(user) if not is_lost(self._snapshot.node(data.node_id))]
             if local and all(data.node_id != node.id for data in local):
                 volume_name = mask_names(local[0].volumes[0])
                 yield f"lacks the `local` volume {volume_name} of service {name}, which must be moved first"
-        for revision in {user.service.id: self._revision(user) for user in users}.values():
+        for revision in {(user.service.id, user.spec_version): self._revision(user) for user in users}.values():
             # A job's affinity is usually for the service that arrives together with the volumes.
             is_secondary = len(users) > 1 and revision.service_id != _main_user(users).service.id
             affinities = None if is_secondary else affinity_filter_for(self._snapshot, revision, self._table)
@@ -154,7 +154,7 @@ class ClusterNodes:
         if not users:
             return lambda node: (len(self._snapshot.ids_by(ManagedVolume, "node", node.id)),)
         user = _main_user(users)
-        service_id, placement = user.service.id, user.service.spec.task_template.placement
+        service_id, placement = user.service.id, user.template.placement
         if placement.strategy is PlacementStrategy.BINPACK:
             return lambda node: (-infos[node.id].fullness, -infos[node.id].active_total)
 
@@ -184,7 +184,7 @@ class ClusterNodes:
         return total
 
     def _revision(self, user: VolumeUser) -> Revision:
-        revision = self._snapshot.revision(revision_id(user.service.id, user.service.spec_version))
+        revision = self._snapshot.revision(revision_id(user.service.id, user.spec_version))
         assert revision is not None, "a service is written with its revision"
         return revision
 

@@ -93,7 +93,7 @@ def plan_provisioning(
 
 def _is_waiting(user: VolumeUser) -> bool:
     """Whether a task waits for its volumes. One that fits on no node is left to the scheduler, which is cheaper."""
-    current = (task for task in user.tasks if task.spec_version == user.service.spec_version)
+    current = (task for task in user.tasks if task.spec_version == user.spec_version)
     pending = (task for task in current if task.state is TaskState.PENDING)
     return any(task_reason(task.status).code != ReasonCode.NO_SUITABLE_NODE for task in pending)
 

@@ -23,7 +23,6 @@ from pyswarm.manager.core.volumes.cluster_state import (
     with_cluster,
     without_snapshot,
 )
-from pyswarm.manager.core.volumes.cluster_users import fallback_users
 from pyswarm.manager.core.volumes.data_sources import SourceKind, data_sources, newer_sources, recovery_steps
 from pyswarm.manager.features.volumes import lookup
 from pyswarm.manager.features.volumes.cluster.builders import (
@@ -289,5 +288,4 @@ def users_of_cluster_volume(snapshot: Snapshot, volume: ManagedVolume) -> list[O
     tasks = () if is_lost(snapshot.node(node_id)) else tasks_using(snapshot, names, node_id)
     dependents = Dependents(snapshot).of_volume(VolumeUse(volume.name, "", read_only=False))
     others = (dep.holder for dep, _ in dependents if dep.need is Need.NOW and not isinstance(dep.holder, Service))
-    services = services_using(snapshot, names, node_id) or fallback_users(snapshot, volume.name)
-    return [*services, *tasks, *others]
+    return [*services_using(snapshot, names, node_id), *tasks, *others]

@@ -87,7 +87,9 @@ def with_conversions_kept(snapshot: Snapshot, service: Service, previous: Servic
 class _Deployment:
     def __init__(self, before: Snapshot, after: Snapshot) -> None:
         self._before, self._after = before, after
-        self._users, self._previous_users = ClusterUsers(after), ClusterUsers(before)
+        # A write is judged by what it asks for: the version that it replaces must not get it refused.
+        self._users = ClusterUsers(after, only_current=True)
+        self._previous_users = ClusterUsers(before, only_current=True)
         self._locations = VolumeLocations(before)
         self._volumes: dict[str, ManagedVolume] = {}
         """The cluster volumes of the written services, by name, as they will be."""

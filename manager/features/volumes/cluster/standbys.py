@@ -160,7 +160,7 @@ class _StandbyChooser:
 
     def _is_suitable(self, volumes: Sequence[ManagedVolume], node: Node) -> bool:
         """Check only permanent conditions. A standby is not replaced because its node is busy or paused for a while."""
-        specs = (user.service.spec for user in self._nodes.active_users(volumes))
+        placements = (user.template.placement for user in self._nodes.active_users(volumes))
         primary_id, pool = volumes[0].node_id, self._pools.by_node.get(node.id)
         return (
             node.id != primary_id
@@ -170,7 +170,7 @@ class _StandbyChooser:
             and not (any(map(needs_device, volumes)) and sync_refusal(self._snapshot, node))
             and all(is_spread(self._snapshot, vol, node.id) for vol in volumes)
             and node.spec.availability is not Availability.DRAIN
-            and all(satisfies(node, spec.task_template.placement.constraints) for spec in specs)
+            and all(satisfies(node, placement.constraints) for placement in placements)
         )
 
     def _size_bytes(self, volume: ManagedVolume) -> int:
