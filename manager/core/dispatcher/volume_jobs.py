@@ -3,10 +3,11 @@
 from collections.abc import Iterator
 
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES
-from pyswarm.common.specs.cluster_volumes import has_cluster_mount
+from pyswarm.common.specs.cluster_volumes import cluster_mounts, has_cluster_mount
 from pyswarm.common.specs.image_mounts import without_seeds
+from pyswarm.manager.core.tasks.task_data import templates_in_use
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
-from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, named_mounts
+from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, slot_numbers
 from pyswarm.manager.core.volumes.locations import locations_on
 from pyswarm.manager.store.kinds import YES, nodes_with_data
 from pyswarm.manager.store.snapshot import Snapshot
@@ -50,16 +51,16 @@ def standby_images(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, str,
     for volume in snapshot.found_by(ManagedVolume, "node", node_id):
         if _sync_standby_id(volume) == node_id:
             for service in users.services([volume.name]):
-                for image in images_of(without_seeds(service.spec.task_template)):
+                templates = map(without_seeds, templates_in_use(snapshot, service))
+                for image in sorted({image for template in templates for image in images_of(template)}):
                     yield volume.id, image, service
 
 
 def nodes_with_changed_jobs(event: Event, snapshot: Snapshot) -> set[str]:
     """Return the nodes whose jobs or relocated volumes an event may change. `snapshot` includes the event."""
     node_ids: set[str] = set()
-    if isinstance(service := event.object, Service) and has_cluster_mount(service.spec.task_template):
-        volumes = (find_cluster_volume(snapshot, name) for name, _ in named_mounts(snapshot, service))
-        return {_sync_standby_id(volume) for volume in volumes if volume is not None} - {""}
+    if isinstance(event.object, Service):
+        return _sync_standby_ids(snapshot, event.object)
     if event.kind not in ("operation", "volume", "node", "target", "secret"):
         return node_ids  # the dispatcher asks about every event
     for record in (event.old, event.object):
@@ -76,6 +77,16 @@ def nodes_with_changed_jobs(event: Event, snapshot: Snapshot) -> set[str]:
         # Few operations run at a time, so it is not worth finding those that use this record.
         for operation in snapshot.found_by(VolumeOperation, "running", YES):
             node_ids.update(operation.node_ids)
+    return node_ids - {""}
+
+
+def _sync_standby_ids(snapshot: Snapshot, service: Service) -> set[str]:
+    node_ids: set[str] = set()
+    for template in filter(has_cluster_mount, templates_in_use(snapshot, service)):
+        for slot in slot_numbers(snapshot, service):
+            names = cluster_mounts(template, service.spec.name, slot)
+            volumes = (find_cluster_volume(snapshot, name) for name in names)
+            node_ids.update(_sync_standby_id(volume) for volume in volumes if volume is not None)
     return node_ids - {""}
 
 

@@ -68,6 +68,9 @@ def test_only_the_standby_is_told_to_pull_the_services_image_also_after_an_updat
         replace(spec, task_template=replace(spec.task_template, container_spec=replace(container, image="db:2")))
     )
     world.step()
+    assert images() == {"n1": [], "n2": [container.image, "db:2"]}
+    world.until(lambda: not world.service("db").fallback_version)
+    world.step()
     assert images() == {"n1": [], "n2": ["db:2"]}
     assert [image for image, _ in arriving_images(world.snapshot, "n2")] == ["db:2"]
 
