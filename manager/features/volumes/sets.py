@@ -20,6 +20,7 @@ from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
 from pyswarm.manager.core.scheduler.mounts.single_node import groups_of
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.revisions import candidate_revisions, spec_of_revision
 from pyswarm.manager.core.tasks.task_data import (
     data_node,
     local_volumes,
@@ -33,7 +34,7 @@ from pyswarm.manager.core.volumes.locations import VolumeLocations, locations_on
 from pyswarm.manager.features.volumes.cluster_nodes import ClusterNodes
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, Storage, StorageKind, UseState
-from pyswarm.proto.model.objects import Node, Service, Task, revision_id
+from pyswarm.proto.model.objects import Node, Revision, Service, Task
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, VolumeOperation
 
@@ -206,7 +207,7 @@ class _Destinations:
         self.preferred = {id for _, slot in self._users for id in slot.other_node_ids}
 
     def refusal(self, node_id: str, *, with_tasks: bool = True) -> str:
-        snapshot, info = self._snapshot, self._table.infos.get(node_id)
+        info = self._table.infos.get(node_id)
         if info is None:
             return f"node {node_id} is not part of the cluster"
         node, subject = info.node, f"node {node_name(info.node)}"
@@ -224,16 +225,22 @@ class _Destinations:
             name = service.spec.name
             if service.spec.mode.is_per_node:
                 return f"service {name} is global, so its task cannot follow the volume to {subject}"
-            volumes = local_volumes(service.spec.task_template, name, slot.slot)
+            revision = self._revision_of(service, slot.slot)
+            volumes = local_volumes(spec_of_revision(service, revision).task_template, name, slot.slot)
             if any(".Node." in volume for volume in volumes):
                 return f"service {name} has a .Node placeholder in a volume's name, which would not match on {subject}"
-            revision = snapshot.revision(revision_id(service.id, service.spec_version))
             if revision is not None and (reason := refusal(info, revision, is_bound_to_node=True)):
                 return f"{subject} cannot run service {name}: {reason}"
         for group in self._groups if with_tasks else ():
             if reason := group.refusal(info):
                 return f"{subject} cannot run all services of the volume ({reason})"
         return ""
+
+    def _revision_of(self, service: Service, slot: int) -> Revision | None:
+        """Return the revision that the slot will run on the destination."""
+        tasks = self._snapshot.tasks_of_service(service.id) if service.fallback_version else ()
+        revisions = candidate_revisions(self._snapshot, service, (task for task in tasks if task.slot == slot))
+        return next(iter(revisions), None)
 
     def _name_conflict(self, node_id: str) -> str:
         """Return why a volume's name is taken on the node, or "". Unused data is no conflict: it is kept as a copy."""

@@ -22,9 +22,11 @@ from pyswarm.manager.core.scheduler.filters import (
 )
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.placement import is_drained, is_lost, satisfies
+from pyswarm.manager.core.tasks.revisions import candidate_revisions, spec_of_revision
 from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.core.volumes.locations import VolumeLocations
-from pyswarm.proto.model.objects import Node, Revision, Service, revision_id
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Node, Revision, Service
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, reservations_of
@@ -104,7 +106,7 @@ class VolumeGroup:
     def _deployed(self) -> list[tuple[Service, Revision]]:
         snapshot = self._locations.snapshot
         services = filter(None, (snapshot.service_by_name(spec.name) for spec in self.members))
-        pairs = ((service, snapshot.revision(revision_id(service.id, service.spec_version))) for service in services)
+        pairs = ((service, _member_revision(snapshot, service, self.volumes)) for service in services)
         return [(service, revision) for service, revision in pairs if revision is not None]
 
     @cached_property
@@ -154,8 +156,23 @@ class VolumeGroups:
         for revision in snapshot.found_by(Revision, "volume", volume):
             service, name = snapshot.service(revision.service_id), revision.service_name
             is_new = name not in known_names and name not in self._planned_names
-            if service is not None and is_new and volume in single_node_volumes(service.spec.task_template):
-                yield service.spec
+            if service is None or not is_new:
+                continue
+            spec = service.spec
+            if service.fallback_version:
+                spec = spec_of_revision(service, _member_revision(snapshot, service, (volume,)))
+            if volume in single_node_volumes(spec.task_template):
+                yield spec
+
+
+def _member_revision(snapshot: Snapshot, service: Service, volumes: Collection[str]) -> Revision | None:
+    """Return the revision that stands for a service in the group of `volumes`. It may be the last working one."""
+    tasks = snapshot.tasks_of_service(service.id) if service.fallback_version else ()
+    revisions = candidate_revisions(snapshot, service, tasks)
+    for revision in revisions:
+        if any(volume in volumes for volume in single_node_volumes(revision.task_template)):
+            return revision
+    return next(iter(revisions), None)
 
 
 def groups_of(locations: VolumeLocations) -> VolumeGroups:

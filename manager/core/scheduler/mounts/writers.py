@@ -361,7 +361,10 @@ def _service_values(revision: Revision, slot: int | None = None) -> dict[str, st
 
 def _changes_group(event: Event) -> bool:
     """Whether an event creates, updates or removes a service with single-node volumes."""
-    specs = [service.spec for service in (event.old, event.object) if isinstance(service, Service)]
+    services = [service for service in (event.old, event.object) if isinstance(service, Service)]
+    if len({(service.fallback_version, service.update_status.state) for service in services}) > 1:
+        return True  # its last working version may have joined or left a group
+    specs = [service.spec for service in services]
     is_unchanged = event.action == "update" and len(specs) == 2 and specs[0] == specs[1]
     return not is_unchanged and any(single_node_volumes(spec.task_template) for spec in specs)
 
