@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from pyswarm.common.rules.slot_health import PAUSED_UPDATES
 from pyswarm.common.specs.cluster_volumes import cluster_mounts, has_cluster_mount
 from pyswarm.common.specs.image_mounts import without_seeds
+from pyswarm.manager.core.tasks.revisions import active_fallback_revision
 from pyswarm.manager.core.tasks.task_data import templates_in_use
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers, slot_numbers
@@ -42,6 +43,8 @@ def images_after_move(snapshot: Snapshot, service: Service) -> list[str]:
         versions = {task.spec_version for task in snapshot.tasks_of_service(service.id) if task.is_live}
         revisions = snapshot.revisions_of_service(service.id)
         templates = [revision.task_template for revision in revisions if revision.spec_version in versions]
+    elif (fallback := active_fallback_revision(snapshot, service)) is not None:
+        templates.append(fallback.task_template)  # for the replicas that a canary has not reached
     return sorted({image for template in templates for image in images_of(without_seeds(template))})
 
 

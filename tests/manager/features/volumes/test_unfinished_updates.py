@@ -15,7 +15,7 @@ from pyswarm.manager.features.volumes.requests import move
 from pyswarm.manager.features.volumes.sets import refusal_of_destination, volume_set
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec, mounts_of
+from pyswarm.proto.model.spec import Mount, ServiceSpec, UpdateConfig, VolumeSpec, mounts_of
 from pyswarm.proto.model.states import MountType, UpdateState
 from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
@@ -132,6 +132,16 @@ def test_a_synchronous_standby_keeps_the_image_of_the_working_version(keeps_moun
     (job,) = (job for job in world.jobs["n2"] if job.action == VolumeJob.SYNC)
     assert "db:1" in job.images
     assert "db:1" in [image for image, _ in arriving_images(world.snapshot, "n2")]
+
+
+def test_a_move_pulls_the_image_of_the_working_version_while_a_canary_is_watched(world: PoolWorld):
+    spec = mounting(replace(*cluster("pg-{{.Task.Slot}}"), target="/data"), replicas=2)
+    run(world, spec)
+    canary = UpdateConfig(canary=("1",), monitor_seconds=600)
+    world.update(replace(mounting(*mounts_of(spec.task_template), image="db:2", replicas=2), update_config=canary))
+    world.until(lambda: [version for version, _ in running(world)] == [1, 2])
+    (held_back,) = (task for task in world.running("db") if task.spec_version == 1)
+    assert "db:1" in world.operation(world.start(move, f"pg-{held_back.slot}", to_node="n3")).images
 
 
 # -- `local` volumes
