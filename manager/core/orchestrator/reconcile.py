@@ -151,7 +151,7 @@ class _Pass:
         self.hooks = hooks
         self.policy = service.spec.task_template.restart_policy
         self.is_pinned = is_pinned_to_data(snapshot, service)
-        self.has_cluster_volumes = has_cluster_mount(service.spec.task_template)
+        self.has_cluster_volumes = any(map(has_cluster_mount, templates_in_use(snapshot, service)))
         self.eviction_deadlines: dict[str, float] = {}
         self.conditions = ConditionPolicy(snapshot, service, now=now)
         self.stored = {task.id: task for task in current_among(service, snapshot.tasks_by_id(service.id).values())}

@@ -89,6 +89,18 @@ def test_a_drain_moves_a_dropped_volume_to_a_node_that_can_run_the_working_versi
     world.until(lambda: running(world) == [(1, "n3")])
 
 
+def test_a_drain_waits_for_the_move_of_a_volume_that_only_the_working_version_mounts(world: PoolWorld):
+    run(world, mounting(*cluster("pg")))
+    pause(world, mounting(image=TYPO))
+    (task,) = world.running("db")
+
+    world.drain(task.node_id, timeout_seconds=300)
+    world.step()  # the move begins
+    world.clock.advance(400)
+    world.round(not_after=world.now)
+    assert world.snapshot.task(task.id).is_wanted
+
+
 def test_a_cluster_volume_is_not_moved_to_a_node_that_only_the_paused_update_allows(world: PoolWorld):
     run(world, mounting(*cluster("pg"), on="n1"))
     pause(world, mounting(*cluster("pg"), image=TYPO, constraints=("node.id!=n3",)))
