@@ -145,7 +145,7 @@ RouteOptions: redirect allow backend inherit
 Scale: reason
 SecretReference: variable
 SecretSpec: name labels template_driver
-Service: pulled_images
+Service: pulled_images removed_slots
 ServiceSpec: name labels
 StoredLogin: registry repository
 Storage: stack
