@@ -218,6 +218,8 @@ _EXTENSIONS: Mapping[str, str] = {
     "max_body_size": "a route option: the largest request body",
     "backend": "a route option: the protocol of the tasks, such as `https` or `grpc`",
     "time_limit": "for a job: a run that lasts longer is stopped and fails",
+    "persistent": "replicas keep their files, host name and addresses, as under Compose; the default under `up`",
+    "member_group": "the services with this name are members of one clustered program; `none` opts out of the guess",
     "stable_slots": "`ordered` or `parallel`: the slots are always 1 to N; if ordered, each waits for the one below it",
     "max_concurrent": "how many tasks of a replicated job run at once; all by default",
 }

@@ -51,6 +51,7 @@ from pyswarm.proto.model.spec import (
 from pyswarm.proto.model.states import (
     Concurrency,
     FailureAction,
+    Persistence,
     PlacementStrategy,
     RestartCondition,
     StableSlots,
@@ -90,7 +91,15 @@ def deployment_of(service: Section, warnings: Warnings) -> ServiceSpec:
         autoscale=_autoscale(deploy, warnings),
         stable_slots=deploy.choice("stable_slots", keywords(StableSlots), StableSlots.UNSET),
         time_limit_seconds=deploy.duration("time_limit", 0.0),
+        persistence=_persistence(deploy),
+        member_group=deploy.text("member_group"),
     )
+
+
+def _persistence(deploy: Section) -> Persistence:
+    if deploy.is_blank("persistent"):
+        return Persistence.UNSET
+    return Persistence.PERSISTENT if deploy.flag("persistent") else Persistence.DISPOSABLE
 
 
 def _mode(service: Section, deploy: Section) -> ServiceMode:

@@ -6,7 +6,7 @@ removes all newer fields is therefore refused, unless the request sets `removes_
 
 The third release knows routes but not their options, and would open a protected site. That has a flag of its own.
 The fourth does not know `inherit`, so a route stops inheriting only by saying so. Its Docker API drops the fields of
-format 5, such as the user namespace, so these are also checked by themselves.
+format 5, such as the user namespace, so these are also checked by themselves, as are those of format 7.
 """
 
 from typing import Final
@@ -27,7 +27,9 @@ _LABELS: Final = {
     for name, field in spec_fields().items()
     if field.since >= 3 and field.guarded
 }
-_SINCE_FORMAT_5: Final = frozenset(name for name in _LABELS if spec_fields()[name].since >= 5)
+_UNKNOWN_TO_LATER_RELEASES: Final = tuple(
+    frozenset(name for name in _LABELS if spec_fields()[name].since >= format) for format in (5, 7)
+)
 
 
 def removes_newer_fields(stored: ServiceSpec, updated: ServiceSpec) -> bool:
@@ -97,8 +99,9 @@ def _removed_fields(stored: ServiceSpec, updated: ServiceSpec) -> list[str]:
     """Return the fields that the update removes, if they are all that some earlier release does not know."""
     if (newer := _newer_fields(stored)) and not _newer_fields(updated):
         return newer
-    if (newest := names_used(stored, _SINCE_FORMAT_5)) and not names_used(updated, _SINCE_FORMAT_5):
-        return [_LABELS[name] for name in dict.fromkeys(newest)]
+    for names in _UNKNOWN_TO_LATER_RELEASES:
+        if (newest := names_used(stored, names)) and not names_used(updated, names):
+            return [_LABELS[name] for name in dict.fromkeys(newest)]
     return []
 
 

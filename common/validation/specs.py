@@ -52,7 +52,7 @@ from pyswarm.proto.model.spec import (
     ServiceSpec,
     UpdateConfig,
 )
-from pyswarm.proto.model.states import FailureAction, PlacementStrategy, PublishMode, UpdateOrder
+from pyswarm.proto.model.states import FailureAction, Persistence, PlacementStrategy, PublishMode, UpdateOrder
 
 GROUP_ID_MAX: Final = 2**32 - 2
 MAX_REPLICAS: Final = 1_000_000
@@ -111,6 +111,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from autoscale_problems(spec, replicas_max=MAX_REPLICAS)
     yield from _job_problems(spec)
     yield from _stable_slot_problems(spec)
+    yield from _persistence_problems(spec)
     yield from ordinal_problems(spec)
     yield from _update_problems("update", spec.update_config)
     yield from _update_problems("rollback", spec.rollback_config)
@@ -145,6 +146,13 @@ def _name_problems(what: str, name: str) -> Iterator[Problem]:
 def _fs_group_problems(group: str) -> Iterator[Problem]:
     if group and whole_number(group, maximum=GROUP_ID_MAX) is None:
         yield Problem(f"invalid fs_group {group!r}", f"Give a numeric group ID from 0 to {GROUP_ID_MAX}.")
+
+
+def _persistence_problems(spec: ServiceSpec) -> Iterator[Problem]:
+    if spec.persistence is Persistence.PERSISTENT and spec.mode.is_job:
+        yield Problem("a job cannot be persistent: each run starts anew", "Remove `persistent`, or mount a volume.")
+    if spec.member_group and not is_object_name(spec.member_group):
+        yield Problem(f"invalid member_group {spec.member_group!r}", NAME_REMEDY)
 
 
 def _stable_slot_problems(spec: ServiceSpec) -> Iterator[Problem]:

@@ -32,6 +32,7 @@ _PYSWARM_TEMPLATE_FIELDS: Final = (
 )
 PYSWARM_FIELDS: Final = (
     *("Schedule", "MoveConfig", "VolumePolicy", "DependsOn", "Autoscale", "StableSlots", "TimeLimit"),
+    *("Persistent", "MemberGroup"),
     "EndpointSpec.Routes",
     *(
         f"{config}.{name}"

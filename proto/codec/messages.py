@@ -52,7 +52,7 @@ NOT_SENT: Final[Mapping[str, frozenset[str]]] = {
             "has_data_locations",
         }
     ),
-    "Service": frozenset({"logins"}),
+    "Service": frozenset({"logins", "identities"}),
     "Node": frozenset({"agent_certificate_since", "manager_certificate_since"}),
     "SecretSpec": frozenset({"data"}),
     "Task": frozenset({"attempt", "booking", "node_failures"}),

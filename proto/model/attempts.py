@@ -68,6 +68,9 @@ class EarlierAttempts(Struct, frozen=True, omit_defaults=True, gc=False):
     """The drained node that the slot has left. The tasks that are bound to that node stop once this one has started."""
     data_changed_at: float = 0.0
     """When the slot last got a task that writes other volumes or host paths than its predecessor; 0 if never."""
+    files_task_id: str = ""
+    files_node_id: str = ""
+    """For a persistent replica: the task with whose containers' files it continues, and that task's node."""
 
 
 class Booking(Struct, frozen=True, omit_defaults=True, gc=False):

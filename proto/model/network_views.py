@@ -83,7 +83,8 @@ class NetworkService(Struct, frozen=True, omit_defaults=True, gc=False):
     `ready_aliases` and `task_aliases` reserve those names for the service while no endpoint has them. The latter have
     `SLOT_WILDCARD` for whatever depends on the task. Older agents ignore both.
 
-    `routed_ports` are the target ports of its routes, on the proxy's network only.
+    `routed_ports` are the target ports of its routes, on the proxy's network only. With a `replica_address`, the
+    service's names resolve to that instead of the virtual IP, whether or not its task serves.
     """
 
     id: str = ""
@@ -94,6 +95,7 @@ class NetworkService(Struct, frozen=True, omit_defaults=True, gc=False):
     ready_aliases: tuple[str, ...] = ()
     task_aliases: tuple[str, ...] = ()
     routed_ports: tuple[int, ...] = ()
+    replica_address: str = ""
 
 
 class NetworkViewUpdate(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -105,6 +105,17 @@ class VirtualAddress(Struct, frozen=True, omit_defaults=True, gc=False):
     address: str = ""
 
 
+class Identity(Struct, frozen=True, omit_defaults=True, gc=False):
+    """What a persistent replica keeps from one task to the next. `addresses` are by network id.
+
+    A host name in the spec replaces `hostname`.
+    """
+
+    slot: int = 0
+    hostname: str = ""
+    addresses: Mapping[str, str] = {}
+
+
 class DataPath(Struct, frozen=True, omit_defaults=True, gc=False):
     """The address to which other nodes send this node's container traffic, and what its network stack supports.
 

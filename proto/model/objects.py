@@ -11,7 +11,15 @@ from pyswarm.proto.model.attempts import Booking, EarlierAttempts, NodeFailure
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.logins import StoredLogin
-from pyswarm.proto.model.networks import DataPath, FloatingStatus, NetworkSpec, NetworkTrouble, Subnet, VirtualAddress
+from pyswarm.proto.model.networks import (
+    DataPath,
+    FloatingStatus,
+    Identity,
+    NetworkSpec,
+    NetworkTrouble,
+    Subnet,
+    VirtualAddress,
+)
 from pyswarm.proto.model.reasons import StateReason
 from pyswarm.proto.model.resources import GenericResource, Platform, Resources
 from pyswarm.proto.model.spec import (
@@ -146,6 +154,8 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     """While an update is unfinished, the last spec version that worked. Without one, it is `spec_version` or 0."""
     removed_slots: Mapping[str, int] = {}
     """For as long: the slots that were removed after a later version had written their data, with that version."""
+    identities: tuple[Identity, ...] = ()
+    """Those of its persistent replicas, by slot. The service holds their addresses."""
 
     @property
     def stack(self) -> str:
@@ -363,6 +373,8 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     """None for a slot's first task, and for tasks from before format 7."""
     booking: Booking | None = None
     node_failures: tuple[NodeFailure, ...] = ()
+    identity: Identity | None = None
+    """A copy of its slot's, if it is a persistent replica. `addresses` then include these."""
 
     @property
     def state(self) -> TaskState:

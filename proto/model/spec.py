@@ -35,6 +35,7 @@ from pyswarm.proto.model.states import (
     Concurrency,
     FailureAction,
     MountType,
+    Persistence,
     PlacementStrategy,
     PublishMode,
     RestartCondition,
@@ -703,6 +704,9 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     stable_slots: Annotated[StableSlots, SpecField(OPERATOR, since=3)] = StableSlots.UNSET
     time_limit_seconds: Annotated[float, SpecField(OPERATOR, since=5, label="time_limit")] = 0.0
     """How long one run of a job may last, including its waits and retries; 0 for no limit."""
+    persistence: Annotated[Persistence, SpecField(OPERATOR, since=7, label="persistent")] = Persistence.UNSET
+    member_group: Annotated[str, SpecField(OPERATOR, since=7)] = ""
+    """Names the services of a stack that form one clustered program. Empty leaves that to a guess; "none" opts out."""
 
     @property
     def replicas_max(self) -> int | None:

@@ -177,6 +177,14 @@ class StableSlots(IntEnum):
     PARALLEL = 2
 
 
+class Persistence(IntEnum):
+    """Whether replicas keep their files, host name and addresses. UNSET means that only a Compose project's do."""
+
+    UNSET = 0
+    PERSISTENT = 1
+    DISPOSABLE = 2
+
+
 class PrefetchState(IntEnum):
     """How far a replacement's images have come. With RELEASED its predecessor is stopping, and it may be placed."""
 

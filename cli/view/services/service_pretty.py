@@ -12,6 +12,7 @@ from pyswarm.common.specs.autoscale import format_autoscale
 from pyswarm.common.specs.cluster_volumes import is_cluster_mount
 from pyswarm.common.specs.device_text import device_text, request_text
 from pyswarm.common.specs.generic_resources import as_text
+from pyswarm.common.specs.persistence import is_persistent
 from pyswarm.common.specs.security_options import security_texts
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.common.values.human import ago
@@ -81,6 +82,8 @@ def service_fields(service: Service, *, now: float, replicas: int | None = None)
         ("Volume Policy", "" if spec.volume_policy is VolumePolicy.UNSET else spec.volume_policy.name.lower()),
         ("Depends On", [f"{item.service} ({item.condition.name.lower()})" for item in spec.depends_on]),
         ("Stable Slots", spec.stable_slots.name.lower() if spec.stable_slots else ""),
+        ("Persistent", str(is_persistent(spec)).lower() if spec.persistence else ""),
+        ("Member Group", spec.member_group),
         ("Time Limit", format_duration(spec.time_limit_seconds) if spec.time_limit_seconds else ""),
         ("FS Group", template.fs_group),
         ("Main Container", container_names(template)[0] if template.companions else ""),

@@ -12,7 +12,7 @@ from pyswarm.common.values.route_options import format_options
 from pyswarm.proto.model.objects import JobStatus, Network, Service
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import MoveConfig, PortConfig, ServiceMode, ServiceSpec, UpdateConfig
-from pyswarm.proto.model.states import FailureAction, UpdateOrder, UpdateState, VolumePolicy, keyword_of
+from pyswarm.proto.model.states import FailureAction, Persistence, UpdateOrder, UpdateState, VolumePolicy, keyword_of
 
 PORT_CONFIG: Final[FieldTable] = {
     "Name": "name",
@@ -113,6 +113,10 @@ def spec_json(spec: ServiceSpec) -> Json:
         result["VolumePolicy"] = spec.volume_policy.name.lower()
     if spec.stable_slots:
         result["StableSlots"] = spec.stable_slots.name.lower()
+    if spec.persistence:
+        result["Persistent"] = spec.persistence is Persistence.PERSISTENT
+    if spec.member_group:
+        result["MemberGroup"] = spec.member_group
     if spec.time_limit_seconds:
         result["TimeLimit"] = nanoseconds(spec.time_limit_seconds)
     if spec.depends_on:

@@ -140,6 +140,8 @@ def test_the_tested_keys_are_the_known_keys() -> None:
         "autoscale",
         "stable_slots",
         "time_limit",
+        "persistent",
+        "member_group",
         "max_concurrent",
     }
     assert DEPLOY_CARRIED_OUT.keys() == compose_only

@@ -48,7 +48,7 @@ WITHOUT_NEED = {
     "records about a volume, which volume_owners.py reads": """
         DataLocation.name_on_node ManagedVolume.name Storage.name VolumeHome.volumes VolumeHome.written_volumes""",
     "they repeat another reference of the same object": """
-        OperationVolume.volume_id VirtualAddress.network_id""",
+        Identity.addresses OperationVolume.volume_id VirtualAddress.network_id""",
     "`restore --as` reads only the original's backups": "OperationVolume.source_volume_id",
     "a permission, which may name what does not exist": "UserSpec.networks",
 }
@@ -98,6 +98,7 @@ HostFolder: path node_id node_name
 HostCertificate: issuer error remedy settings_digest order_error
 Incident: rule subject_kind subject_id subject_name stack summary command effect_rules notified_at resolution_due
 Invitation: secret_digest
+Identity: hostname
 JobRetry: error
 JobStatus: message
 JoinTokens: worker manager
@@ -134,7 +135,7 @@ RebootResult: node_id hostname skip_reason
 RebootStep: node_id hostname request_id instance_id
 RebootWindow: time_zone
 RemovedUser: name key_ids
-EarlierAttempts: drained_node_id
+EarlierAttempts: drained_node_id files_task_id files_node_id
 LackedFolder: node_id path
 Revision: service_id service_name
 RootCA: certificate_pem key_pem digest ticket_key_pem
@@ -146,7 +147,7 @@ Scale: reason
 SecretReference: variable
 SecretSpec: name labels template_driver
 Service: pulled_images removed_slots
-ServiceSpec: name labels
+ServiceSpec: name labels member_group
 StoredLogin: registry repository
 Storage: stack
 Subnet: subnet ip_range gateway aux_addresses
