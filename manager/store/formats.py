@@ -139,10 +139,12 @@ SINCE: Final[Mapping[str, int]] = {
     "VolumeCopy.used_seconds": 6,
     "VolumeOperation.copy_node_id": 6,
     "Cluster.has_data_locations": 7,
+    "Service.identities": 7,
     "Service.removed_slots": 7,
     "Service.working_version": 7,
     "Task.booking": 7,
     "Task.earlier": 7,
+    "Task.identity": 7,
     "Task.node_failures": 7,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
@@ -175,6 +177,8 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "RouteOptions.inherit": "the route option inherit",
     "Service.is_stopped": "stopping a service",
     "Service.pulled_images": "`compose pull`, unlike `up --pull always`,",
+    "ServiceSpec.member_group": "deploy.member_group",
+    "ServiceSpec.persistence": "deploy.persistent",
     "ServiceSpec.stable_slots": "stable_slots, which every StatefulSet uses,",
     "ServiceSpec.time_limit_seconds": "a job's time limit",
     "Stack.replaced_payloads": "changing the content of a stack's secret or config in a deploy",

@@ -291,6 +291,24 @@ def addresses_held(task: Task) -> tuple[str, ...]:
     return task.addresses if task.status.state <= TaskState.RUNNING else ()
 
 
+def _task_claims(task: Task) -> tuple[str, ...]:
+    """The addresses of its slot's identity are its service's claims."""
+    if task.identity is None:
+        return addresses_held(task)
+    return tuple([address for address in addresses_held(task) if address not in task.identity.addresses.values()])
+
+
+def _service_claims(service: Service) -> tuple[str, ...]:
+    of_slots = [address for identity in service.identities for address in identity.addresses.values()]
+    return (*[vip.address for vip in service.virtual_addresses], *of_slots)
+
+
+def _slot_addresses_used(task: Task) -> frozenset[str]:
+    if task.identity is None:
+        return _NO_KEYS
+    return frozenset(addresses_held(task)).intersection(task.identity.addresses.values())
+
+
 _RUNNING: Final = TaskState.RUNNING
 """Python 3.11 takes 50 ns to look up an enum member, and this one is used twice in each task write."""
 
@@ -355,9 +373,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             MultiIndex("volume", _storage_written),
         ),
         intern_parts=lambda service, _: intern_spec(service),
-        claims=Claims(
-            attrgetter("virtual_addresses"), lambda service: tuple([vip.address for vip in service.virtual_addresses])
-        ),
+        claims=Claims(lambda service: service.virtual_addresses or service.identities, _service_claims),
     ),
     StoredKind(
         "revision",
@@ -376,8 +392,9 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("prefetch", prefetch_node_id),
             Index("drained", _drained_node_id),
         ),
+        multi_indexes=(MultiIndex("address", _slot_addresses_used),),
         ordered_by=attrgetter("slot", "created_at"),
-        claims=Claims(attrgetter("addresses"), addresses_held),
+        claims=Claims(attrgetter("addresses"), _task_claims),
     ),
     StoredKind("secret", Secret, name_of=_spec_name, indexes=(Index("base", _base_name_key), _BY_STACK)),
     StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base_name_key), _BY_STACK)),

@@ -101,8 +101,13 @@ class Snapshot:
 
     def holder_of(self, address: str) -> str:
         """Return the id of the task, service or attachment that holds an address, "" when it is free."""
-        holder: str = self.tables[HOLDERS].get(address, "")
-        return holder
+        # A persistent replica's task may outlast its service, which has claimed the address for it.
+        return self.claimant_of(address) or min(self.ids_by(Task, "address", address), default="")
+
+    def claimant_of(self, address: str) -> str:
+        """Return the id of the object that has claimed an address, or "". The store rejects a second one."""
+        claimant: str = self.tables[HOLDERS].get(address, "")
+        return claimant
 
     # -- objects of specific kinds
 

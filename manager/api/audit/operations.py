@@ -63,7 +63,7 @@ _DERIVED_KINDS: Final = frozenset({"revision", "task", "home", "folders", "locat
 _UNLISTED_FIELDS: Final = frozenset(
     {"version", "updated_at", "previous_spec", "spec_version", "as_sent", "availability_since", "update_status"}
     | {"services", "networks", "previous", "previous_networks", "earlier", "deploys", "virtual_addresses"}
-    | {"is_update_repeated", "working_version", "removed_slots"}
+    | {"is_update_repeated", "working_version", "removed_slots", "identities"}
 )
 """Bookkeeping of stored objects, such as a stack's copy of its services."""
 

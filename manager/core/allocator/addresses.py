@@ -123,7 +123,10 @@ class AddressTable:
 
     def allocate(self, task: Task, network_ids: Sequence[str]) -> tuple[str, ...]:
         """Allocate the addresses of one task. `available` must have counted it."""
-        return tuple([self._pools[id].allocate(task.id) for id in network_ids])
+        if task.identity is None:
+            return tuple([self._pools[id].allocate(task.id) for id in network_ids])
+        own = task.identity.addresses
+        return tuple([own.get(id) or self._pools[id].allocate(task.id) for id in network_ids])
 
     def enqueue(self, snapshot: Snapshot, reference: NetworkReference, tasks: Sequence[Task]) -> Why:
         """Queue tasks for a network that is full; return why they wait."""

@@ -1,6 +1,6 @@
 """The allocatable host addresses of a network, as integers (pure)."""
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 from itertools import chain, count, islice
@@ -56,7 +56,7 @@ def address_to_int(address: str) -> int:
     return int.from_bytes(map(int, address.split(".")), "big")
 
 
-def address_for(snapshot: Snapshot, network: Network, name: str) -> str:
+def address_for(snapshot: Snapshot, network: Network, name: str, *, taken: Container[str] = ()) -> str:
     """Return a free address for the object called `name`, or "" if the network is full.
 
     The search starts in the upper half, at a position derived from the name. A recreated object thus gets the address
@@ -65,7 +65,8 @@ def address_for(snapshot: Snapshot, network: Network, name: str) -> str:
     span, reserved = hosts_of(network)
     seed = crc32(name.casefold().encode())
     for number in chain(islice(_scattered(span[len(span) // 2 :], seed), UPPER_HALF_ATTEMPTS), _scattered(span, seed)):
-        if number not in reserved and not snapshot.holder_of(address := int_to_address(number)):
+        address = int_to_address(number)
+        if number not in reserved and address not in taken and not snapshot.holder_of(address):
             return address
     return ""
 

@@ -2,8 +2,10 @@
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.persistence import is_addressed_directly
 from pyswarm.manager.core.allocator.hosts import NETWORK_FULL_REMEDY, address_for, no_address_reason
 from pyswarm.manager.core.allocator.network_usage import networks_being_left, networks_of
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import ResourceExhausted
 from pyswarm.proto.model.networks import VirtualAddress, virtual_address_key
@@ -21,7 +23,7 @@ def allocate_virtual_ips(snapshot: Snapshot, spec: ServiceSpec, service: Service
     previous = {vip.network_id: vip.address for vip in service.virtual_addresses} if service is not None else {}
     addresses = []
     for network in networks_of(snapshot, spec.task_template):
-        address = previous.get(network.id) or _new_address(snapshot, network, spec.name)
+        address = previous.get(network.id) or _new_address(snapshot, network, spec)
         if not address:
             raise ResourceExhausted(f"service {spec.name}: {no_address_reason(network)}", remedy=NETWORK_FULL_REMEDY)
         addresses.append(VirtualAddress(network.id, address))
@@ -39,6 +41,14 @@ def with_retained_virtual_ips(snapshot: Snapshot, service: Service, *, stored: S
     return replace(service, virtual_addresses=(*own, *retained))
 
 
-def _new_address(snapshot: Snapshot, network: Network, service_name: str) -> str:
-    reserved = network.subnets[0].aux_addresses.get(virtual_address_key(service_name))
-    return reserved if reserved and not snapshot.holder_of(reserved) else address_for(snapshot, network, service_name)
+def reserved_address(network: Network, service_name: str) -> str:
+    """Return the `ipv4_address` that a Compose file has given the service, or ""."""
+    return network.subnets[0].aux_addresses.get(virtual_address_key(service_name), "")
+
+
+def _new_address(snapshot: Snapshot, network: Network, spec: ServiceSpec) -> str:
+    reserved = reserved_address(network, spec.name)
+    is_for_replica = is_addressed_directly(spec) and can_store(snapshot, "Service.identities")
+    if reserved and not is_for_replica and not snapshot.holder_of(reserved):
+        return reserved
+    return address_for(snapshot, network, spec.name)

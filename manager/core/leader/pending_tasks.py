@@ -16,12 +16,14 @@ from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.filters import has_same_reasons, refusal
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.refusals import requirements_key
+from pyswarm.manager.core.scheduler.slot_addresses import addresses_in_use
 from pyswarm.manager.core.tasks.prefetch import awaits_scheduler
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.core.tasks.rooms import holds_resources
 from pyswarm.manager.core.volumes.locations import follows_volumes
 from pyswarm.manager.store.batch import CHANGES_PER_PART
 from pyswarm.manager.store.changes import Change, Update
+from pyswarm.manager.store.kinds import addresses_held
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.proto.model.objects import Network, Node, Service, Task, TaskStatus
@@ -49,6 +51,8 @@ class PendingTasks:
         """Rejected tasks, by their placement requirements."""
         self._bound: defaultdict[str, TaskQueue] = defaultdict(dict)
         """Tasks that were rejected by the only node that they may run on, by node id."""
+        self._address_waits: defaultdict[str, TaskQueue] = defaultdict(dict)
+        """Tasks that wait for another to stop using their slot's address, by that address."""
         self._blocked_replacements: TaskQueue = {}
         """The prefetching tasks that fit nowhere. They are tried together, because they may need each other's room."""
         self._reasons: dict[object, TaskStatus] = {}
@@ -118,6 +122,8 @@ class PendingTasks:
                 self._release(key, 2)
                 continue
             rejected.append((key, task.id))
+            for address in addresses_in_use(snapshot, task):
+                self._enqueue(self._address_waits[address], task.id)
             status = statuses.get(task.id, task.status)
             if not has_same_reasons(self._reasons.get(key, status), status):
                 # The rejection reason has changed, so retry the other tasks in the queue too.
@@ -213,6 +219,12 @@ class PendingTasks:
             self._waiting[id] = new
         if (new is None or not holds_resources(new)) and old is not None and holds_resources(old):
             self._on_capacity_freed(old.node_id)
+        if old is not None and old.identity is not None and addresses_held(old) and not (new and addresses_held(new)):
+            self._retry_address_waits(old.addresses)
+
+    def _retry_address_waits(self, addresses: Sequence[str]) -> None:
+        for address in addresses:
+            self.to_schedule.update(self._address_waits.pop(address, {}))
 
     def _on_capacity_freed(self, node_id: str) -> None:
         self._freed_nodes.add(node_id)
@@ -226,8 +238,8 @@ class PendingTasks:
         if revision is None:
             return task.revision_id
         has_data = follows_volumes(revision.task_template) or self.table.writers.is_waiting(task.id)
-        has_data = has_data or task.prefetch is not None or task.booking is not None
-        # Each slot waits for the node that has its own data, images or room.
+        has_data = has_data or task.prefetch is not None or task.booking is not None or task.identity is not None
+        # Each slot waits for its own address, or for the node that has its own data, images or room.
         own_key = (task.revision_id, task.slot) if has_data else task.revision_id
         if revision.task_template.placement.affinities:
             self._affinity_queues.add(own_key)

@@ -30,6 +30,7 @@ from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.legacy import tasks as legacy
 from pyswarm.manager.core.orchestrator.bookings import hand_over_room, keeps_room_for_reboot
 from pyswarm.manager.core.orchestrator.cron import reconcile_scheduled
+from pyswarm.manager.core.orchestrator.identities import adopt_identities, apply_identities
 from pyswarm.manager.core.orchestrator.jobs import reconcile_job
 from pyswarm.manager.core.orchestrator.moves.drain import decide_moves, reason_to_move, starts_first
 from pyswarm.manager.core.orchestrator.moves.drain_order import tasks_that_leave_last
@@ -120,10 +121,13 @@ def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId
 
     Only an automatic rollback calls `hooks`, so a caller that does not write the plan may leave them out.
     """
+    if (adoption := adopt_identities(snapshot, service)).changes:
+        return adoption
     if service.is_stopped:
         plan = reconcile_stopped(snapshot, service)
     else:
         plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now, new_id, hooks), now=now)
+        plan = apply_identities(snapshot, service, plan)
     plan = legacy.storable_plan(snapshot, plan)
     location_changes = record_data_locations(snapshot, service.id)
     return replace(plan, changes=(*plan.changes, *location_changes)) if location_changes else plan

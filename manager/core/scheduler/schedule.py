@@ -34,6 +34,7 @@ from pyswarm.manager.core.scheduler.mounts.placement import place_by_mounts, sch
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.prefetch import choose_prefetch_nodes, place_prefetched
 from pyswarm.manager.core.scheduler.refusals import Refusals
+from pyswarm.manager.core.scheduler.slot_addresses import address_wait
 from pyswarm.manager.core.scheduler.spread import place_spread
 from pyswarm.manager.core.tasks.network_support import addressed_network_ids
 from pyswarm.manager.core.tasks.placement import satisfies
@@ -45,6 +46,7 @@ from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.attempts import Booking
+from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import Revision, Task, TaskStatus, revision_id
 from pyswarm.proto.model.reasons import Why
 from pyswarm.proto.model.spec import mounts_of, reservations_of
@@ -164,7 +166,31 @@ def _place_group_with_addresses(
 
     The caller must allocate each placed task's addresses before it takes the next result.
     """
-    snapshot, addresses, networks = group.snapshot, group.table.addresses, group.revision.task_template.networks
+    networks = group.revision.task_template.networks
+    if all(task.identity is None for task in tasks):
+        yield from _place_with_pool_addresses(tasks, networks, group, refusals)
+        return
+
+    by_pool_networks: defaultdict[tuple[NetworkReference, ...], list[Task]] = defaultdict(list)
+    for task in tasks:
+        own = task.identity.addresses if task.identity is not None else {}
+        if reason := address_wait(group.snapshot, task):
+            yield task, "", reason
+        else:
+            by_pool_networks[tuple(network for network in networks if network.network_id not in own)].append(task)
+    for pool_networks, members in by_pool_networks.items():
+        yield from _place_with_pool_addresses(members, pool_networks, group, refusals)
+
+
+def _place_with_pool_addresses(
+    tasks: Sequence[Task], networks: Sequence[NetworkReference], group: PlacementGroup, refusals: Refusals
+) -> Iterator[PlacementResult]:
+    """`networks` are those on which the tasks have no address of their own."""
+    if not networks:
+        yield from _place_group(tasks, group, refusals)
+        return
+
+    snapshot, addresses = group.snapshot, group.table.addresses
     start, available = 0, len(tasks)
     while start < len(tasks):
         available, scarcest = addresses.available(snapshot, networks, min(available, len(tasks) - start))

@@ -39,7 +39,8 @@ def container_config(
     """
     task, member = accepted.task, member or members_of(accepted)[-1]
     spec = expand_spec(member.spec, template_values(accepted, node_id, node, joined.address))
-    hostname = spec.hostname or (node.hostname if joined.namespace == HOST else task.id[:12])
+    own_name = task.id[:12] if task.identity is None else task.identity.hostname
+    hostname = spec.hostname or (node.hostname if joined.namespace == HOST else own_name)
     labels = {
         **spec.labels,
         "pyswarm.task": task.id,

@@ -53,7 +53,7 @@ def _service(network_id: str, service: NetworkService) -> records.Service:
         service.name,
         service.stack,
         service.aliases,
-        service.virtual_address,
+        service.replica_address or service.virtual_address,
         service.ready_aliases,
         service.task_aliases,
     )

@@ -28,6 +28,7 @@ from pyswarm.manager.core.dispatcher.networks.views import (
     addresses_of,
     attached_endpoint,
     endpoints_of,
+    has_route,
     is_placed,
     named_slot,
     peer_of,
@@ -89,11 +90,11 @@ def of_task(snapshot: Snapshot, task_id: str) -> Contribution | None:
     endpoints = endpoints_of(task, revision, node)
     served = ports if is_ready(task) else ()
     has_ipv6 = bool(served) and is_published_for_ipv6(snapshot, revision.task_template)
-    on_networks = {id: endpoints[id] for id in networks}
+    on_networks = {id: endpoints[id] for id in networks if has_route(snapshot, task, endpoints[id].address)}
     slot, waiting = named_slot(task, revision), None
     if slot is not None and is_waiting(task):
         unnamed = endpoints_of(task, revision, node, has_own_names=False)
-        waiting = {id: unnamed[id] for id in networks}
+        waiting = {id: unnamed[id] for id in on_networks}
     return Contribution(
         node.id,
         topics,

@@ -155,7 +155,13 @@ class NetworkTable:
                 is_networked = task.service_id in self._networked_services or task.service_id in affected.services
                 if is_networked and (_affects_views(event) or task.id in aliased_task_ids):
                     affected.tasks.add(task.id)
+                if is_networked and task.identity is not None:
+                    affected.tasks.update((task.id, *self._sharing_addresses(task)))
         return affected
+
+    def _sharing_addresses(self, task: Task) -> list[str]:
+        """Return the ids of the tasks that have one of this task's addresses too. Only one of them has the route."""
+        return [id for address in task.addresses for id in self.snapshot.ids_by(Task, "address", address)]
 
     def _add_affected(self, affected: _AffectedIds, event: Event) -> None:
         snapshot, changed = self.snapshot, event.object

@@ -7,6 +7,7 @@ slot_names.py keeps a waiting replacement from sharing its slot's names with the
 from collections.abc import Mapping
 from typing import Final
 
+from pyswarm.common.specs.persistence import is_valid_hostname
 from pyswarm.common.template.placeholders import PLACEHOLDERS, expand_placeholders
 from pyswarm.proto.model.network_views import SLOT_WILDCARD
 from pyswarm.proto.model.networks import NetworkReference
@@ -23,7 +24,17 @@ def container_name(service_name: str, slot: int | str, task_id: str) -> str:
     return f"{service_name}.{slot}.{task_id}"
 
 
-def host_names(task: Task, revision: Revision, node: Node) -> tuple[str, ...]:
+def host_aliases(task: Task, revision: Revision, node: Node) -> tuple[str, ...]:
+    """Return a task's host names. For a persistent replica, the one that reverse lookups return has a trailing dot."""
+    names = _host_names(task, revision, node)
+    if task.identity is None:
+        return names
+    if names and is_valid_hostname(names[0]):
+        return (f"{names[0]}.",)
+    return (*names, f"{task.identity.hostname}.")
+
+
+def _host_names(task: Task, revision: Revision, node: Node) -> tuple[str, ...]:
     """Return the host name that the spec gives the container, as its node fills it in."""
     hostname = revision.task_template.container_spec.hostname
     return _expanded([hostname], _placeholder_values(task, revision, node)) if hostname else ()
@@ -39,7 +50,7 @@ def own_aliases(task: Task, revision: Revision, node: Node, reference: NetworkRe
     if not templates or not (names := _expanded(templates, _placeholder_values(task, revision, node))):
         return ()
     domain = revision.task_template.container_spec.domainname
-    qualified = [f"{hostname}.{domain}" for hostname in host_names(task, revision, node)]
+    qualified = [f"{hostname}.{domain}" for hostname in _host_names(task, revision, node)]
     canonical = max(names, key=lambda name: (name in qualified, name.count(".")))
     return tuple([f"{name}." if name == canonical else name for name in names])
 

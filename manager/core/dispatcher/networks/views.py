@@ -4,19 +4,20 @@ All of it is derived from stored objects. Incremental updates are in network_tab
 and the names of tasks in task_names.py.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from operator import attrgetter
 
 from msgspec import Struct
 
 from pyswarm.common.rules.served_ports import routed_ports
 from pyswarm.common.rules.slot_health import is_ready
+from pyswarm.common.specs.persistence import is_addressed_directly
 from pyswarm.manager.core.allocator.network_usage import networks_being_left
 from pyswarm.manager.core.dispatcher.networks.task_names import (
     NAME_MAX,
     alias_patterns,
     container_name,
-    host_names,
+    host_aliases,
     is_waiting,
     own_aliases,
     shared_aliases,
@@ -96,7 +97,7 @@ def _tasks_on(snapshot: Snapshot, network_id: str) -> Iterator[tuple[Endpoint, P
         for task, revision, node, peer in placed:
             awaits_slot = is_waiting(task) and named_slot(task, revision) in occupied
             endpoints = endpoints_of(task, revision, node, has_own_names=not awaits_slot)
-            if (endpoint := endpoints.get(network_id)) is not None:
+            if (endpoint := endpoints.get(network_id)) is not None and has_route(snapshot, task, endpoint.address):
                 yield endpoint.to_endpoint(), peer
 
 
@@ -144,6 +145,14 @@ def is_placed(task: Task) -> bool:
     return TaskState.ASSIGNED <= task.status.state <= TaskState.RUNNING
 
 
+def has_route(snapshot: Snapshot, task: Task, address: str) -> bool:
+    """Whether a placed task's address leads to it. A node that was lost may still run a replica's earlier task."""
+    if task.identity is None:
+        return True
+    users = snapshot.found_by(Task, "address", address)
+    return max(users, key=lambda user: (user.is_wanted, user.created_at, user.id), default=task).id == task.id
+
+
 def addresses_of(task: Task, revision: Revision) -> dict[str, str]:
     """Return a task's addresses by the id of their network. It has none on a network that is built in."""
     return {reference.network_id: address for reference, address in _attachments_of(task, revision)}
@@ -162,7 +171,7 @@ def endpoints_of(task: Task, revision: Revision, node: Node, *, has_own_names: b
     Without `has_own_names`, they lack the names by which a client would reach the task's slot.
     """
     slot, serves = task.slot or task.node_id, is_ready(task)
-    hostnames = host_names(task, revision, node) if has_own_names else ()
+    hostnames = host_aliases(task, revision, node) if has_own_names else ()
     endpoints = {}
     for reference, address in _attachments_of(task, revision):
         aliases = () if reference.network_id == PROXY_NETWORK_ID else hostnames
@@ -192,6 +201,7 @@ def attached_endpoint(attachment: Attachment, node_number: int) -> Endpoint:
 def services_on(snapshot: Snapshot, service: Service) -> dict[str, NetworkService]:
     """Return a service's entry for each of its networks, by network id."""
     virtual = {vip.network_id: vip.address for vip in service.virtual_addresses}
+    direct = _replica_addresses(service)
     return {
         net.network_id: NetworkService(
             service.id,
@@ -202,6 +212,13 @@ def services_on(snapshot: Snapshot, service: Service) -> dict[str, NetworkServic
             net.ready_aliases,
             alias_patterns(service, net),
             tuple(sorted(routed_ports(service))) if net.network_id == PROXY_NETWORK_ID else (),
+            direct.get(net.network_id, ""),
         )
         for net in (*service.spec.task_template.networks, *networks_being_left(snapshot, service))
     }
+
+
+def _replica_addresses(service: Service) -> Mapping[str, str]:
+    """Return the addresses of a service's only replica. After a scale-down, it has others until they have stopped."""
+    addressed = [identity.addresses for identity in service.identities if identity.addresses]
+    return addressed[0] if len(addressed) == 1 and is_addressed_directly(service.spec) else {}

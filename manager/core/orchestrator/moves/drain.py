@@ -15,6 +15,7 @@ from pyswarm.common.rules.health import assess
 from pyswarm.common.rules.mount_claims import has_exclusive_mount, has_writable_mount
 from pyswarm.common.rules.slot_health import stable_at
 from pyswarm.common.rules.slot_history import SlotKey
+from pyswarm.common.specs.persistence import keeps_identity
 from pyswarm.manager.core.health.assessor import LostNodes
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit
 from pyswarm.manager.core.orchestrator.slots import Slot
@@ -117,9 +118,9 @@ def starts_first(service: Service) -> bool:
     """Whether a slot's new task runs before the old one stops.
 
     Tasks that write a volume or a host path overlap only if the move order is explicitly start-first, and never if the
-    mount is exclusive. Tasks of a stable slot never overlap.
+    mount is exclusive. Tasks of a stable slot never overlap, nor do those that share an identity.
     """
-    if service.spec.stable_slots:
+    if service.spec.stable_slots or keeps_identity(service.spec):
         return False
     order, template = service.spec.move_config.order, service.spec.task_template
     if order is not UpdateOrder.UNSET:
