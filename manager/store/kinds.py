@@ -94,6 +94,7 @@ By = Literal[
     "challenge",
     "project",
     "stack",
+    "address",
 ]
 """Lookup keys: "" selects all objects of a kind, "id" selects one, and the others name indexes."""
 
