@@ -91,7 +91,7 @@ long_tests=(
 # Only `make test-projects` needs these. It copies them into the images of its example projects.
 projects=(
   apache2 libapache2-mod-php mariadb-server php-gd php-mysql prometheus-redis-exporter python3-django python3-psycopg2
-  python3-redis wordpress
+  python3-redis rabbitmq-server wordpress
 )
 # In Debian 12, Docker's client and its builder are part of docker.io, and these packages do not exist.
 split_from_docker=(docker-buildx docker-cli)

@@ -18,7 +18,7 @@ PREPARE_migration = PYTHONPATH=tests $(PY) -c "from lib.docker_migration.migrati
 PREPARE_projects = deploy/install-prerequisites.sh --projects && PYTHONPATH=tests $(PY) -c "from peers.docker_api import clients; clients.install()" \
   && deploy/install-prerequisites.sh mmdebstrap \
   && PYTHONPATH=tests $(PY) -c "from lib.monitoring.log_collector import collector_files; collector_files()" \
-  && PYTHONPATH=tests $(PY) -c "from lib.applications import vault; vault.install()"
+  && PYTHONPATH=tests $(PY) -c "from lib.applications import clustered_programs, vault; clustered_programs.install(); vault.install()"
 PREPARE_routes = deploy/install-prerequisites.sh libnginx-mod-stream && $(PY) tests/lib/kubernetes/manifest_tools.py
 PREPARE_unattended = deploy/install-prerequisites.sh wireguard-go
 PREPARE_volumes = $(PY) tests/lib/volumes/backup_stores.py
