@@ -14,6 +14,7 @@ from pyswarm.common.deferred_loop import ensure_event_loop
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.rules.container_references import container_candidate
 from pyswarm.common.rules.reference_resolution import is_slot_reference, resolve, service_in
+from pyswarm.common.values.container_name import TASK_LABEL
 from pyswarm.proto.errors import InvalidArgument, NotFound, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -58,6 +59,8 @@ async def lookup_container(
     by_id, hostname = {container.id: container for container in containers}, os.uname().nodename
     candidate = resolve(reference, [container_candidate(container, hostname=hostname) for container in containers])
     local = by_id[candidate.id] if candidate else None
+    if candidate is None and (own := _task_with_hostname(reference, containers)) is not None:
+        return own
     if candidate is None:
         may_be_elsewhere = may_name_task(reference)
     else:
@@ -82,6 +85,14 @@ async def add_current_ids(filters: Filters, key: str, find_id: FindId) -> Filter
         with suppress(NotFound, InvalidArgument):  # a past or future container can still match events by name
             filters = filters.with_value(key, await find_id(reference))
     return filters
+
+
+def _task_with_hostname(hostname: str, containers: Sequence[pb.Container]) -> pb.Container | None:
+    """Programs look their own container up by its host name, which for a persistent replica is not its id."""
+    running = [container for container in containers if container.state == pb.CONTAINER_RUNNING]
+    main_containers = [container for container in running if container.config.labels.get(TASK_LABEL) == container.id]
+    named = [container for container in main_containers if container.config.hostname == hostname]
+    return named[0] if len(named) == 1 else None
 
 
 async def _lookup_task(reference: str, find_task: FindTask) -> "TaskMatch | None":

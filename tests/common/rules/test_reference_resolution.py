@@ -118,3 +118,16 @@ async def test_without_a_quorum_a_slot_means_its_last_container_here() -> None:
         raise NoLeader("no leader")
 
     assert await lookup_container("db.1", CONTAINERS[:1], find_task) == CONTAINERS[0]
+
+
+async def test_a_program_finds_its_task_by_a_host_name_that_is_not_its_id() -> None:
+    async def find_task(_: str) -> None:
+        return None
+
+    old, new, standalone = container(OLD, "1", state=pb.STOPPED), container(NEW, "1"), container(TENTH, "10")
+    for each in (old, new):
+        each.config.hostname, each.config.labels["pyswarm.task"] = "shop-db-1", each.id
+    standalone.config.hostname = "other"
+
+    assert await lookup_container("shop-db-1", [old, new, standalone], find_task) == new
+    assert await lookup_container("other", [old, new, standalone], find_task) is None
