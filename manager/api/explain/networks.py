@@ -15,6 +15,7 @@ from pyswarm.common.values.network_address import derive_ipv6
 from pyswarm.manager.core.allocator.addresses import full_network_name
 from pyswarm.manager.core.allocator.hosts import NETWORK_FULL_REMEDY
 from pyswarm.manager.core.allocator.network_usage import networks_of, tasks_on
+from pyswarm.manager.core.dispatcher.networks.views import replica_addresses
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.network_support import NetworkRequirement, addressed_network_ids, why_unsupported
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -67,9 +68,11 @@ def networks_of_service(snapshot: Snapshot, service: Service, tasks: Sequence[Ta
     """Return a service's networks and virtual IPs, which networks are full, and the network problems of its nodes."""
     template = service.spec.task_template
     virtual_ips = {item.network_id: item.address for item in service.virtual_addresses}
+    direct = replica_addresses(service)
     facts = [
         f"on network {item.network_name}"
         + _ip_text(snapshot, item.network_id, virtual_ips.get(item.network_id, ""), "with the virtual address")
+        + _ip_text(snapshot, item.network_id, direct.get(item.network_id, ""), "and its name leads to its replica at")
         for item in template.networks
     ]
     nodes: Iterable[Node | None] = ()

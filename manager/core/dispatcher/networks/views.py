@@ -201,7 +201,7 @@ def attached_endpoint(attachment: Attachment, node_number: int) -> Endpoint:
 def services_on(snapshot: Snapshot, service: Service) -> dict[str, NetworkService]:
     """Return a service's entry for each of its networks, by network id."""
     virtual = {vip.network_id: vip.address for vip in service.virtual_addresses}
-    direct = _replica_addresses(service)
+    direct = replica_addresses(service)
     return {
         net.network_id: NetworkService(
             service.id,
@@ -218,7 +218,7 @@ def services_on(snapshot: Snapshot, service: Service) -> dict[str, NetworkServic
     }
 
 
-def _replica_addresses(service: Service) -> Mapping[str, str]:
+def replica_addresses(service: Service) -> Mapping[str, str]:
     """Return the addresses of a service's only replica. After a scale-down, it has others until they have stopped."""
     addressed = [identity.addresses for identity in service.identities if identity.addresses]
     return addressed[0] if len(addressed) == 1 and is_addressed_directly(service.spec) else {}
