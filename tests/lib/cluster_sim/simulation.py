@@ -60,6 +60,7 @@ from pyswarm.proto.model.states import (
     FailureAction,
     JobState,
     NodeState,
+    Persistence,
     StableSlots,
     StartCondition,
     TaskState,
@@ -318,6 +319,8 @@ class Simulation:
 
     def _services(self) -> list[ServiceSpec]:
         specs = [self._service(f"s{number}") for number in range(self.rng.randint(1, 3))]
+        if self.seed % 4 == 3:
+            specs = [replace(spec, persistence=Persistence.PERSISTENT) for spec in specs]
         if self.seed % 3:
             specs[-1] = _with_stable_slots(specs[-1], (StableSlots.ORDERED, StableSlots.PARALLEL)[self.seed % 3 - 1])
         if self.seed % 2:
