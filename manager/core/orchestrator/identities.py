@@ -4,7 +4,7 @@ The service holds the addresses, so they outlast its tasks, a stop and a power c
 identity, and scheduler/slot_addresses.py places it once no other task uses those addresses.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
@@ -42,9 +42,11 @@ def adopt_identities(snapshot: Snapshot, service: Service) -> Plan:
     unrecorded = (tasks for tasks in slots if _needs_adoption(service, tasks, has_identity=tasks[0].slot in identities))
 
     changes: list[Change] = []
+    taken: set[str] = set()
     for tasks in islice(unrecorded, ADOPTIONS_PER_PLAN):
         source = _present_task(tasks)
-        identity = identities[source.slot] = _identity_of(snapshot, source)
+        identity = identities[source.slot] = _identity_of(snapshot, source, taken)
+        taken.update(identity.addresses.values())
         users = [task for task in tasks if task.is_live and not _is_placed(task)]
         users += [] if source.state.is_terminal else [source]
         changes += [Update(replace(task, identity=identity)) for task in users]
@@ -77,6 +79,7 @@ class _IdentityTable:
         self._snapshot, self._service = snapshot, service
         self._by_slot = {identity.slot: identity for identity in service.identities}
         self._allocated: set[str] = set()
+        self._full_network_ids: set[str] = set()
 
     def identities(self) -> tuple[Identity, ...]:
         return tuple(self._by_slot[slot] for slot in sorted(self._by_slot))
@@ -123,12 +126,18 @@ class _IdentityTable:
 
     def _allocate(self, network: Network, slot: int) -> str:
         """Return the service's `ipv4_address` if that is still free, or else one that follows from the slot's name."""
+        if network.id in self._full_network_ids:
+            return ""
         snapshot, name = self._snapshot, self._service.spec.name
         address = reserved_address(network, name)
         # A task of a removed service may still use it. The scheduler waits for that task.
         if not address or address in self._allocated or snapshot.claimant_of(address):
             address = address_for(snapshot, network, f"{name}.{slot}", taken=self._allocated)
-        self._allocated.add(address)
+
+        if address:
+            self._allocated.add(address)
+        else:
+            self._full_network_ids.add(network.id)
         return address
 
 
@@ -154,14 +163,14 @@ def _present_task(tasks: Iterable[Task]) -> Task:
     return (running or live or placed)[-1]
 
 
-def _identity_of(snapshot: Snapshot, task: Task) -> Identity:
+def _identity_of(snapshot: Snapshot, task: Task, taken: Container[str]) -> Identity:
     """The addresses of a task that has ended may have gone to others."""
     revision = snapshot.revision_of(task)
     network_ids = addressed_network_ids(revision.task_template.networks) if revision else ()
     addresses = {
         network_id: address
         for network_id, address in zip(network_ids, task.addresses, strict=False)
-        if network_id != PROXY_NETWORK_ID and snapshot.holder_of(address) in ("", task.id)
+        if network_id != PROXY_NETWORK_ID and address not in taken and snapshot.holder_of(address) in ("", task.id)
     }
     hostname = task.id[:_DEFAULT_HOSTNAME_LENGTH] if task.identity is None else task.identity.hostname
     return Identity(task.slot, hostname, addresses)

@@ -3,16 +3,20 @@
 from functools import partial
 
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape, snapshot_of
-from lib.specs.builders import a_service, a_task
+from lib.specs.builders import a_network, a_revision, a_service, a_task
 from msgspec.structs import replace
 
+from pyswarm.manager.core.allocator.hosts import address_to_int, int_to_address
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.orchestrator.steady_state import is_steady, stays_steady
-from pyswarm.proto.model.objects import Hold, Move, Service
+from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.proto.model.networks import Identity, NetworkReference
+from pyswarm.proto.model.objects import Hold, Move, Network, Service, TaskStatus
 from pyswarm.proto.model.spec import Dependency, MoveConfig
 from pyswarm.proto.model.states import (
     Availability,
     NodeState,
+    Persistence,
     StableSlots,
     StartCondition,
     TaskState,
@@ -91,6 +95,31 @@ def _(size: int) -> Work:
 
 def _stable(service: Service, mode: StableSlots) -> Service:
     return replace(service, spec=replace(service.spec, stable_slots=mode))
+
+
+@shape(reconcile, "new persistent replicas, of which the network holds only some")
+def _(size: int) -> Work:
+    network = a_network(subnet=f"10.0.0.0/{33 - size.bit_length()}")
+    return reconciled(_persistent(size, network), nodes_for(size), [network])
+
+
+@shape(schedule, "persistent replicas wait for their predecessors' addresses")
+def _(size: int) -> Work:
+    network, places = a_network(subnet="10.0.0.0/8"), nodes_for(size)
+    service, stopping, waiting = _persistent(size, network), [], []
+    for task in replicas(service, size, places):
+        address = int_to_address(address_to_int("10.0.0.1") + task.slot)
+        task = replace(task, identity=Identity(task.slot, "web", {network.id: address}))
+        stopping.append(replace(task, addresses=(address,), desired_state=TaskState.SHUTDOWN))
+        waiting.append(replace(task, id=f"next-{task.id}", node_id="", status=TaskStatus(TaskState.PENDING)))
+    snapshot = snapshot_of([service, a_revision(service), network], places, stopping, waiting)
+    return partial(schedule, snapshot, waiting, now=NOW)
+
+
+def _persistent(size: int, network: Network) -> Service:
+    service = a_service(replicas=size)
+    template = replace(service.spec.task_template, networks=(NetworkReference(network.id, network.id),))
+    return replace(service, spec=replace(service.spec, task_template=template, persistence=Persistence.PERSISTENT))
 
 
 @shape(reconcile, "all have failed")
