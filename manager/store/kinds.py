@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
 from pyswarm.common.rules.host_folders import project_stack
+from pyswarm.common.rules.member_groups import member_key
 from pyswarm.common.rules.mount_claims import claims_of, slot_values
 from pyswarm.common.specs.volume_options import VOLUMES_OF_LABEL, is_named_volume
 from pyswarm.common.template.placeholders import expand_placeholders
@@ -93,6 +94,7 @@ By = Literal[
     "fallback",
     "challenge",
     "project",
+    "members",
     "stack",
     "address",
 ]
@@ -365,6 +367,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("fallback", lambda service: YES if service.fallback_version else ""),
             Index("routed", lambda service: YES if service.spec.endpoint_spec.routes else ""),
             Index("project", lambda service: project_stack(service.spec)),
+            Index("members", lambda service: member_key(service.spec)),
             _BY_STACK,
         ),
         multi_indexes=(

@@ -46,11 +46,13 @@ from pyswarm.manager.core.allocator.addresses import full_network_name
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
 from pyswarm.manager.core.legacy.tasks import with_working_version
+from pyswarm.manager.core.orchestrator.members import MemberGate
 from pyswarm.manager.core.orchestrator.moves.drain import disruption_budget, drain_deadline, starts_first
 from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling
 from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
+from pyswarm.manager.core.scheduler.mounts.holds import stopping_hold
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.tasks.names import service_name_of, task_name
 from pyswarm.manager.core.tasks.node_support import NodeSupport
@@ -164,6 +166,7 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
         summary = f"run {run.iteration} {enum_text(run.state)}{': ' + run.message if run.message else ''}"
         facts.append(summary if run.iteration else "has not run yet")
     facts += [*_schedule_facts(service), *_move_facts(snapshot, service, tasks, health)]
+    facts += _member_facts(snapshot, service, tasks, now)
     waiting = [t for t in tasks if _is_waiting(t)]
     facts += [
         f"{count} pending: {reason}"
@@ -422,6 +425,24 @@ def _move_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task], hea
         f"{plural(len(moving), 'task')} to be moved, {order}; at most {plural(allowed, 'slot')} may be disrupted at "
         f"once, with {health.missing} not running now"
     ]
+
+
+def _member_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task], now: float) -> list[str]:
+    """Name the member group, and the member that a drain or a move waits for. An update's status has its own wait."""
+    gate = MemberGate(snapshot, service, now=now)
+    if not gate.group:
+        return []
+
+    facts = [f"its member group is stopped one at a time: {', '.join(other.spec.name for other in gate.group)}"]
+    for task in (task for task in tasks if task.is_live):
+        node, blocker = snapshot.node(task.node_id), None
+        if node is not None and is_drained(node):
+            blocker = gate.drain_blocker(task, node)
+        elif task.move is not None or stopping_hold(snapshot, task) is not None:
+            blocker = gate.blocker(task.slot)
+        if blocker is not None:
+            return [*facts, f"{task_name(snapshot, task)} waits to leave its node, because {blocker.problem}"]
+    return facts
 
 
 def _node_names(snapshot: Snapshot) -> Mapping[str, str]:

@@ -17,6 +17,7 @@ from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.orchestrator.steady_state import is_steady
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.core.tasks.member_groups import member_group_of
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
@@ -108,6 +109,7 @@ class _Simulation:
         for id in self._service_ids:
             self._drop_dependencies(id)
             self._drop_slot_order(id)
+            self._drop_member_order(id)
             self._raise_parallelism(id)
 
     def limit_replicas(self) -> dict[str, int]:
@@ -214,6 +216,16 @@ class _Simulation:
         service = self.snapshot.service(service_id)
         if service is not None and service.spec.stable_slots is StableSlots.ORDERED:
             self._apply([Update(replace(service, spec=replace(service.spec, stable_slots=StableSlots.PARALLEL)))])
+
+    def _drop_member_order(self, service_id: str) -> None:
+        """Update members together. Otherwise the preview would omit the restarts that wait for one that is down."""
+        service = self.snapshot.service(service_id)
+        if service is None or not member_group_of(self.snapshot, service):
+            return
+        update_config = replace(service.spec.update_config, parallelism=0)
+        rollback_config = replace(service.spec.rollback_config, parallelism=0)
+        spec = replace(service.spec, update_config=update_config, rollback_config=rollback_config)
+        self._apply([Update(replace(service, spec=spec))])
 
     def _raise_parallelism(self, service_id: str) -> None:
         service = self.snapshot.service(service_id)

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from pyswarm.common.rules.host_folders import awaited_folder
+from pyswarm.common.rules.member_groups import is_too_large_to_guess, member_key
 from pyswarm.manager.core.orchestrator.revalidate import affects_decisions
 from pyswarm.manager.core.orchestrator.steady_state import stays_steady
 from pyswarm.manager.core.tasks.conditions import blocking_types
@@ -32,6 +33,8 @@ class DirtySet:
     """Services that a change of any node affects, whether or not the node has one of their tasks."""
     _waiting_on: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
     """Services that wait for a dependency before they start, by the dependency's name."""
+    _member_keys: dict[str, str] = field(default_factory=dict)
+    """By service, if it may be in a member group. Members wait for each other (orchestrator/members.py)."""
 
     def mark_all(self, snapshot: Snapshot) -> None:
         """Mark everything as dirty, for the initial pass."""
@@ -43,6 +46,8 @@ class DirtySet:
 
     def mark_commit(self, commit: Commit) -> None:
         has_node_changed = False
+        if self._member_keys:
+            self._mark_members(commit)
         for event in commit.events:
             subject = event.object
             if isinstance(subject, Service):
@@ -71,6 +76,21 @@ class DirtySet:
         if has_node_changed:
             self.services |= self._depends_on_all_nodes.union(*self._waiting_on.values())
 
+    def _mark_members(self, commit: Commit) -> None:
+        """Mark the groups of the changed tasks and services. A service that leaves its group wakes it once more."""
+        service_ids = set()
+        for event in commit.events:
+            if isinstance(subject := event.object, Task):
+                service_ids.add(subject.service_id)
+            elif isinstance(subject, Service | Scale):
+                service_ids.add(subject.id)
+
+        for key in {self._member_keys[id] for id in service_ids if id in self._member_keys}:
+            member_ids = commit.snapshot.ids_by(Service, "members", key)
+            member = commit.snapshot.service(next(iter(member_ids), ""))
+            if member is not None and not is_too_large_to_guess(member.spec, candidates=len(member_ids)):
+                self.services.update(member_ids)
+
     def _affects_service(self, event: Event, commit: Commit) -> bool:
         """Whether a task event may change the decisions about the task's service."""
         old, new = event.old, event.object
@@ -88,6 +108,10 @@ class DirtySet:
             self._depends_on_all_nodes.add(service.id)
         else:
             self._depends_on_all_nodes.discard(service.id)
+        if exists and (key := member_key(service.spec)):
+            self._member_keys[service.id] = key
+        else:
+            self._member_keys.pop(service.id, None)
         for dependency in service.spec.depends_on:
             name = dependency.service.casefold()
             if exists and service.hold is not None:

@@ -8,10 +8,11 @@ deletes them.
 A replacement that must wait is created with desired state READY, so that its image is pulled early. It may run once its
 delay is over and its predecessor in the slot has stopped. Stop-first updates and restarts work the same way here.
 An update or move that stops the old task first does so only after a prefetch (updates/prefetch.py).
+A member of a clustered program also waits for its turn (members.py).
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from functools import cached_property
 
 from msgspec.structs import replace
@@ -32,7 +33,8 @@ from pyswarm.manager.core.orchestrator.bookings import hand_over_room, keeps_roo
 from pyswarm.manager.core.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.core.orchestrator.identities import adopt_identities, apply_identities
 from pyswarm.manager.core.orchestrator.jobs import reconcile_job
-from pyswarm.manager.core.orchestrator.moves.drain import decide_moves, reason_to_move, starts_first
+from pyswarm.manager.core.orchestrator.members import MemberGate
+from pyswarm.manager.core.orchestrator.moves.drain import decide_moves, drain_deadline, reason_to_move, starts_first
 from pyswarm.manager.core.orchestrator.moves.drain_order import tasks_that_leave_last
 from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.core.orchestrator.moves.rebalance import can_be_rebalanced, rebalance, should_rebalance
@@ -84,7 +86,7 @@ from pyswarm.manager.core.orchestrator.updates.rolling_update import (
 )
 from pyswarm.manager.core.orchestrator.updates.working_version import VersionPolicy
 from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
-from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping_hold
+from pyswarm.manager.core.scheduler.mounts.holds import VolumeHold, has_operations, stopping_hold
 from pyswarm.manager.core.tasks.node_reboots import may_lift_drain
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import (
@@ -174,6 +176,7 @@ class _Pass:
         self.versions = VersionPolicy(snapshot, service, self.table.slots)
         self.capacity = ReplacementCapacity(snapshot, service, self.conditions)
         self.prefetches = PrefetchPolicy(snapshot, service, self.versions, self.capacity, now=now)
+        self.members = MemberGate(snapshot, service, now=now)
 
     def plan(self) -> Plan:
         self._adopt_current_version()
@@ -204,7 +207,8 @@ class _Pass:
             changes.insert(0, Update(with_retained_virtual_ips(self.snapshot, self.service_after, stored=self.service)))
         if not changes:
             changes += self._rebalance()
-        later = [at for at in (*self.recheck_times, *self.prefetches.recheck_times) if at > self.now]
+        recheck_times = (*self.recheck_times, *self.prefetches.recheck_times, *self.members.recheck_times)
+        later = [at for at in recheck_times if at > self.now]
         return Plan(tuple(changes), min(later) if later else None, "; ".join(dict.fromkeys(self.reasons)))
 
     # -- the parts of a decision
@@ -239,6 +243,8 @@ class _Pass:
     def _stop_for_volume_operations(self) -> None:
         for slot in self._slots().values():
             holds = [(task, hold) for task in slot.live if (hold := stopping_hold(self.snapshot, task))]
+            if holds and all(self._awaits_members_in_volume_move(task, hold) for task, hold in holds):
+                continue
             for task, hold in holds:
                 self._set_desired_state(task, TaskState.SHUTDOWN, hold.stop_reason)
             # The task did not end by itself, so the restart policy does not apply; a delay that has begun continues.
@@ -246,11 +252,21 @@ class _Pass:
                 task, hold = holds[-1]
                 self._replace(slot, RestartDecision(max(self.now, task.start_after), str(hold.stop_reason)), task)
 
+    def _awaits_members_in_volume_move(self, task: Task, hold: VolumeHold) -> bool:
+        """A move pauses the timeout of a drain, so this wait has to end at the drain's original deadline."""
+        if not hold.is_move or self.members.admits_move(task.slot, volume_activity=hold.activity):
+            return False
+        node = self.snapshot.node(task.node_id)
+        if node is None or not is_drained(node):
+            return True
+        self.recheck_times.append(drain_deadline(node))
+        return self.now < drain_deadline(node)
+
     def _evict_from_ineligible_nodes(self) -> None:
         for slot in self._slots().values():
             # Skip tasks that are being moved: their replacement starts first.
             reasons = {t.id: why for t in slot.live if (why := self._reason_to_leave(t)) and not self._is_moving(t)}
-            if not reasons:
+            if not reasons or self._awaits_members_in_drain(slot):
                 continue
             for task in slot.live:
                 if task.id in reasons:
@@ -262,6 +278,19 @@ class _Pass:
             if (not others or is_update_stuck) and self.service.spec.mode.global_mode is None:
                 why = str(reasons[last.id])
                 self._replace(slot, restart_after_node_loss(self.policy, now=self.now, why=why), last)
+
+    def _awaits_members_in_drain(self, slot: Slot) -> bool:
+        """Whether the slot's task stays on its drained node for the sake of its group, at most until the timeout."""
+        if not self.members.group:
+            return False
+        for task in slot.live:
+            node = self.snapshot.node(task.node_id)
+            if node is None or not is_drained(node) or not reason_to_move(self.snapshot, task, now=self.now):
+                continue
+            if not self.members.admits_drain(task, node):
+                self.recheck_times.append(drain_deadline(node))
+                return True
+        return False
 
     def _reason_to_leave(self, task: Task) -> Why:
         key = (task.node_id, task.spec_version)
@@ -488,15 +517,29 @@ class _Pass:
         for task in step.unmark:
             self._put(replace(self.tasks[task.id], move=None))
         for task, why in step.stop:
-            self._stop_replaced(slots[slot_key(self.service, task)], task, why)
+            slot = slots[slot_key(self.service, task)]
+            if self._may_stop_for_move(slot, task):
+                self._stop_replaced(slot, task, why)
         for slot, why in step.replace:
             running_spec = spec_of_revision(self.service, self.snapshot.revision_of(slot.live[0]))
             stops_first = not (starts_first(self.service) and starts_first(replace(self.service, spec=running_spec)))
             kept = self.prefetches.task_to_keep(slot) if stops_first else None
             if stops_first and kept is None:
+                if not self._may_stop_for_move(slot, slot.live[0]):
+                    continue
                 self._stop_replaced(slot, slot.live[0], why)
             self._replace(slot, RestartDecision(self.now, why), slot.live[0], beside=kept)
         self.recheck_times += step.recheck_times
+
+    def _may_stop_for_move(self, slot: Slot, task: Task) -> bool:
+        if not self.members.group or task.state is not TaskState.RUNNING:
+            return True
+        if any(other.id != task.id and other.state is TaskState.RUNNING for other in slot.live):
+            return True
+        node = self.snapshot.node(task.node_id)
+        if node is not None and is_drained(node):
+            return not self._awaits_members_in_drain(slot)
+        return self.members.admits_move(task.slot)
 
     def _rebalance(self) -> tuple[Change, ...]:
         """Return the move marks that rebalance the service, if it has automatic rebalancing enabled."""
@@ -541,7 +584,8 @@ class _Pass:
         if blocking:
             self._fall_back_to_stop_first(blocking)
         for task, why in self.prefetches.stops_for_update(step.service, self._slots()):
-            self._set_desired_state(task, TaskState.SHUTDOWN, why)
+            if not self.members.why_update_waits(task.slot):
+                self._set_desired_state(task, TaskState.SHUTDOWN, why)
         for slot in step.replace:
             stops_first = not updates_start_first(self.snapshot, self.service, slot)
             # Start-first keeps only a running task; any other serves nothing while its replacement starts.
@@ -561,7 +605,7 @@ class _Pass:
                 new = slot.live[-1]
                 if new.state is TaskState.PENDING and self.prefetches.task_to_keep(slot) is task:
                     self._put(with_prefetch(new, Prefetch(predecessor_id=task.id), now=self.now))
-                else:
+                elif not self.members.why_update_waits(task.slot):
                     self._set_desired_state(task, TaskState.SHUTDOWN, why)
         elif math.isfinite(due_at):
             self.recheck_times.append(due_at)
@@ -576,9 +620,20 @@ class _Pass:
         if waiting:
             slots = dict(sorted(slots.items(), key=lambda item: item[0] in waiting))
         step = decide_update(
-            self.snapshot, self.service, slots, now=self.now, hooks=self.hooks, was_adopted=self.has_adopted_version
+            self.snapshot,
+            self.service,
+            slots,
+            now=self.now,
+            hooks=self.hooks,
+            was_adopted=self.has_adopted_version,
+            are_members=bool(self.members.group),
+            member_failure=self.members.failed_update(),
         )
         reasons = [waiting[slot.key] for slot in step.replace if slot.key in waiting]
+        if self.members.group:
+            member_waits = self._member_waits(step, waiting)
+            waiting |= member_waits
+            reasons += member_waits.values()
         status = step.service.update_status
         if status.state.is_in_progress:
             if reasons:
@@ -589,6 +644,12 @@ class _Pass:
             status = replace(status, reason=storable(self.snapshot, status.reason))
         ready = tuple(slot for slot in step.replace if slot.key not in waiting)
         return replace(step, service=replace(step.service, update_status=status), replace=ready)
+
+    def _member_waits(self, step: UpdateStep, waiting: Container[SlotKey]) -> dict[SlotKey, str]:
+        """Return why slots must wait for other members: before their prefetch, and again before the stop after it."""
+        pulled = [task.slot for task, _ in self.prefetches.stops_for_update(step.service, self._slots())]
+        chosen = [slot.newest.slot for slot in step.replace if slot.key not in waiting]
+        return {number: why for number in (*pulled, *chosen) if (why := self.members.why_update_waits(number))}
 
     def _removal_in_progress(self) -> str:
         """Stable slots are scaled down before they are updated: doing both at once could cost a quorum."""

@@ -5,10 +5,14 @@ the same constraints share. The few nodes where the service already runs or has 
 are ranked separately and used when the heap has no suitable node. A service that runs on many nodes gets its own heap,
 and a service that is constrained to a few nodes needs no heap. A decision takes logarithmic time in the number of
 nodes, however many services there are.
+
+The tasks of a service's member group count like its own, so members are spread wherever there is room.
 """
 
 import heapq
-from collections.abc import Collection, Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Final
 
 from msgspec.structs import replace
@@ -20,7 +24,9 @@ from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
 from pyswarm.manager.core.scheduler.node_info import NodeInfo, Rank
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.pool import Pool
+from pyswarm.manager.core.tasks.member_groups import member_group_of
 from pyswarm.manager.core.tasks.placement import satisfies
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
 from pyswarm.proto.model.spec import Placement
 
@@ -34,6 +40,7 @@ SHARED_POOL_TASKS_MAX: Final = 50
 """Up to this many tasks, a pool of the matching nodes is not worth building if most nodes match."""
 
 _DEFAULT_PLACEMENT: Final = Placement()
+_NO_MEMBERS: Final[Mapping[str, int]] = MappingProxyType({})
 
 
 def place_fast_path(task: Task, revision: Revision, table: NodeTable) -> str:
@@ -79,21 +86,23 @@ def place_least_loaded(
     pool, unchecked = (
         (None, ()) if use_scan else _pool(len(tasks), revision, table, candidates, service_id if is_large else "")
     )
+    members = other_members_by_node(group.snapshot, service_id, table)
     if candidates is not None and use_scan:
         distinct_ids = set(candidates)
     else:
         distinct_ids = set(table.failing_nodes(revision.id, now)) if is_large else table.distinct_nodes(revision, now)
-    ranks = rank_distinct_nodes(distinct_ids, revision, table, now) if distinct_ids else []
+        distinct_ids.update(members)
+    ranks = rank_distinct_nodes(distinct_ids, revision, table, now, members) if distinct_ids else []
     skipped: list[int] = []
     placed: list[PlacementResult] = []
     for number, task in enumerate(tasks):
-        info = best_node(pool, ranks, distinct_ids, skipped, group, unchecked)
+        info = best_node(pool, ranks, distinct_ids, skipped, group, unchecked, members)
         if info is None:
             break
         placed.append(group.book(task, info))
         if number + 1 < len(tasks) and (not is_large or info.node.id in distinct_ids):
             distinct_ids.add(info.node.id)
-            heapq.heappush(ranks, info.rank(service_id, revision.id, now))
+            heapq.heappush(ranks, info.rank(service_id, revision.id, now, members.get(info.node.id, 0)))
             if (
                 number == 0
                 and pool is not None
@@ -108,10 +117,20 @@ def place_least_loaded(
     return placed
 
 
-def rank_distinct_nodes(distinct_ids: Iterable[str], revision: Revision, table: NodeTable, now: float) -> list[Rank]:
+def rank_distinct_nodes(
+    distinct_ids: Iterable[str],
+    revision: Revision,
+    table: NodeTable,
+    now: float,
+    members: Mapping[str, int] = _NO_MEMBERS,
+) -> list[Rank]:
     """Return a heap of the ranks of the distinct nodes, where the service already runs or has failed."""
     infos = (info for id in distinct_ids if (info := table.infos.get(id)) is not None)
-    ranks = [i.rank(revision.service_id, revision.id, now) for i in infos if passes_fixed_filters(i, revision)]
+    ranks = [
+        i.rank(revision.service_id, revision.id, now, members.get(i.node.id, 0))
+        for i in infos
+        if passes_fixed_filters(i, revision)
+    ]
     heapq.heapify(ranks)
     return ranks
 
@@ -123,6 +142,7 @@ def best_node(
     skipped: list[int],
     group: PlacementGroup,
     unchecked: tuple[str, ...] = (),
+    members: Mapping[str, int] = _NO_MEMBERS,
 ) -> NodeInfo | None:
     """Return the best node with capacity, or None. Nodes of the pool that cannot take the task are added to `skipped`.
 
@@ -140,12 +160,26 @@ def best_node(
     while ranks:
         rank = heapq.heappop(ranks)
         info = group.table.infos[rank[3]]
-        current_rank = info.rank(revision.service_id, revision.id, group.now)
+        current_rank = info.rank(revision.service_id, revision.id, group.now, members.get(info.node.id, 0))
         if current_rank != rank:
             heapq.heappush(ranks, current_rank)
         elif has_capacity(info, revision, affinity_filter):
             return info
     return None
+
+
+def other_members_by_node(snapshot: Snapshot, service_id: str, table: NodeTable) -> Mapping[str, int]:
+    """Return how many active tasks the other services of the member group have on each node."""
+    service = snapshot.service(service_id)
+    if service is None or not (members := member_group_of(snapshot, service)):
+        return _NO_MEMBERS
+
+    counts: Counter[str] = Counter()
+    for other in members:
+        if other.id != service.id:
+            for node_id in table.nodes_of_service.get(other.id, ()):
+                counts[node_id] += table.infos[node_id].active_of_service(other.id)
+    return counts
 
 
 def _candidate_nodes(

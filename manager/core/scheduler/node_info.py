@@ -99,11 +99,14 @@ class NodeInfo:
         """Return how many tasks of a service are on this node and not stopping."""
         return self.tasks_of_service.get(service_id, 0) - self.stopping_of_service.get(service_id, 0)
 
-    def rank(self, service_id: str, revision_id: str, now: float) -> Rank:
-        """Return the node's sort key: nodes without failures first, then by tasks of this service, all tasks and id."""
+    def rank(self, service_id: str, revision_id: str, now: float, other_members: int = 0) -> Rank:
+        """Return the node's sort key: nodes without failures first, then by tasks of this service, all tasks and id.
+
+        `other_members` is how many tasks the other services of its member group have here. They count like its own.
+        """
         return (
             self.is_failing(revision_id, now),
-            self.active_of_service(service_id) + self.has_failed_start(revision_id, now),
+            self.active_of_service(service_id) + other_members + self.has_failed_start(revision_id, now),
             self.active_total,
             self.node.id,
         )

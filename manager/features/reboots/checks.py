@@ -15,6 +15,7 @@ from pyswarm.common.rules.task_waits import waits_for_volume_operation
 from pyswarm.common.specs.cluster_volumes import cluster_options, has_cluster_mount
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.current_tasks import current_tasks
+from pyswarm.manager.core.orchestrator.members import MemberGate
 from pyswarm.manager.core.orchestrator.moves.drain_order import DrainOrder
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot
@@ -130,6 +131,19 @@ def node_obstacles(snapshot: Snapshot, operation: RebootOperation, health: Clust
             not_ready.append(node)
     for node in not_ready:
         yield Obstacle(f"node {node_name(node)} is not ready", f"`pyswarm why {node.id}` explains it.")
+
+
+def member_obstacle(snapshot: Snapshot, node: Node, *, now: float) -> Obstacle | None:
+    """Return a member on another node that must be up before the node's members of the same group go down."""
+    slots = {task.service_id: task.slot for task in snapshot.tasks_of_node(node.id) if is_ready(task)}
+    for service in filter(None, map(snapshot.service, sorted(slots))):
+        blocker = MemberGate(snapshot, service, now=now).blocker(slots[service.id], ignored_node_id=node.id)
+        if blocker is not None:
+            return Obstacle(
+                f"{blocker.problem}, and the node has member {service.spec.name} of the same group",
+                f"First {blocker.remedy}, or set `deploy.member_group: none` if they need no quorum.",
+            )
+    return None
 
 
 def cluster_obstacles(

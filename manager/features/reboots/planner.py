@@ -30,6 +30,7 @@ from pyswarm.manager.features.reboots.checks import (
     degraded_service_ids,
     has_stranded_task,
     last_replicas_refusal,
+    member_obstacle,
     node_obstacles,
     refusal,
     service_obstacle,
@@ -211,7 +212,8 @@ class _Turn:
     def _prepare(self) -> Plan:
         node, is_paused = self._node, self._step.phase is RebootPhase.PAUSED
         obstacles = cluster_obstacles(self._snapshot, self._operation, self._health, now=self._now)
-        if obstacle := self._own_obstacle() or next(obstacles, None) or self._leadership_obstacle():
+        obstacle = self._own_obstacle() or next(obstacles, None) or member_obstacle(self._snapshot, node, now=self._now)
+        if obstacle := obstacle or self._leadership_obstacle():
             if is_paused and node.spec.availability is not self._step.earlier_availability:
                 return self._release()
             return self._wait(obstacle)
@@ -243,7 +245,7 @@ class _Turn:
         started_at, slowest = max(starts, key=itemgetter(0), default=(0.0, None))
         if obstacle is None and slowest is not None and now < min(started_at, deadline):
             obstacle = service_obstacle(slowest, "is starting on another node")
-        obstacle = obstacle or self._leadership_obstacle()
+        obstacle = obstacle or member_obstacle(snapshot, node, now=now) or self._leadership_obstacle()
         if is_held and now < deadline and any(task.is_live for _, task in self._order.tasks()):
             if obstacle is None and (not self._order.has_movable_tasks() or self._is_quiet()):
                 return self._end_drain()

@@ -12,7 +12,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.isolation import Isolate, no_isolation
+from pyswarm.manager.core.orchestrator.members import MemberGate
 from pyswarm.manager.core.orchestrator.moves.drain import disruption_budget
 from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.core.tasks.node_reboots import is_held_for_reboot, reboot_request
@@ -33,6 +35,9 @@ MOVES_PER_NODE: Final = 2
 """Moves from one node share its disk and network link, so more at once would lengthen the downtime of each."""
 
 MOVES_PER_PLAN: Final = 16
+
+MEMBER_RECHECK_SECONDS: Final = 2.0
+"""How often a move that waits for other members of its group asks again."""
 
 _REBALANCE: Final = "rebalance"
 
@@ -99,6 +104,7 @@ class _MovePlanner:
         self._moves_by_node = Counter(move.source_node_id for move in moves)
         self._moving = {volume.name for move in moves for volume in move.volumes}
         self._budgets: dict[str, int] = {}
+        self._starting: set[str] = set()
         self.started = 0
 
     def plan(self, volumes: Sequence[ManagedVolume], reason: str) -> Plan:
@@ -112,16 +118,27 @@ class _MovePlanner:
         disrupted = [user.service for user in users if _is_running(user) and not user.service.spec.mode.is_job]
         if self._moves_by_node[first.node_id] >= MOVES_PER_NODE or any(self._budget(s) <= 0 for s in disrupted):
             return Plan()
+        if any(self._awaits_members(user) for user in users if _is_running(user)):
+            return Plan(recheck_at=self._now + MEMBER_RECHECK_SECONDS)
         destination = self._destination(volumes, failures, reason)
         if destination is None:
             return _abandon_rebalance(to_move)
         self._nodes.reserve(volumes, destination)
         self._moves_by_node[first.node_id] += 1
         self.started += 1
+        self._starting.update(volume.name for volume in volumes)
         for service in disrupted:
             self._budgets[service.id] -= 1
         changes = start_move(self._snapshot, volumes, destination, self._now, self._new_id, reason=reason)
         return Plan(tuple(changes), why=f"cluster volume {first.name} is moved ({reason})")
+
+    def _awaits_members(self, user: VolumeUser) -> bool:
+        """A member's move starts while the others are up and stay where they are, so that its stop need not wait."""
+        snapshot = self._snapshot
+        gate = MemberGate(snapshot, user.service, now=self._now)
+        tasks = (task for service in gate.group for task in current_tasks(snapshot, service) if task.is_live)
+        names = (name for task in tasks for name in cluster_volumes_of(snapshot, task))
+        return any(name in self._moving or name in self._starting for name in names) or not gate.admits_move(user.slot)
 
     def _destination(
         self, volumes: Sequence[ManagedVolume], failures: Sequence[VolumeOperation], reason: str

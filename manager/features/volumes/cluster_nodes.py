@@ -13,6 +13,7 @@ from pyswarm.common.values.units import format_bytes
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.anti_affinity import label_value
 from pyswarm.manager.core.scheduler.filters import CONSTRAINTS, refusal
+from pyswarm.manager.core.scheduler.least_loaded import other_members_by_node
 from pyswarm.manager.core.scheduler.mounts.cluster_placement import local_data_nodes
 from pyswarm.manager.core.scheduler.mounts.data_nodes import unready_state
 from pyswarm.manager.core.scheduler.mounts.destination import VolumeNode
@@ -166,9 +167,10 @@ class ClusterNodes:
         for id in self._table.nodes_of_service.get(service_id, ()):
             other_tasks = infos[id].active_of_service(service_id) - sum(task.node_id == id for task in user.tasks)
             branch_tasks.update(dict.fromkeys(branches_of(infos[id].node), other_tasks))
+        members = other_members_by_node(self._snapshot, service_id, self._table)
         return lambda node: (
             *(branch_tasks[branch] for branch in branches_of(node)),
-            infos[node.id].active_of_service(service_id),
+            infos[node.id].active_of_service(service_id) + members.get(node.id, 0),
             infos[node.id].active_total,
         )
 

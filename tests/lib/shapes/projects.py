@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from lib.shapes.parts import Work, nodes, nodes_for, reconciled, replicas, shape, snapshot_of
+from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape, snapshot_of
 from lib.specs.builders import a_revision, a_service
 from msgspec.structs import replace
 
@@ -11,9 +11,11 @@ from pyswarm.manager.api.access.checks import check_may_manage_copies, check_may
 from pyswarm.manager.api.access.relay import check_kept_files_permitted
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.explain.host_folders import found_folders, paths_to_survey
+from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.orchestrator.stopping import reconcile_stopped
+from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Service, VolumeHome
-from pyswarm.proto.model.spec import ContainerSpec, Mount
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ReplicatedMode, ServiceMode
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1.needs_pb2 import PathQueryResult
@@ -32,6 +34,25 @@ def _(size: int) -> Work:
     snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places))
     answers = {node.id: PathQueryResult() for node in places}
     return lambda: (paths_to_survey(snapshot, [service.spec]), found_folders(snapshot, [service.spec], answers))
+
+
+@shape(schedule, "many services are in member groups")
+def _(size: int) -> Work:
+    services = [a_service(f"m{n}", constraints=("node.role==worker",)) for n in range(size)]
+    services = [replace(s, spec=replace(s.spec, member_group=f"g{n // 3}")) for n, s in enumerate(services)]
+    tasks = [task for service in services for task in replicas(service, 1)]
+    snapshot = snapshot_of(services, map(a_revision, services), nodes(3), tasks)
+    return partial(schedule, snapshot, tasks, now=NOW)
+
+
+@shape(reconcile, "the replicas are members, and are updated")
+def _(size: int) -> Work:
+    old = _service("shop_db", Mount(MountType.VOLUME, "shop_db{{.Task.Slot}}", "/data"))
+    old = replace(old, spec=replace(old.spec, mode=ServiceMode(replicated=ReplicatedMode(size))))
+    template = replace(old.spec.task_template, force_update=1)
+    new = replace(old, spec=replace(old.spec, task_template=template), spec_version=old.spec_version + 1)
+    places = nodes_for(size)
+    return reconciled(new, [a_revision(old)], places, replicas(old, size, places))
 
 
 @shape(reconcile_stopped, "all replicas still run")

@@ -27,7 +27,6 @@ from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.orchestrator.updates.progress import (
-    SlotFailure,
     UpdateProgress,
     allowed_by_canary,
     progress_of,
@@ -72,10 +71,14 @@ def decide_update(
     now: float,
     hooks: Sequence[Hooks],
     was_adopted: bool = False,
+    are_members: bool = False,
+    member_failure: str = "",
 ) -> UpdateStep:
     """Return the next step; an empty one when every slot is up to date or the update is paused.
 
     `was_adopted` is true if pending tasks have just adopted the current version in place (pending_revision.py).
+    `are_members` says that the slots belong to a member group, and `member_failure` how the update of another of its
+    services has failed (members.py). This update then fails too, before it reaches further slots.
     """
     state = service.update_status.state
     must_be_replaced = Outdated(snapshot, service)
@@ -99,13 +102,17 @@ def decide_update(
         return UpdateStep(service)
     progress = progress_of(service, slots, dirty, config, now=now)
     if progress.broken and _exceeds_failure_ratio(progress, config):
-        return _on_failure(snapshot, service, config, progress.broken, now, hooks)
+        first = progress.broken[0]
+        text = f"{len(progress.broken)} of the update's tasks failed; task {first.task_id}: {first.cause}"
+        return _on_failure(snapshot, service, config, text, now, hooks)
+    if member_failure and any(must_be_replaced(task) for slot in slots.values() for task in slot.live):
+        return _on_failure(snapshot, service, config, member_failure, now, hooks)
     service = _with_retry_reason(service, progress, config)
     if not dirty and _has_lost_all_nodes(service, slots):
         return UpdateStep(service)
     if not dirty:
         return _finish(service, progress, now)
-    return _advance(snapshot, service, slots, dirty, config, progress, now)
+    return _advance(snapshot, service, slots, dirty, config, progress, now, are_members=are_members)
 
 
 def without_spent_fallback(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> Service:
@@ -272,6 +279,8 @@ def _advance(
     config: UpdateConfig,
     progress: UpdateProgress,
     now: float,
+    *,
+    are_members: bool,
 ) -> UpdateStep:
     parallelism = config.parallelism or len(slots)
     free_slots = min(parallelism - progress.unsettled, allowed_by_canary(progress, config) - progress.taken)
@@ -283,6 +292,10 @@ def _advance(
         # The members of a quorum become ready only together, so one corrected member alone would wait forever.
         free_slots = len(dirty)
     chosen: list[Slot] = []
+    if are_members and not config.canary:
+        # For the same reason, members that are not ready do not wait for each other.
+        chosen = [slot for slot in dirty if not slot.is_ready]
+        dirty = [slot for slot in dirty if slot.is_ready]
     if config.failure_action is FailureAction.RETRY:
         # The slots that an earlier update was retrying come first, even if their task runs at this moment.
         dirty = sorted(dirty, key=lambda slot: is_proven(slot, config.monitor_seconds, now=now))
@@ -334,12 +347,11 @@ def _on_failure(
     snapshot: Snapshot,
     service: Service,
     config: UpdateConfig,
-    broken: Sequence[SlotFailure],
+    text: str,
     now: float,
     hooks: Sequence[Hooks],
 ) -> UpdateStep:
     rolls_back = service.update_status.state is UpdateState.ROLLBACK_STARTED
-    text = f"{len(broken)} of the update's tasks failed; task {broken[0].task_id}: {broken[0].cause}"
     if config.failure_action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:
         try:
             return start_rollback(snapshot, service, now=now, why=text, hooks=hooks)

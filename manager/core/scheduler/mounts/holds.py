@@ -32,6 +32,7 @@ class VolumeHold(NamedTuple):
     volume: str
     node_ids: frozenset[str]
     activity: str
+    is_move: bool = False
 
     @property
     def stop_reason(self) -> StateReason:
@@ -129,7 +130,8 @@ def _holds_on(snapshot: Snapshot, volume: str) -> Iterator[VolumeHold]:
 def hold_of(snapshot: Snapshot, operation: VolumeOperation, volume: str) -> VolumeHold:
     name = name_of_node(snapshot, operation.destination_node_id)
     verb = "converted on" if operation.is_conversion else _VERBS.get(operation.kind, "restored on")
-    return VolumeHold(volume, _nodes_of(operation), f"is being {verb} node {name} (operation {operation.id})")
+    activity = f"is being {verb} node {name} (operation {operation.id})"
+    return VolumeHold(volume, _nodes_of(operation), activity, is_move=operation.kind is OperationKind.MOVE)
 
 
 def _nodes_of(operation: VolumeOperation) -> frozenset[str]:
