@@ -8,6 +8,7 @@ from msgspec import Struct
 from pyswarm.cli.projects.external_volumes import may_name
 from pyswarm.cli.projects.mounts import MountRow
 from pyswarm.cli.projects.selection import build_name_of
+from pyswarm.common.rules.member_groups import member_groups, shared_node_storage
 from pyswarm.common.specs.volume_options import is_cluster_mount
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of, mounts_of
 from pyswarm.proto.model.states import MountType
@@ -68,6 +69,14 @@ class FileChanges(Struct, frozen=True, order=True):
     spared: tuple[str, ...] = ()
 
 
+class MemberGroupSummary(Struct, frozen=True):
+    """`shared_storage` keeps several of the members on one node."""
+
+    services: tuple[str, ...]
+    replicas: int
+    shared_storage: tuple[str, ...] = ()
+
+
 class Summary(Struct, frozen=True):
     """What `up` is about to do. `others` are the changes of networks, secrets, configs and cluster volumes."""
 
@@ -80,6 +89,7 @@ class Summary(Struct, frozen=True):
     files: tuple[str, ...] = ()
     """The project's files that were read."""
     file_changes: tuple[FileChanges, ...] = ()
+    member_groups: tuple[MemberGroupSummary, ...] = ()
 
     @property
     def has_changes(self) -> bool:
@@ -111,6 +121,16 @@ def summarize_services(
             replaces_tasks = bool(service.stopped) or "image" in reasons or "shipped files" in reasons
             yield ServiceSummary(spec.name, action, (*reasons, *unplaced), nodes, spec, replaces_tasks)
     yield from (ServiceSummary(name, "remove", replaces_tasks=True) for name in planned)
+
+
+def summarize_member_groups(
+    services: Sequence[ServiceSummary], deployed: Mapping[str, ServiceSpec]
+) -> Iterator[MemberGroupSummary]:
+    """Yield the groups that the stack will have, including the deployed services that the plan leaves out."""
+    specs = {**deployed, **{service.name: service.spec for service in services}}
+    for group in member_groups(filter(None, specs.values())):
+        replicas = sum(spec.replicas_max or 0 for spec in group)
+        yield MemberGroupSummary(tuple(spec.name for spec in group), replicas, tuple(shared_node_storage(group)))
 
 
 def summarize_mounts(

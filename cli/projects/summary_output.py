@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from pyswarm.cli.projects.mounts import MountKind
-from pyswarm.cli.projects.summary import MountSummary, ServiceSummary, Summary
+from pyswarm.cli.projects.summary import MemberGroupSummary, MountSummary, ServiceSummary, Summary
 from pyswarm.common.printable import escape_line
 
 _VERBS: Final = {"created": "create", "updated": "update", "removed": "remove", "converted": "convert", "kept": "keep"}
@@ -23,6 +23,7 @@ def summary_text(summary: Summary) -> str:
         return f"Stack {summary.stack} is unchanged."
     lines = [f"Plan for stack {summary.stack}:"]
     lines += _columns(list(_change_rows(summary)))
+    lines += map(_member_line, summary.member_groups)
     if summary.mounts:
         lines += ["Mounts:", *_columns([_mount_row(mount) for mount in summary.mounts])]
     if any(mount.is_new and mount.row.kind is MountKind.MERGE and not mount.row.read_only for mount in summary.mounts):
@@ -46,6 +47,7 @@ def summary_json(summary: Summary) -> dict[str, Any]:
         "warnings": summary.warnings,
         "files": summary.files,
         "file_changes": msgspec.to_builtins(summary.file_changes),
+        "member_groups": msgspec.to_builtins(summary.member_groups),
     }
 
 
@@ -81,6 +83,17 @@ def _details(service: ServiceSummary) -> str:
     if companions:
         parts.append(f"with the sidecar{'s' * (len(companions) > 1)} {', '.join(item.name for item in companions)}")
     return "; ".join(parts)
+
+
+def _member_line(group: MemberGroupSummary) -> str:
+    names = first_few(group.services)
+    members = names if group.replicas == len(group.services) else f"the {group.replicas} replicas of {names}"
+    if not group.shared_storage:
+        return f"Members: {members} (spread over the nodes, and stopped one at a time)"
+    return (
+        f"Members: {members} (stopped one at a time, but not spread: sharing {first_few(group.shared_storage)} keeps "
+        "them on one node. Add `:ro` to shared files and folders, and give each member its own volumes)"
+    )
 
 
 def _mount_row(mount: MountSummary) -> tuple[str, ...]:

@@ -46,7 +46,13 @@ from pyswarm.cli.projects.selection import (
 )
 from pyswarm.cli.projects.service_state import ServiceState, state_of
 from pyswarm.cli.projects.steps import awaited_steps, outdated_steps
-from pyswarm.cli.projects.summary import BuildSummary, Summary, summarize_mounts, summarize_services
+from pyswarm.cli.projects.summary import (
+    BuildSummary,
+    Summary,
+    summarize_member_groups,
+    summarize_mounts,
+    summarize_services,
+)
 from pyswarm.cli.projects.takeover import (
     check_renamed,
     check_takeover,
@@ -262,7 +268,8 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         summary, unmet = await _with_details(client, summary, translation, selected)
         summary = with_folder_notes(summary, folders.notes)
         warnings += [warning for warning in unmet if warning not in warnings]
-    summary = replace(summary, warnings=tuple(warnings), files=project.read_files)
+    groups = tuple(summarize_member_groups(summary.services, deployed.specs))
+    summary = replace(summary, warnings=tuple(warnings), files=project.read_files, member_groups=groups)
     deploy = replace(deploy, unchanged_since=planned.version)
     rows = (row for row in translation.mounts.rows if row.kind in (MountKind.DATA, MountKind.MERGE) and row.source)
     data_volumes = frozenset(row.name for row in rows)
