@@ -145,6 +145,7 @@ SINCE: Final[Mapping[str, int]] = {
     "Task.booking": 7,
     "Task.earlier": 7,
     "Task.identity": 7,
+    "Task.keeps_files": 7,
     "Task.node_failures": 7,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum

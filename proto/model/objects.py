@@ -375,6 +375,8 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     node_failures: tuple[NodeFailure, ...] = ()
     identity: Identity | None = None
     """A copy of its slot's, if it is a persistent replica. `addresses` then include these."""
+    keeps_files: bool = False
+    """Whether it is a persistent replica, whose node keeps its containers' files for the slot's next task."""
 
     @property
     def state(self) -> TaskState:
