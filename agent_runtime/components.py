@@ -57,6 +57,7 @@ from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.procfs import machine_identity
 from pyswarm.common.specs.volume_options import LOCAL
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values.resolv_conf import DnsDefaults
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import LogDriver
@@ -245,7 +246,8 @@ def _restore_mounts(state: StateDirectory, stored: Sequence[StoredContainer]) ->
             syscalls.unmount(point)
     for layer, record in layers:
         try:
-            if not (record.is_alive and layer.root.is_mount()):
+            has_passed_layer_on = record.config.keeps_files and not path_exists(layer.image)
+            if not has_passed_layer_on and not (record.is_alive and layer.root.is_mount()):
                 layer.mount()
         except FailedPrecondition as error:
             log.error("failed to mount a container's writable layer; retrying at its start", error=error)

@@ -27,7 +27,7 @@ from pyswarm.agent_runtime.volume.kept import calls as kept_calls
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rules.kernel_support import LAYER_LIMITS, USER_NAMESPACES
-from pyswarm.common.rules.runtime_features import RELAYED_BUILDS, RUNTIME_FEATURES
+from pyswarm.common.rules.runtime_features import KEEPS_FILES, RELAYED_BUILDS, RUNTIME_FEATURES
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc as rpc
@@ -65,7 +65,7 @@ class RuntimeService(rpc.RuntimeServicer):
             cgroup_version=self._cgroup_version,
             kernel=os.uname().release,
             lacks=self._missing_features,
-            features=(*RUNTIME_FEATURES, RELAYED_BUILDS),
+            features=(*RUNTIME_FEATURES, RELAYED_BUILDS, KEEPS_FILES),
             apparmor=self._apparmor.status(),
             capacity=types.Resources(
                 nano_cpus=len(os.sched_getaffinity(0)) * 1_000_000_000,
@@ -202,6 +202,9 @@ class RuntimeService(rpc.RuntimeServicer):
 
     async def CreateContainer(self, request: pb.CreateContainerRequest, context: Any) -> pb.Container:
         return await self._parts.containers.create(request.id, request.config)
+
+    async def TakeFiles(self, request: pb.ContainerId, context: Any) -> pb.TakeFilesResponse:
+        return pb.TakeFilesResponse(is_source_running=not await self._parts.containers.take_files(request.id))
 
     async def StartContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:
         return await self._parts.containers.start(request.id)

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from pyswarm.agent_runtime.container.changes import Started
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.exits import ExitHandler
+from pyswarm.agent_runtime.container.file_transfer import FileTransfers
 from pyswarm.agent_runtime.container.inventory import Inventory, not_found
 from pyswarm.agent_runtime.container.launch import CannotStart, Launcher
 from pyswarm.agent_runtime.container.lifecycle import Action, Request, action_for
@@ -78,6 +79,8 @@ class Containers:
         if config.restartable:
             return await self.locks.run_shielded(self._create_restartable(container_id, config))
         entry = await self._create(container_id, config)
+        if config.keeps_files:
+            await self.locks.run_shielded(self._sync_new(entry))
         return await self.locks.run_shielded(self._hold_locked(entry))
 
     async def _create_restartable(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
@@ -86,10 +89,18 @@ class Containers:
         async with entry.lock:
             self.inventory.check_present(entry)
             await self.persistent_volumes.fill(entry.record)
+        if config.keeps_files or not config.volatile:
+            await self._sync_new(entry)
+        return entry.record.to_message()
+
+    async def _sync_new(self, entry: Entry) -> None:
+        """Make a new container's record durable, or remove the container and raise FailedPrecondition."""
+        container_id = entry.record.id
+        async with entry.lock:
+            self.inventory.check_present(entry)
             try:
-                if not config.volatile:
-                    await asyncio.to_thread(self.preparer.state.sync, container_id)
-                return entry.record.to_message()
+                await asyncio.to_thread(self.preparer.state.sync, container_id)
+                return
             except OSError as error:
                 failure = error
         await self._remove_locked(entry, Request.REMOVE_BY_FORCE, with_volumes=True)
@@ -191,6 +202,17 @@ class Containers:
             if entry.record.state == pb.CREATED and entry.held is None:
                 await self.launcher.hold(entry)
             return entry.record.to_message()
+
+    async def take_files(self, container_id: str) -> bool:
+        """See `FileTransfers.take`."""
+        transfers = FileTransfers(
+            inventory=self.inventory,
+            locks=self.locks,
+            launcher=self.launcher,
+            state=self.preparer.state,
+            written_files=self.written_files,
+        )
+        return await transfers.take(container_id)
 
     async def start(self, container_id: str, network: pb.StartContainerInRequest | None = None) -> pb.Container:
         """Start a created container; return once its program has been executed. A running one is left alone.

@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.container.entry import Entry, HeldProcess
 from pyswarm.agent_runtime.container.mounts.volume_setup import needs_setup_at_start
 from pyswarm.agent_runtime.container.prepare import PreparedContainer, Preparer, can_be_held
 from pyswarm.agent_runtime.container.spawner.client import SpawnerClient, Started, StartFailed
+from pyswarm.agent_runtime.kernel.calls import close_all
 from pyswarm.agent_runtime.kernel.process import open_pidfd
 from pyswarm.agent_runtime.volume.mounted import MountedVolumes
 from pyswarm.agent_runtime.volume.origin import has_cluster_driver
@@ -56,6 +57,10 @@ class Launcher:
         self._volumes = volumes
         self._spawner = spawner
         self._clock = clock
+        self._overlays: dict[str, list[int]] = {}
+        """References to the overlays of containers with `keeps_files`. Dropping the last one syncs the whole file
+        system. If the container's exit did that, its stop, and so every update, would wait for the disk.
+        """
 
     async def hold(self, entry: Entry) -> None:
         """Prepare a container up to its execve. Errors are only logged here; the start retries and reports them."""
@@ -126,6 +131,8 @@ class Launcher:
         except OSError as error:
             log.error("cannot remove the cgroup of a container", container=container_id, error=error)
         await self._volumes.release(container_id)
+        if overlays := self._overlays.pop(container_id, None):
+            await run_in_dedicated_thread(partial(close_all, overlays), name="unmount")
 
     def _discard_cgroup(self, container_id: str) -> None:
         self._preparer.cgroups.kill(container_id)
@@ -203,6 +210,8 @@ class Launcher:
             else:
                 prepared = await asyncio.to_thread(prepare)
             entry.prepared_apparmor_profile = prepared.spec.process.apparmor_profile
+            if record.config.keeps_files:
+                self._overlays.setdefault(record.id, []).extend(map(os.dup, prepared.overlays))
             return prepared
         except BaseException:
             await self._volumes.release(record.id)

@@ -67,6 +67,8 @@ class PreparedContainer:
     into_cgroup: bool
     terminal: int | None
     """The master of the container's terminal, if it has one; `close` closes it too."""
+    overlays: tuple[int, ...] = ()
+    """Those of `descriptors` that are its root and its image mounts."""
 
     @property
     def joins_pid_namespace(self) -> bool:
@@ -283,7 +285,8 @@ class Preparer:
         if terminal is not None:
             leading_fds.append(terminal)
         slots = (opened_by_name[name] for name in handover.names)
-        return PreparedContainer(spec, program, (*leading_fds, *slots), clone_cgroup is not None, terminal)
+        overlays = (rootfs, *image_trees.values())
+        return PreparedContainer(spec, program, (*leading_fds, *slots), clone_cgroup is not None, terminal, overlays)
 
     def _set_up_files(
         self, record: ContainerRecord, spec: Spec, rootfs: int, layers: Sequence[str], devices: DeviceSet | None
@@ -388,7 +391,8 @@ class Preparer:
         namespace: UserNamespace = NODE_NAMESPACE,
     ) -> int:
         """Return the detached mount of a container's writable layer on `layers`. `volatile`: never sync it."""
-        is_durable = record.config.restartable and not record.config.volatile and not volatile
+        config = record.config
+        is_durable = (config.keeps_files or (config.restartable and not config.volatile)) and not volatile
         writable = self.state.writable(record)
         try:
             return namespace.overlay(

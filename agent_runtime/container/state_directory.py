@@ -15,6 +15,7 @@
         upper/ work/         its writable layer
         image-mounts/        the writable layers of its image mounts (`mounts/image_mounts.py`)
         layer/               with a limit, a file system that has these layers instead (`mounts/limited_layer.py`)
+        has-files            with `keeps_files`: it has its replica's files (`file_transfer.py`)
         stdin stdout stderr  FIFOs
         log/                 its output
 
@@ -59,6 +60,7 @@ log = get_logger(__name__)
 T = TypeVar("T")
 
 SPEC_FILE = "config.json"
+HAS_FILES_MARKER = "has-files"
 _LIMITS_FILE = "limits.pb"
 _TUNING_FILE = "tuning.pb"
 
@@ -158,6 +160,8 @@ class StateDirectory:
         calls.call("fchmodat", directory, b"upper", mode)
         for name in (b"stdout", b"stderr", *((b"stdin",) if record.config.open_stdin else ())):
             calls.call("mknodat", directory, name, stat.S_IFIFO | 0o600, 0)
+        if record.config.keeps_files and not record.config.files_from:
+            calls.call("mknodat", directory, HAS_FILES_MARKER.encode(), stat.S_IFREG | 0o600, 0)
         calls.close(directory)
         calls.call("renameat2", n.AT_FDCWD, temporary, n.AT_FDCWD, f"{self.root}/{record.id}".encode(), 0)
         calls.make()

@@ -17,6 +17,9 @@ RUNTIME_FEATURES: Final = tuple(field.runtime for field in spec_fields().values(
 RELAYED_BUILDS: Final = "relayed_builds"
 """The runtime confines a build with `is_relayed`, and loads images without naming them. No container needs this."""
 
+KEEPS_FILES: Final = "keeps_files"
+"""The runtime has TakeFiles. Without it, a persistent replica's containers start afresh."""
+
 
 def required_runtime_features(config: pb.ContainerConfig) -> list[str]:
     messages = (config, *config.mounts)

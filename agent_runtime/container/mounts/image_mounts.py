@@ -61,7 +61,8 @@ def open_image_mount(
     """
     directory = Path(bind.source)
     with ExitStack() as cleanup:
-        root = image_overlay(record.created.mounted_images[requested.source].layers, directory, namespace)
+        layers = record.created.mounted_images[requested.source].layers
+        root = image_overlay(layers, directory, namespace, durable=record.config.keeps_files and requested.writable)
         cleanup.callback(os.close, root)
         top = cleanup.enter_context(closing_descriptor(_open_subpath(root, requested)))
         subpath = rootfs_files.follow_links(root, f"/{requested.subpath}")
@@ -73,7 +74,9 @@ def open_image_mount(
         return submount(os.dup(root), subpath, directory / "root")
 
 
-def image_overlay(layers: Sequence[str], directory: Path, namespace: UserNamespace = NODE_NAMESPACE) -> int:
+def image_overlay(
+    layers: Sequence[str], directory: Path, namespace: UserNamespace = NODE_NAMESPACE, *, durable: bool = False
+) -> int:
     """Return a detached overlay of an image's layers, with its upper layer in `directory`. Raises OSError."""
     upper, work, root = directory / "upper", directory / "work", directory / "root"
     if not path_exists(root):
@@ -81,7 +84,7 @@ def image_overlay(layers: Sequence[str], directory: Path, namespace: UserNamespa
         upper.chmod(0o755)
         work.mkdir(exist_ok=True)
         root.mkdir()
-    return namespace.overlay(layers or (root,), upper, work, at=root, metacopy=True)
+    return namespace.overlay(layers or (root,), upper, work, at=root, durable=durable, metacopy=True)
 
 
 def finish_image_mounts(

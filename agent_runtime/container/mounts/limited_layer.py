@@ -132,6 +132,22 @@ class LimitedLayer:
             syscalls.unmount(self.root)
             self.root.rmdir()  # also detaches the copies of the mount in other mount namespaces
 
+    def take_from(self, other: "LimitedLayer") -> None:
+        """Replace this unused layer with that of a stopped container. Can be repeated."""
+        if not path_exists(other.image):
+            return
+        self.unmount()
+        if other.root.is_mount():
+            # An unmount is lazy. Through a second loop device, the file system could be mounted twice and corrupted.
+            self.root.mkdir(mode=0o700, exist_ok=True)
+            syscalls.mount(str(other.root), self.root, "", n.MS_BIND)
+        other.image.rename(self.image)
+        other.unmount()
+
+        self._mount()
+        with suppress(FileNotFoundError):
+            remove_tree(f"{self.root}/docker/containers")  # has a directory for each container's id
+
     def usage(self) -> types.LayerUsage:
         disk = os.statvfs(self.root)
         free_bytes = disk.f_bavail * disk.f_frsize
@@ -180,11 +196,11 @@ class LimitedLayer:
         """Each step can be repeated, and `upper` appears last."""
         self.release_spare()
         os.utime(self.root)  # fails if ext4 has stopped writing
-        if path_exists(self.root / "upper"):
-            return
         for name in (*etc_files.NAMES, "docker"):
             with suppress(FileExistsError):
                 (self._directory / name).symlink_to(f"{self.root.name}/{name}")
+        if path_exists(self.root / "upper"):
+            return
         for name in ("docker", "work", "upper.new"):
             (self.root / name).mkdir(exist_ok=True)
         with self.ballast.open("wb") as file:

@@ -41,7 +41,7 @@ _IN_ROOT = n.RESOLVE_IN_ROOT | n.RESOLVE_NO_MAGICLINKS
 
 def needs_setup_at_start(config: pb.ContainerConfig) -> bool:
     """Return whether a container's mounts must not be resolved before its start."""
-    if config.task_directory:
+    if config.task_directory or config.files_from:
         return True
     if any(mount.subpath and AUTHOR_LABEL in mount.volume.labels for mount in config.mounts):
         return True  # the undo of a merge may replace the mounted file

@@ -78,6 +78,12 @@ class WrittenFileKeeper:
                     ) from error
         return is_kept
 
+    def withdraw(self, source: ContainerRecord, target: ContainerRecord) -> None:
+        """Delete what was kept of `source`, because `target` has its private copies now. Blocking; raises OSError."""
+        for directory, mount in _private_copies(target, self._host):
+            self._store.withdraw(source.config.labels.get(TASK_LABEL, ""), mount.target)
+            (directory / _KEPT_FILE).unlink(missing_ok=True)
+
     def _keep(self, record: ContainerRecord, directory: Path, mount: types.Mount) -> bool:
         if path_exists(directory / _KEPT_FILE):
             return True

@@ -96,9 +96,14 @@ class KeptFiles:
 
     def discard_of(self, task_id: str, target: str) -> None:
         """Delete what was kept of a task's private copy, because a volume has those files now. Raises OSError."""
+        with self._lock:
+            self._carried_over.add((task_id, posixpath.normpath(target)))  # its container may not have ended yet
+            self.withdraw(task_id, target)
+
+    def withdraw(self, task_id: str, target: str) -> None:
+        """Delete what has been kept of a task's private copy so far. Raises OSError."""
         mount = (task_id, posixpath.normpath(target))
         with self._lock:
-            self._carried_over.add(mount)  # its container may not have ended yet
             for kept in self.all():
                 if kept.origin.reason is KeptReason.DISCARDED and (kept.origin.task_id, kept.origin.target) == mount:
                     self.remove(kept.id)
