@@ -10,8 +10,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from msgspec.structs import replace
-
 from pyswarm.cli.client.local_manager import check_local_manager
 from pyswarm.cli.client.older_managers import (
     explaining_unknown_fields,
@@ -25,6 +23,7 @@ from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.deferred_loop import ensure_event_loop
+from pyswarm.common.rules.container_files import restarted
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason
@@ -193,10 +192,8 @@ class ControlClient:
         return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
     async def restart_service(self, service: Service) -> Service:
-        """Replace its tasks, as `service update --force` does."""
-        task = service.spec.task_template
-        task = replace(task, force_update=task.force_update + 1)
-        return await self.update_service(service, replace(service.spec, task_template=task))
+        """Replace its tasks, as `service update --force` does, except that persistent replicas keep their files."""
+        return await self.update_service(service, restarted(service.spec))
 
     async def set_stopped(self, service: Service, *, is_stopped: bool) -> None:
         """Stop the service's tasks or start them again, without changing its spec."""

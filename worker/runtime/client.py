@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 from pyswarm.common.rpc.client import open_unix_channel
-from pyswarm.common.rules.runtime_features import check_runtime_features, required_runtime_features
+from pyswarm.common.rules.runtime_features import KEEPS_FILES, check_runtime_features, required_runtime_features
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.logins import ANONYMOUS, Login
@@ -17,6 +17,8 @@ from pyswarm.worker.runtime.port import OUTPUT_BYTES, ExecResult
 
 CREATE_SECONDS = 60.0
 MERGE_SECONDS = 3600.0
+TAKE_FILES_SECONDS = 600.0
+"""It waits for the previous container's unmount, which syncs the file system."""
 STATS_SECONDS = 5.0
 KEPT_FILES_SECONDS = 2.0
 """Short, because the node's usage sample waits for the answer."""
@@ -61,6 +63,8 @@ class RuntimeClient:
         if required := required_runtime_features(config):
             check_runtime_features(required, await self.version())
         request = pb.CreateContainerRequest(id=container_id, config=config)
+        if config.keeps_files and KEEPS_FILES not in (await self.version()).features:
+            request.config.keeps_files, request.config.files_from = False, ""
         return await self.stub.CreateContainer(request, timeout=CREATE_SECONDS)
 
     async def merge_folders(self, container_id: str, *, since: float) -> None:
@@ -68,6 +72,10 @@ class RuntimeClient:
             return  # the task has no image, and this runtime has no merge to undo
         request = pb.MergeFoldersRequest(container_id=container_id, since=since)
         await volume_jobs_pb2_grpc.VolumeDataStub(self.channel).MergeFolders(request, timeout=MERGE_SECONDS)
+
+    async def take_files(self, container_id: str) -> bool:
+        response = await self.stub.TakeFiles(pb.ContainerId(id=container_id), timeout=TAKE_FILES_SECONDS)
+        return not response.is_source_running
 
     async def start(self, container_id: str) -> pb.Container:
         return await self.stub.StartContainer(pb.ContainerId(id=container_id), timeout=CREATE_SECONDS)

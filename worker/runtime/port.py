@@ -39,6 +39,9 @@ class RuntimePort(Protocol):
     async def merge_folders(self, container_id: str, *, since: float) -> None:
         """Merge the `merge_image`s of a created container, which its service has had since that time."""
 
+    async def take_files(self, container_id: str) -> bool:
+        """Give a created container the files of its `files_from`. Returns False while their container still runs."""
+
     async def start(self, container_id: str) -> pb.Container: ...
 
     async def stop(self, container_id: str, *, grace_seconds: float) -> pb.Container: ...

@@ -4,13 +4,17 @@ from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.container_files import has_had_files
 from pyswarm.common.rules.mount_claims import data_mounts
 from pyswarm.common.rules.restart_tracker import earlier_of
 from pyswarm.common.rules.slot_history import age_key
+from pyswarm.common.specs.persistence import is_persistent
+from pyswarm.manager.core.orchestrator.updates.restarts import runs_same_containers
 from pyswarm.manager.core.tasks.attempts import earlier_attempts, version_in_use
 from pyswarm.manager.core.tasks.node_failures import inherited_failures
 from pyswarm.manager.core.tasks.placement import is_drained
 from pyswarm.manager.core.tasks.revisions import spec_of_revision
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState
@@ -18,6 +22,8 @@ from pyswarm.proto.model.states import TaskState
 
 def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Collection[Task]) -> Task:
     """`others` are the slot's current tasks, as they will be in the commit that creates `task`."""
+    if is_persistent(service.spec) and can_store(snapshot, "Task.keeps_files"):
+        task = replace(task, keeps_files=True)
     if not others:
         return task
     task = replace(task, attempt=max(other.attempt for other in others) + 1)
@@ -31,7 +37,19 @@ def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Colle
         drained_node_id=_drained_node_id(snapshot, predecessors),
         data_changed_at=_data_changed_at(snapshot, service, predecessors, task),
     )
+    if task.keeps_files and (source := _files_source(snapshot, service, predecessors, task)):
+        # A replica that was asked to move uses its files only if it comes back to their node.
+        earlier = replace(earlier, files_task_id=source.id, files_node_id="" if source.move else source.node_id)
     return replace(task, earlier=earlier)
+
+
+def _files_source(snapshot: Snapshot, service: Service, predecessors: Sequence[Task], successor: Task) -> Task | None:
+    """Return the task with whose files a persistent replica continues; None after a change."""
+    revision = snapshot.revision_of(successor)
+    for task in filter(has_had_files, reversed(predecessors)):
+        if revision is not None and runs_same_containers(service, snapshot.revision_of(task), revision):
+            return task
+    return None
 
 
 def _drained_node_id(snapshot: Snapshot, predecessors: Sequence[Task]) -> str:

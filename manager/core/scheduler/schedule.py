@@ -5,7 +5,7 @@ Tasks of one service revision are placed as a group, by the service's strategy: 
 there or wait for it (scheduler/mounts/placement.py). A rejection is computed once for all tasks with the same
 requirements (refusals.py). A task gets its addresses with its node, and gets no node while one of its networks is full
 (allocator/addresses.py). A task that prefetches only gets a node for its pull (prefetch.py). No task gets the
-room that is kept for another slot (kept_rooms.py).
+room that is kept for another slot (kept_rooms.py). A persistent replica prefers the node with its containers' files.
 """
 
 from collections import Counter, defaultdict
@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.restart_tracker import earlier_of
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.binpack import place_packed
@@ -83,7 +84,9 @@ def schedule(snapshot: Snapshot, waiting: Iterable[Task], *, now: float, table: 
     for revision, tasks in _in_scheduling_order(snapshot, groups):
         if len(tasks) > 1:
             tasks.sort(key=lambda t: (t.slot, t.node_id, t.id))
-        elif tasks[0].prefetch is None and (node_id := place_fast_path(tasks[0], revision, table)):
+        elif not (tasks[0].prefetch or tasks[0].keeps_files) and (
+            node_id := place_fast_path(tasks[0], revision, table)
+        ):
             changes.append(Update(replace(tasks[0], updated_at=now, status=assigned, node_id=node_id)))
             continue
         needs_generic = reservations_of(revision.task_template).generic
@@ -263,6 +266,9 @@ def _place_batch(
     if prefetched := [task for task in tasks if task.prefetch is not None]:
         decided += place_prefetched(prefetched, group)
         tasks = _undecided(tasks, decided)
+    if returning := [task for task in tasks if task.keeps_files and not task.node_id]:
+        decided += _place_with_files(returning, group)
+        tasks = _undecided(tasks, decided)
     if not tasks:
         return decided
     if tasks[0].node_id:
@@ -285,6 +291,17 @@ def _place_batch(
 def _undecided(tasks: Sequence[Task], results: Sequence[PlacementResult]) -> list[Task]:
     decided_ids = {task.id for task, _, _ in results}
     return [task for task in tasks if task.id not in decided_ids]
+
+
+def _place_with_files(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[PlacementResult]:
+    """Yield the tasks that can return to the node with their files. The others do not wait for it."""
+    for task in tasks:
+        node_id = earlier_of(task).files_node_id
+        info = group.table.infos.get(node_id)
+        failures = (failure for failure in task.node_failures if failure.node_id == node_id)
+        cannot_start_there = any(failure.is_failed_start for failure in failures)
+        if info is not None and not cannot_start_there and not refusal(info, group.revision, group.affinity_filter):
+            yield group.book(task, info)
 
 
 def _place_bound_tasks(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[PlacementResult]:

@@ -13,7 +13,7 @@ from lib.projects.project_lab import BUSYBOX, Developer
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(400)]
 
-WRITER = "hostname > /config/db; httpd -h /config; until [ -e /tmp/crash ]; do sleep 0.2; done; exit 1"
+WRITER = "hostname > /config/db; httpd -h /config; until [ -e /tmp/crash ]; do sleep 0.2; done; rm /tmp/crash; exit 1"
 
 
 def private_copy(source: str, target: str) -> dict[str, str]:
@@ -103,9 +103,10 @@ def test_files_outlive_a_crash_an_agent_and_a_node(cluster: Cluster, developer: 
     name, w1 = f"{developer.name}_web", cluster.lab.host("w1")
     up(developer, "one")
     task = running_task(developer)
-    developer.ok("service", "exec", name, "touch", "/tmp/crash")
-    wait_until_kept(developer, task)
-    assert "pyswarm volume kept ls" in developer.ok("why", name)
+    developer.ok("service", "exec", name, "touch", "/config/upload", "/tmp/crash")
+    cluster.until(lambda: [each for each in cluster.running(name) if not each.id.startswith(task)], "the next task")
+    assert "upload" in developer.ok("service", "exec", name, "ls", "/config")
+    assert kept(developer) == [], "the next task has the files"
 
     cluster.pyswarm("update", "--task-history-limit", "0")
     try:
@@ -123,7 +124,7 @@ def test_files_outlive_a_crash_an_agent_and_a_node(cluster: Cluster, developer: 
         wait_until_kept(developer, task)
     finally:
         cluster.pyswarm("update", "--task-history-limit", "5")
-    assert len(kept(developer)) == 3
+    assert len(kept(developer)) == 2
 
 
 def test_the_awkward_applications_database_is_kept_when_a_deploy_is_undone(developer: Developer) -> None:

@@ -124,6 +124,11 @@ class FakeRuntime:
     async def merge_folders(self, container_id: str, *, since: float) -> None:
         self._called("merge_folders")
 
+    async def take_files(self, container_id: str) -> bool:
+        self._called("take_files")
+        source_id = self._existing(container_id).config.files_from
+        return source_id not in self.kept or not self._is_alive(source_id)
+
     async def written_files(self, task_id: str) -> WrittenFiles:
         self._called("written_files")
         return self.written.get(task_id, WrittenFiles())

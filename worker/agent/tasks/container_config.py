@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.restart_tracker import earlier_of
 from pyswarm.common.specs.compose_labels import task_labels
 from pyswarm.common.specs.gpu_reservations import with_gpus_named
 from pyswarm.common.specs.runtime_config import config_from_spec
@@ -19,7 +20,7 @@ from pyswarm.proto.model.spec import HOST_GATEWAY, ContainerSpec, Mount, contain
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
-from pyswarm.worker.agent.tasks.members import TaskMember, members_of
+from pyswarm.worker.agent.tasks.members import TaskMember, companion_id, members_of
 from pyswarm.worker.agent.tasks.template_values import task_name, template_values
 from pyswarm.worker.network.port import JoinedNetwork
 
@@ -91,6 +92,16 @@ def compose_labels(accepted: AcceptedTask, member: TaskMember) -> dict[str, str]
         return task_labels(member.companion.container_spec.labels, slot=accepted.task.slot, published=())
     published = (f"{port.target_port}/{port.protocol}" for port in accepted.ports)
     return task_labels(member.spec.labels, slot=accepted.task.slot, published=published)
+
+
+def add_kept_files(config: pb.ContainerConfig, accepted: AcceptedTask, member: TaskMember) -> None:
+    """Let a persistent replica's container continue with its predecessor's files. An init container starts afresh."""
+    task = accepted.task
+    if not task.keeps_files or (member.companion is not None and not member.is_sidecar):
+        return
+    config.keeps_files = True
+    if source_id := earlier_of(task).files_task_id:
+        config.files_from = companion_id(source_id, member.companion_name) if member.is_sidecar else source_id
 
 
 def _docker_labels(accepted: AcceptedTask, node_id: str) -> dict[str, str]:

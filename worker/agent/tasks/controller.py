@@ -12,6 +12,8 @@ from functools import partial
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_faults import node_condition_of
 from pyswarm.common.rules.pausing import PAUSED, is_paused
+from pyswarm.common.rules.restart_tracker import earlier_of
+from pyswarm.common.rules.task_ends import was_stopped_with_service
 from pyswarm.common.specs.image_mounts import describe_written_files, has_writable_image_mount, is_project_folder
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
@@ -272,6 +274,8 @@ class TaskController:
                 if not self._acquire_mounts(group):
                     return False
                 await self._merge_folders()
+                if not await self._take_files():
+                    return False
                 if self.client is not None and not self.client.count:
                     if self._record.state < TaskState.STARTING:
                         self._record_state(TaskState.STARTING, "waiting for its client to attach")
@@ -352,6 +356,27 @@ class TaskController:
                 self._wait.begin("merging the project's files into its volumes")
                 await self._context.runtime.merge_folders(member.id, since=accepted.merge_images_since)
 
+    async def _take_files(self) -> bool:
+        """Take over the predecessor's files, and return whether the task may start.
+
+        This comes last before STARTING, which tells the managers that the files are now this task's.
+        """
+        earlier = earlier_of(self._record.accepted.task)
+        if not earlier.files_task_id or self._record.state >= TaskState.STARTING:
+            return True
+        companions = () if self._companions is None else self._companions.containers.values()
+        for container in (self._container, *companions):
+            if container.latest is None or not container.latest.config.files_from:
+                continue
+            self._wait.begin("taking over the previous task's files")
+            if not await self._context.runtime.take_files(container.id):
+                if earlier.overlaps:
+                    return True  # the predecessor stops only once this task runs
+                self._report_start_blocker("waiting for the previous task to stop, whose files it takes over")
+                asyncio.get_running_loop().call_later(RETRY_SECONDS, self._woken.set)
+                return False
+        return True
+
     def _report_start_blocker(self, reason: Why) -> None:
         if self.status.err != str(reason):
             self._record_state(self._record.state, self.status.message, reason)
@@ -360,6 +385,8 @@ class TaskController:
         if not self._acquire_mounts(group):
             return False
         await self._merge_folders()
+        if not await self._take_files():
+            return False
         if self._record.state < TaskState.STARTING:
             self._record_state(TaskState.STARTING, "starting")
         if self._record.state is TaskState.STARTING:
@@ -575,6 +602,9 @@ class TaskController:
         has_image_mount = any(mount.type is MountType.IMAGE for mount in mounts_of(self.spec))
         if self._record.state < TaskState.STARTING or not has_image_mount:
             return None
+        latest, task = self._container.latest, self._record.accepted.task
+        if latest is not None and latest.config.keeps_files and was_stopped_with_service(task):
+            return None  # the next task gets them, or else they are kept when the container is removed
         try:
             files = await self._context.runtime.written_files(self.task_id)
         except SwarmError as error:

@@ -27,7 +27,7 @@ from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import Mount, map_containers, mounts_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.tasks.container_config import compose_labels, container_config, expand_spec
+from pyswarm.worker.agent.tasks.container_config import add_kept_files, compose_labels, container_config, expand_spec
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.docker_paths import map_docker_paths
 from pyswarm.worker.agent.tasks.images import PulledImage
@@ -238,6 +238,7 @@ class ContainerResource(TaskResource):
             config.secret_variables.extend(variables)
         if context.paths is not None:
             map_docker_paths(config, context.paths)
+            add_kept_files(config, task, member)
             # Not on a Docker Engine, where Compose would take the containers for its own.
             config.labels.update(compose_labels(task, member))
         add_task_storage(config, task.spec, prepared.task_directory)

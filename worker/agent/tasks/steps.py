@@ -71,7 +71,8 @@ def next_step(
         if desired < TaskState.RUNNING:
             return Step.WAIT
         return _starting_step(health, is_ready=is_ready) if is_running and state is TaskState.STARTING else Step.START
-    if container is None:
+    # A power failure can erase the record of a container's start, and leave that of its creation.
+    if container is None or (has_rebooted and container.state == pb.CREATED):
         return Step.LOST
     if has_ended:
         return Step.RECORD_EXIT

@@ -1,0 +1,65 @@
+"""The agent hands a persistent replica's files to its next task, just before that task starts."""
+
+from pathlib import Path
+
+from lib.fakes.agent_on_fakes import assigned, running_agent
+from lib.util.timeouts import eventually
+from msgspec.structs import replace
+
+from pyswarm.common.rules.container_files import has_had_files
+from pyswarm.proto.model.attempts import EarlierAttempts
+from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.worker.agent.tasks.journal import AcceptedTask
+from pyswarm.worker.agent.tasks.steps import Step, next_step
+
+
+def successor(desired: TaskState = TaskState.RUNNING, *, overlaps: bool = False) -> AcceptedTask:
+    accepted, earlier = assigned("t2", desired), EarlierAttempts(files_task_id="t1", overlaps=overlaps)
+    return replace(accepted, task=replace(accepted.task, keeps_files=True, earlier=earlier))
+
+
+async def test_a_task_waits_for_its_predecessor_to_stop(tmp_path: Path) -> None:
+    async with running_agent(tmp_path, paths=NodePaths(tmp_path)) as node:
+        node.agent.assign(assigned("t1"))
+        await node.until("t1", TaskState.RUNNING)
+        node.agent.assign(successor())
+        await node.until("t2", TaskState.READY)
+        await eventually(lambda: "previous task" in node.agent.statuses()["t2"].err)
+        assert node.agent.statuses()["t2"].state is TaskState.READY
+        node.agent.assign(assigned("t1", TaskState.SHUTDOWN))
+        await node.until("t2", TaskState.RUNNING)
+        assert node.runtime.kept["t2"].config.files_from == "t1"
+
+
+async def test_a_task_that_starts_first_does_not_wait(tmp_path: Path) -> None:
+    async with running_agent(tmp_path, paths=NodePaths(tmp_path)) as node:
+        node.agent.assign(assigned("t1"))
+        await node.until("t1", TaskState.RUNNING)
+        node.agent.assign(successor(overlaps=True))
+        await node.until("t2", TaskState.RUNNING)
+        assert node.agent.statuses()["t2"].state is TaskState.RUNNING
+
+
+async def test_a_task_that_is_cancelled_before_its_start_has_not_taken_the_files(tmp_path: Path) -> None:
+    async with running_agent(tmp_path, paths=NodePaths(tmp_path)) as node:
+        node.agent.assign(successor(TaskState.READY))
+        await node.until("t2", TaskState.READY)
+        node.agent.assign(successor(TaskState.SHUTDOWN))
+        await node.until("t2", TaskState.SHUTDOWN)
+        assert "take_files" not in node.runtime.calls
+        assert not has_had_files(replace(successor().task, status=node.agent.statuses()["t2"]))
+
+
+async def test_docker_engine_is_not_asked_to_keep_files(tmp_path: Path) -> None:
+    async with running_agent(tmp_path, paths=None) as node:
+        node.agent.assign(successor())
+        await node.until("t2", TaskState.RUNNING)
+        assert not node.runtime.kept["t2"].config.keeps_files
+        assert "take_files" not in node.runtime.calls
+
+
+def test_a_running_task_fails_if_a_power_cut_has_erased_its_containers_start() -> None:
+    running, container = TaskState.RUNNING, pb.Container(state=pb.CREATED)
+    assert next_step(running, running, container, must_release=True, has_rebooted=True) is Step.LOST
