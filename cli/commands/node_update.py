@@ -39,7 +39,11 @@ _detach_option = click.option("-d", "--detach", is_flag=True, help="Exit without
 
 
 @click.command(cls=Command, help="Update a node's availability, role or labels.")
-@click.option("--availability", type=AVAILABILITY, help="Availability of the node")
+@click.option(
+    "--availability",
+    type=AVAILABILITY,
+    help="Availability of the node. Tasks that a drain moves lose their files outside volumes",
+)
 @click.option(
     "--drain-timeout",
     type=DURATION,

@@ -29,7 +29,7 @@ from pyswarm.cli.commands.projects.options import (
 )
 from pyswarm.cli.commands.projects.planning import DeployedStack, read_stack
 from pyswarm.cli.commands.projects.stopping import has_ended, stop_services
-from pyswarm.cli.commands.projects.written_files import confirm_discarding, describe_writes
+from pyswarm.cli.commands.projects.written_files import confirm_discarding, continuing_service_ids, describe_writes
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
@@ -53,7 +53,7 @@ def stop(settings: Settings, timeout: int | None, discard_writes: bool, services
     stack, names = run_with(connect(settings), lambda client: _read(client, selection))
     # What has ended by itself stays as it is, so that `start` does not repeat a completed step.
     names = {name for name in names if not (stack.states[name].has_completed or stack.states[name].has_stopped)}
-    _check_may_stop(settings, stack, names, timeout=timeout, discard_writes=discard_writes)
+    _check_may_stop(settings, stack, names, timeout=timeout, discard_writes=discard_writes, keeps_files=True)
     if not names:
         echo_stderr(f"Project {selection.stack} has nothing to stop.")
     run_with(connect(settings), lambda client: stop_services(client, stack.services, names))
@@ -113,7 +113,7 @@ def restart(
     if not services:
         jobs = {service.spec.name for service in stack.services if service.spec.mode.is_job and not service.is_stopped}
         names = {name for name in names - jobs if not stack.states[name].has_completed}
-    _check_may_stop(settings, stack, names, timeout=timeout, discard_writes=discard_writes)
+    _check_may_stop(settings, stack, names, timeout=timeout, discard_writes=discard_writes, keeps_files=True)
 
     async def restart_services(client: ControlClient) -> None:
         await warn_of_undeployed_files(settings, client, selection.project, names)
@@ -155,7 +155,7 @@ def remove(settings: Settings, force: bool, stops: bool, discard_writes: bool, s
         remedy="There is no terminal to confirm it: add --force.",
     ):
         return
-    _check_may_stop(settings, stack, names, timeout=None, discard_writes=discard_writes)
+    _check_may_stop(settings, stack, names, timeout=None, discard_writes=discard_writes, keeps_files=False)
 
     async def remove_services(client: ControlClient) -> None:
         current = await read_stack(client, selection.stack)  # a service may have been started during the question
@@ -192,13 +192,20 @@ async def _read(
 
 
 def _check_may_stop(
-    settings: Settings, stack: DeployedStack, names: Collection[str], *, timeout: int | None, discard_writes: bool
+    settings: Settings,
+    stack: DeployedStack,
+    names: Collection[str],
+    *,
+    timeout: int | None,
+    discard_writes: bool,
+    keeps_files: bool,
 ) -> None:
     """Refuse to kill a program sooner than the user allows, and ask before files are lost with their tasks."""
     services = [service for service in stack.services if service.spec.name in names]
     check_timeout(services, timeout)
     if not discard_writes:
-        writes = run_with(connect(settings), lambda client: describe_writes(client, services))
+        continuing_ids = continuing_service_ids(stack.tasks) if keeps_files else set()
+        writes = run_with(connect(settings), lambda client: describe_writes(client, services, continuing_ids))
         echo_warnings(writes.warnings)
         if writes.losses:
             confirm_discarding(writes.losses)

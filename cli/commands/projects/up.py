@@ -39,6 +39,7 @@ from pyswarm.cli.commands.projects.written_files import (
     confirm_discarding,
     describe_discarded,
     describe_loss,
+    describe_recreation,
     describe_writes,
 )
 from pyswarm.cli.commands.shared import echo_warnings
@@ -213,6 +214,8 @@ async def _up(
         echo_warnings(warning for warning in summary.warnings if shown is None or warning not in shown.warnings)
         if shown is None or summary_text(shown) != summary_text(summary):
             click.echo(summary_text(summary))
+            if recreation := describe_recreation(summary, deployed.tasks, recreated=plan.deploy.recreated_services):
+                click.echo(recreation)
         moves = await describe_moves(client, project, plan)
         if moves and not (options.accepts_moves or options.dry_run):
             return _Questions(summary, uploads=(), writes=(), moves=moves)

@@ -1,7 +1,7 @@
 """Warn before `up` or `down` ends tasks that wrote into private copies; ask if a node is too old to keep the files."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple
 
 import click
@@ -9,8 +9,11 @@ import click
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.written_files import TaskWrites, written_files
 from pyswarm.cli.commands.projects.options import confirm
+from pyswarm.cli.projects.summary import Summary
+from pyswarm.cli.projects.summary_output import first_few
 from pyswarm.cli.records import TaskList
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.container_files import has_had_files
 from pyswarm.common.rules.kept_files import RETENTION_DAYS
 from pyswarm.common.specs.image_mounts import describe_written_files, has_writable_image_mount
 from pyswarm.proto.model.objects import Service, WrittenFiles
@@ -23,11 +26,44 @@ class Writes(NamedTuple):
     warnings: Sequence[str] = ()
 
 
-async def describe_writes(client: ControlClient, services: Sequence[Service]) -> Writes:
-    """Describe each task of these services that has written files, or whose node cannot tell."""
+async def describe_writes(
+    client: ControlClient, services: Sequence[Service], continuing_ids: Container[str] = ()
+) -> Writes:
+    """Describe each task of these services that has written files, or whose node cannot tell.
+
+    The next tasks of the services in `continuing_ids` get those files, except on a node that is too old to keep any.
+    """
     writers = [service for service in services if has_writable_image_mount(service.spec.task_template)]
     answers = await asyncio.gather(*(written_files(client, service.id) for service in writers))
-    return classify_writes([task for tasks in answers for task in tasks])
+    at_risk = [
+        task
+        for service, tasks in zip(writers, answers, strict=True)
+        for task in tasks
+        if not (task.is_kept and service.id in continuing_ids)
+    ]
+    return classify_writes(at_risk)
+
+
+def continuing_service_ids(listing: TaskList) -> set[str]:
+    """Return the services whose live tasks all keep their files through a stop or a restart."""
+    live = [task for task in listing.tasks if task.is_live]
+    return {task.service_id for task in live} - {task.service_id for task in live if not task.keeps_files}
+
+
+def describe_recreation(summary: Summary, listing: TaskList, *, recreated: Container[str]) -> str:
+    """Return the plan's line about the containers whose files a deploy discards, or "".
+
+    `recreated` names the services that get new containers without a change.
+    """
+    started_ids = {task.service_id for task in listing.tasks if has_had_files(task)}
+    started = {service.spec.name: service for service in listing.services.values() if service.id in started_ids}
+    names = []
+    for planned in summary.services:
+        if (service := started.get(planned.name)) is not None:
+            is_changed = planned.action == "update" and (planned.replaces_tasks or service.is_stopped)
+            if is_changed or planned.name in recreated:
+                names.append(planned.name)
+    return f"Recreated containers lose their files outside volumes: {first_few(names)}" if names else ""
 
 
 def classify_writes(tasks: Sequence[TaskWrites]) -> Writes:
