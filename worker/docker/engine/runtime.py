@@ -235,6 +235,9 @@ class EngineRuntime:
         self._own.health[container_id] = container.health
         return container
 
+    async def take_files(self, container_id: str) -> bool:
+        raise AssertionError(f"container {container_id} is on Docker Engine, and so has no files_from")
+
     async def merge_folders(self, container_id: str, *, since: float) -> None:
         """An Engine node gets no task with a `merge_image`, so it has nothing to merge or undo."""
 

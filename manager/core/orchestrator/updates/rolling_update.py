@@ -31,6 +31,7 @@ from pyswarm.manager.core.orchestrator.updates.progress import (
     allowed_by_canary,
     progress_of,
 )
+from pyswarm.manager.core.orchestrator.updates.restarts import is_restarted_with_files
 from pyswarm.manager.core.orchestrator.updates.retry import (
     awaits_restart,
     is_proven,
@@ -220,10 +221,13 @@ def superseded(snapshot: Snapshot, service: Service, slot: Slot) -> tuple[Task, 
 def updates_start_first(snapshot: Snapshot, service: Service, slot: Slot) -> bool:
     """Whether a slot's old task runs on until the new one does.
 
-    If either has an exclusive mount the new task could never start, so the slot is updated stop-first.
+    If either has an exclusive mount the new task could never start, so the slot is updated stop-first. So is the
+    restart of a persistent replica, whose new task needs the old one's files.
     """
     is_start_first = current_update_config(service).order is UpdateOrder.START_FIRST
     if service.spec.stable_slots or not is_start_first or has_exclusive_mount(service.spec.task_template):
+        return False
+    if any(is_restarted_with_files(snapshot, service, task) for task in slot.live):
         return False
     revisions = (snapshot.revision_of(task) for task in slot.live)
     return not any(revision is not None and has_exclusive_mount(revision.task_template) for revision in revisions)
