@@ -12,7 +12,7 @@ from typing import Final
 
 from pyswarm.common.rules.host_folders import protected_folders
 from pyswarm.common.rules.mount_claims import has_writable_mount, slot_values, writes_data
-from pyswarm.common.specs.persistence import is_persistent
+from pyswarm.common.rules.persistence import is_persistent
 from pyswarm.common.specs.volume_options import is_node_local_volume, single_node_volumes
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.proto.model.objects import STACK_LABEL

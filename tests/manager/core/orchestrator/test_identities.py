@@ -4,7 +4,7 @@ import pytest
 from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, exclusive, mounting
 from msgspec.structs import replace
 
-from pyswarm.common.specs.persistence import replica_hostname
+from pyswarm.common.rules.persistence import replica_hostname
 from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
 from pyswarm.manager.core.operations.services import stop_or_start_service
