@@ -139,6 +139,7 @@ SINCE: Final[Mapping[str, int]] = {
     "VolumeCopy.used_seconds": 6,
     "VolumeOperation.copy_node_id": 6,
     "Cluster.has_data_locations": 7,
+    "Revision.removal": 7,
     "Service.identities": 7,
     "Service.removed_slots": 7,
     "Service.working_version": 7,

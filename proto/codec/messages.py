@@ -54,6 +54,7 @@ NOT_SENT: Final[Mapping[str, frozenset[str]]] = {
     ),
     "Service": frozenset({"logins", "identities"}),
     "Node": frozenset({"agent_certificate_since", "manager_certificate_since"}),
+    "Revision": frozenset({"removal"}),
     "SecretSpec": frozenset({"data"}),
     "Task": frozenset({"attempt", "booking", "node_failures"}),
     "Invitation": frozenset({"secret_digest"}),

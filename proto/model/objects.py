@@ -203,10 +203,25 @@ def revision_id(service_id: str, spec_version: int) -> str:
     return f"{service_id}.{spec_version}"
 
 
+class Removal(Struct, frozen=True, omit_defaults=True, gc=False):
+    """What the stop order needs of a removed service. `depends_on` has the name keys of its dependencies.
+
+    The later fields are set while its tasks keep running for its dependents, for at most `wait_seconds`.
+    """
+
+    stack: str = ""
+    depends_on: tuple[str, ...] = ()
+    dependent_ids: tuple[str, ...] = ()
+    wait_seconds: float = 0.0
+    virtual_addresses: tuple[VirtualAddress, ...] = ()
+    replica_addresses: Mapping[str, str] = {}
+
+
 class Revision(Struct, frozen=True, omit_defaults=True, gc=False, tag="revision"):
     """One version of a service's task template: tasks refer to it instead of copying the spec.
 
-    It is immutable, and written with its service. The reaper deletes it once it is outdated and no task refers to it.
+    It is written with its service, and only `removal` changes later. The reaper deletes it once it is outdated and no
+    task refers to it.
     """
 
     id: str
@@ -220,6 +235,8 @@ class Revision(Struct, frozen=True, omit_defaults=True, gc=False, tag="revision"
     service_name: str = ""
     merge_images_since: float = 0.0
     """When an earlier revision got the same `merge_image`s; 0 if they are new in this one."""
+    removal: Removal | None = None
+    """Set on the last revision of a removed service that had dependencies or dependents."""
 
 
 class ContainerStatus(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -91,6 +91,10 @@ class PlanCheck:
                 yield from self._services.change_refusals(before)
             case None, Revision() as after if self._is_revision_of_written_service(after):
                 pass
+            case Revision() as before, Revision() as after if replace(after, removal=before.removal) == before and (
+                ("service", before.service_id) in self._deleted
+            ):
+                pass
             case ((Scale() | None), Scale() as after) if self._is_scale_of_written_service(after):
                 pass
             case Scale() as before, None if self._is_scale_of_written_service(before):

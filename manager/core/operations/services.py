@@ -36,6 +36,7 @@ from pyswarm.manager.core.references.proxy_network import (
     without_proxy_network,
 )
 from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
+from pyswarm.manager.core.tasks.removals import record_removals
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.formats import NotUpgradedYet, can_store
@@ -374,13 +375,14 @@ def _rollback_spec(service: Service, spec: ServiceSpec) -> ServiceSpec:
 
 
 def remove_service(snapshot: Snapshot, service_id: str) -> Plan:
-    """Delete a service at once. The reaper then stops its tasks and deletes them.
+    """Delete a service at once. The reaper then stops its tasks, after those of removed dependents, and deletes them.
 
     The tasks are not part of the plan: they may not fit one write, and every status report would conflict with it.
     """
     service = _require_service(snapshot, service_id)
     check_unmanaged(service)
-    return Plan(removed_service(service), why=f"service {service.spec.name} was removed")
+    changes = (*removed_service(service), *record_removals(snapshot, [service]))
+    return Plan(changes, why=f"service {service.spec.name} was removed")
 
 
 def removed_service(service: Service) -> tuple[Change, ...]:

@@ -50,6 +50,7 @@ from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.references.networks import with_networks
 from pyswarm.manager.core.references.payloads import with_references
 from pyswarm.manager.core.references.proxy_network import has_routes_after, prepare_proxy_network
+from pyswarm.manager.core.tasks.removals import record_removals
 from pyswarm.manager.core.tasks.replica_count import desired_replicas, with_current_count
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
@@ -227,6 +228,7 @@ def remove_stack(snapshot: Snapshot, name: str) -> StackDecision:
     if not services and not payloads and not networks and stack is None:
         raise NotFound(f"nothing found in stack: {name}", remedy="`pyswarm stack ls` lists them.")
     changes = [change for service in services for change in removed_service(service)]
+    changes += record_removals(snapshot, services)
     outcome = [StackChange(s.id, s.spec.name, "removed") for s in services]
     after = snapshot.with_changes(changes, version=snapshot.version + 1)
     for payload in payloads:

@@ -3,7 +3,7 @@
 A task with desired state REMOVE is deleted once it has stopped, or if it never reached a node, or if its node is
 permanently gone. Deleting it earlier would leak containers and free ports that are still in use (swarm-pitfalls.md,
 21). History (rules/slot_history.py) is deleted when its slot has more dead tasks than the limit. A revision is deleted
-when no task has it or may get it.
+when no task has it or may get it. A removed service stops after its removed dependents (tasks/removals.py).
 """
 
 from collections import defaultdict
@@ -14,17 +14,22 @@ from msgspec.structs import replace
 from pyswarm.common.rules.restart_tracker import earlier_of
 from pyswarm.common.rules.slot_history import SlotKey, age_key, history_ids, is_dead, is_job_result, slot_key
 from pyswarm.manager.core.legacy import tasks as legacy
+from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.removals import must_wait, waiting_revision, without_wait
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Node, Service, Task
+from pyswarm.proto.model.objects import Node, Revision, Service, Task
 from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import TaskState
 
 NODE_GONE_SECONDS = 24 * 3600.0
 """A node that is down for this long is not expected back: its tasks are orphaned (SwarmKit dispatcher.go)."""
+
+DEPENDENTS_RECHECK_SECONDS = 0.1
+"""A removed service waits for other services, whose events do not mark it as dirty."""
 
 
 def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
@@ -34,6 +39,8 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
         return Plan(upgrade, why="storing what an earlier format left to the task history")
     if service is None and (locations := record_data_locations(snapshot, service_id)):
         return Plan(locations, why="recording the data of a removed service")
+    if service is None and (revision := waiting_revision(snapshot, service_id)) is not None:
+        return _wait_for_dependents(snapshot, revision, now)
 
     tasks = snapshot.tasks_of_service(service_id)
     expired = [task for task in tasks if not task.is_wanted and _can_be_deleted(snapshot, task, now)]
@@ -51,10 +58,20 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
         changes += _orphan_tasks(snapshot, on_lost_nodes, now)
 
     versions = _versions_to_keep(service, remaining)
+    if service is None and remaining:
+        versions |= {r.spec_version for r in snapshot.revisions_of_service(service_id) if r.removal is not None}
     unused = [r for r in snapshot.revisions_of_service(service_id) if r.spec_version not in versions]
     changes += [Delete("revision", revision.id, revision.version) for revision in unused if revision.version > 0]
     why = f"forgetting {len(deletions)} tasks" if deletions else ""
     return Plan(tuple(changes), _next_node_gone_at(snapshot, on_lost_nodes, now), why)
+
+
+def _wait_for_dependents(snapshot: Snapshot, revision: Revision, now: float) -> Plan:
+    """Keep a removed service's started tasks, or end the wait. No other task may start meanwhile."""
+    if not must_wait(snapshot, revision, waited_seconds=now - past_timestamp(revision.updated_at, now=now)):
+        return Plan((Update(without_wait(revision)),), why="it no longer waits for its dependents")
+    unstarted = [task for task in snapshot.tasks_of_service(revision.service_id) if task.state < TaskState.STARTING]
+    return Plan(tuple(_remove_tasks(snapshot, unstarted)), now + DEPENDENTS_RECHECK_SECONDS)
 
 
 def _next_node_gone_at(snapshot: Snapshot, tasks: Iterable[Task], now: float) -> float | None:

@@ -16,9 +16,12 @@ from pyswarm.manager.core.dispatcher.networks.release import Releases
 from pyswarm.manager.core.dispatcher.networks.sent_networks import SentNetworks
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
 from pyswarm.manager.core.dispatcher.reports import withdrawal_reports
+from pyswarm.manager.core.operations.stacks import remove_stack
+from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Attachment, Node, Service, Task
+from pyswarm.proto.model.objects import STACK_LABEL, Attachment, Node, Service, Task
+from pyswarm.proto.model.spec import Dependency
 from pyswarm.proto.model.states import NodeState, TaskState
 
 FIRST = IPv4Address("10.0.0.2")
@@ -96,6 +99,21 @@ def _(size: int) -> Work:
         for n, task in enumerate(snapshot.tasks())
     ]
     return _followed(snapshot, list(map(Create, replacements)))
+
+
+@shape(remove_stack, "with a chain of dependencies, until each service has waited once")
+def _(size: int) -> Work:
+    members = [
+        a_service_on(f"s{n}", NETWORK.id, labels={STACK_LABEL: "shop"}, depends_on=(Dependency(f"s{n + 1}"),))
+        for n in range(size)
+    ]
+    snapshot = _on_network(members, 1, _peers(size))
+
+    def remove() -> object:
+        removed = snapshot.with_changes(remove_stack(snapshot, "shop")[0].changes, version=snapshot.version + 1)
+        return full_network_update(removed, NETWORK), [reap(removed, service.id, now=0.0) for service in members]
+
+    return remove
 
 
 @shape(Releases, "many tasks wait for many nodes")

@@ -183,9 +183,9 @@ class World:
         """Decide, act, and advance to the next timer; return None when settled, else the time."""
         wake_times = []
         changed = False
-        for service_id in sorted(
-            {s.id for s in self.snapshot.services()} | {t.service_id for t in self.snapshot.tasks()}
-        ):
+        service_ids = {s.id for s in self.snapshot.services()} | {t.service_id for t in self.snapshot.tasks()}
+        service_ids |= {revision.service_id for revision in self.snapshot.revisions() if revision.removal is not None}
+        for service_id in sorted(service_ids):
             plan = self._decide(service_id)
             changed |= bool(plan.changes)
             if plan.recheck_at is not None:

@@ -22,10 +22,11 @@ from pyswarm.manager.core.dispatcher.networks.views import (
     is_placed,
     possible_service_ids,
     reachable_peer,
-    services_on,
+    service_entries,
     settings_of,
 )
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.removals import waiting_revision
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
@@ -64,6 +65,8 @@ class NetworkTable:
         self._slot_names = SlotNames()
         self._networked_services: Counter[str] = Counter()
         """By service: how many of its revisions have networks, or ports in ingress mode."""
+        self._waiting_services: set[str] = set()
+        """Removed services that still run for their dependents. Any commit may take their names or addresses."""
 
     def callers(self, topic_ids: Collection[str], service_id: str) -> set[str]:
         """Return the nodes that a stopping task of this service waits for. It does not wait for lost nodes."""
@@ -87,6 +90,8 @@ class NetworkTable:
             yield None
         for revision in snapshot.revisions():
             self._count_revision(revision, 1)
+            if revision.removal is not None:
+                self._sync_service(previous, revision.service_id)
             yield None
         for attachment in snapshot.all(Attachment):
             self.topics.swap(None, of_attachment(snapshot, attachment.id))
@@ -106,7 +111,7 @@ class NetworkTable:
                 self.topics.open(network_id, settings_of(network))
         for node_id in sorted(affected.nodes):
             self._sync_node(previous, node_id)
-        for service_id in sorted(affected.services):
+        for service_id in sorted(affected.services | self._waiting_services):
             self._sync_service(previous, service_id)
         for attachment_id in sorted(affected.attachments):
             self.topics.swap(of_attachment(previous, attachment_id), of_attachment(snapshot, attachment_id))
@@ -217,10 +222,12 @@ class NetworkTable:
 
     def _sync_service(self, previous: Snapshot, service_id: str) -> None:
         old, new = previous.service(service_id), self.snapshot.service(service_id)
-        self.topics.swap_service(
-            services_on(previous, old) if old else {}, services_on(self.snapshot, new) if new else {}
-        )
+        self.topics.swap_service(service_entries(previous, service_id), service_entries(self.snapshot, service_id))
         self.topics.count_publishers(_publishes(new) - _publishes(old))
+        if new is None and waiting_revision(self.snapshot, service_id) is not None:
+            self._waiting_services.add(service_id)
+        else:
+            self._waiting_services.discard(service_id)
 
     def _sync_task(self, previous: Snapshot, task_id: str) -> StoppingTask | None:
         old, new = of_task(previous, task_id), of_task(self.snapshot, task_id)

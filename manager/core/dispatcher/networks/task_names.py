@@ -11,7 +11,7 @@ from pyswarm.common.rules.persistence import is_valid_hostname
 from pyswarm.common.template.placeholders import PLACEHOLDERS, expand_placeholders
 from pyswarm.proto.model.network_views import SLOT_WILDCARD
 from pyswarm.proto.model.networks import NetworkReference
-from pyswarm.proto.model.objects import Node, Revision, Service, Task
+from pyswarm.proto.model.objects import Node, Revision, Task
 from pyswarm.proto.model.states import TaskState
 
 NAME_MAX: Final = 253
@@ -62,11 +62,11 @@ def shared_aliases(task: Task, revision: Revision, reference: NetworkReference, 
     return _expanded([*templates, *(reference.ready_aliases if is_serving else ())], values)
 
 
-def alias_patterns(service: Service, reference: NetworkReference) -> tuple[str, ...]:
+def alias_patterns(reference: NetworkReference, *, service_id: str, service_name: str) -> tuple[str, ...]:
     """Return a service's task aliases with a wildcard for whatever depends on the task."""
     if not reference.task_aliases:
         return ()
-    values = _WILDCARDS | {".Service.ID": service.id, ".Service.Name": service.spec.name}
+    values = _WILDCARDS | {".Service.ID": service_id, ".Service.Name": service_name}
     return _expanded(list(reference.task_aliases), values)
 
 

@@ -4,7 +4,7 @@ All of it is derived from stored objects. Incremental updates are in network_tab
 and the names of tasks in task_names.py.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from operator import attrgetter
 
 from msgspec import Struct
@@ -23,6 +23,7 @@ from pyswarm.manager.core.dispatcher.networks.task_names import (
     shared_aliases,
 )
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.removals import is_superseded, replica_addresses, waiting_revision
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.network_views import Endpoint, NetworkService, NetworkSettings, NetworkViewUpdate, Peer
 from pyswarm.proto.model.networks import BRIDGE, MTU_OPTION, PROXY_NETWORK_ID, NetworkReference
@@ -65,8 +66,8 @@ def full_network_update(snapshot: Snapshot, network: Network) -> NetworkViewUpda
     """Return the complete state of a network. The cost is proportional to the number of its services' tasks."""
     on_nodes = [*_tasks_on(snapshot, network.id), *_attachments_on(snapshot, network.id)]
     peers = {peer.number: peer for _, peer in on_nodes}
-    candidates = filter(None, map(snapshot.service, sorted(possible_service_ids(snapshot, network.id))))
-    services = filter(None, (services_on(snapshot, service).get(network.id) for service in candidates))
+    service_ids = sorted(possible_service_ids(snapshot, network.id))
+    services = filter(None, (service_entries(snapshot, id).get(network.id) for id in service_ids))
     return NetworkViewUpdate(
         network.id,
         settings_of(network),
@@ -198,8 +199,15 @@ def attached_endpoint(attachment: Attachment, node_number: int) -> Endpoint:
     )
 
 
-def services_on(snapshot: Snapshot, service: Service) -> dict[str, NetworkService]:
-    """Return a service's entry for each of its networks, by network id."""
+def service_entries(snapshot: Snapshot, service_id: str) -> dict[str, NetworkService]:
+    """Return a service's entry for each of its networks, by network id. A removed one keeps them for its dependents."""
+    if (service := snapshot.service(service_id)) is not None:
+        return _of_service(snapshot, service)
+    revision = waiting_revision(snapshot, service_id)
+    return {} if revision is None or is_superseded(snapshot, revision) else _of_removed_service(revision)
+
+
+def _of_service(snapshot: Snapshot, service: Service) -> dict[str, NetworkService]:
     virtual = {vip.network_id: vip.address for vip in service.virtual_addresses}
     direct = replica_addresses(service)
     return {
@@ -210,7 +218,7 @@ def services_on(snapshot: Snapshot, service: Service) -> dict[str, NetworkServic
             net.aliases,
             virtual.get(net.network_id, ""),
             net.ready_aliases,
-            alias_patterns(service, net),
+            alias_patterns(net, service_id=service.id, service_name=service.spec.name),
             tuple(sorted(routed_ports(service))) if net.network_id == PROXY_NETWORK_ID else (),
             direct.get(net.network_id, ""),
         )
@@ -218,7 +226,21 @@ def services_on(snapshot: Snapshot, service: Service) -> dict[str, NetworkServic
     }
 
 
-def replica_addresses(service: Service) -> Mapping[str, str]:
-    """Return the addresses of a service's only replica. After a scale-down, it has others until they have stopped."""
-    addressed = [identity.addresses for identity in service.identities if identity.addresses]
-    return addressed[0] if len(addressed) == 1 and is_addressed_directly(service.spec) else {}
+def _of_removed_service(revision: Revision) -> dict[str, NetworkService]:
+    """Its routes went with the service, so it has no entry on the proxy's network."""
+    assert revision.removal is not None
+    virtual = {vip.network_id: vip.address for vip in revision.removal.virtual_addresses}
+    return {
+        net.network_id: NetworkService(
+            revision.service_id,
+            revision.service_name,
+            revision.removal.stack,
+            net.aliases,
+            virtual.get(net.network_id, ""),
+            net.ready_aliases,
+            alias_patterns(net, service_id=revision.service_id, service_name=revision.service_name),
+            replica_address=revision.removal.replica_addresses.get(net.network_id, ""),
+        )
+        for net in revision.task_template.networks
+        if net.network_id != PROXY_NETWORK_ID
+    }

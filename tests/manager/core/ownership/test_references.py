@@ -134,6 +134,7 @@ RebootOperation: message remedy pending_node_ids down_node_ids degraded_service_
 RebootResult: node_id hostname skip_reason
 RebootStep: node_id hostname request_id instance_id
 RebootWindow: time_zone
+Removal: stack depends_on dependent_ids replica_addresses
 RemovedUser: name key_ids
 EarlierAttempts: drained_node_id files_task_id files_node_id
 LackedFolder: node_id path
