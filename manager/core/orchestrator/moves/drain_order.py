@@ -2,11 +2,12 @@
 
 An application may need its database to start. So a bound task keeps running until the replacements of the others have
 started, or until the drain's timeout. In a rolling reboot it runs until features/reboots/planner.py ends the drain.
-drain.py moves the tasks.
+A task also outlasts its dependents on the node, even after the timeout. drain.py moves the tasks.
 """
 
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import cached_property
 from typing import Final
 
 from pyswarm.common.rules.host_data import preferred_host_paths
@@ -15,16 +16,18 @@ from pyswarm.common.rules.restart_tracker import is_periodic, tracker_of
 from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS
 from pyswarm.common.rules.slot_history import SlotKey, is_dead
 from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.common.rules.stop_order import direct_dependents, wait_limits
 from pyswarm.common.rules.task_waits import waits_for_volume_operation
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.allocator.network_usage import networks_of
 from pyswarm.manager.core.legacy import tasks as legacy
-from pyswarm.manager.core.orchestrator.moves.drain import starts_first
+from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline, starts_first
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
 from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.scheduler.filters import CONDITIONS, refusal
 from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.tasks.dependencies import dependency_graph
 from pyswarm.manager.core.tasks.node_reboots import is_awaited, is_held_for_reboot
 from pyswarm.manager.core.tasks.placement import accepts_new_tasks, is_drained, is_lost, satisfies
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data
@@ -50,11 +53,20 @@ def tasks_that_leave_last(
     """Return the ids of the service's tasks that stay on a drained node for now, each with the time to ask again."""
     tasks = {task.id: task for slot in slots for task in slot.live if task.state is TaskState.RUNNING}
     nodes = filter(None, map(snapshot.node, {task.node_id for task in tasks.values()}))
+    drained = [node for node in nodes if is_drained(node) and not is_lost(node)]
+    if not drained:
+        return {}
+
     recheck_times: dict[str, float] = {}
     slot_cache: _SlotCache = {}
-    for node in (node for node in nodes if is_drained(node) and not is_lost(node)):
+    # After the timeout, drain.py would stop the replacement of a task that stays.
+    being_replaced = {slot.live[0].id for slot in slots if len(slot.live) > 1 and slot.live[-1].node_id}
+    for node in drained:
         order, deadline = DrainOrder(snapshot, node, slot_cache, now=now), eviction_deadline(snapshot, node)
-        running = (task for task in snapshot.tasks_of_node(node.id) if task.id in tasks)
+        running = [task for task in snapshot.tasks_of_node(node.id) if task.id in tasks]
+        for task in running:
+            if task.id not in being_replaced and order.waits_for_dependents(service, task, deadline=deadline):
+                recheck_times[task.id] = now + RECHECK_SECONDS
         if now >= deadline or not (ids := [task.id for task in running if order.leaves_last(service, task)]):
             continue
         if is_held_for_reboot(snapshot, node) and math.isfinite(deadline):
@@ -81,6 +93,26 @@ class DrainOrder:
     def is_bound(self, service: Service, task: Task) -> bool:
         """Whether the task's slot can be filled only on this node."""
         return self._is_tied(service, task) or not self._fits_elsewhere(service)
+
+    def waits_for_dependents(self, service: Service, task: Task, *, deadline: float) -> bool:
+        """Whether a task stays because a dependent still runs on the node. `deadline` is the eviction deadline."""
+        if not self._dependents.get(service.id):
+            return False
+        leaves_last, follows_volumes = self.leaves_last(service, task), has_cluster_mount(service.spec.task_template)
+        if not leaves_last and not follows_volumes:
+            deadline = drain_deadline(self._node)
+        # A reboot ends its drain by moving the deadline into the past, so the stops begin with that write.
+        stops_began_at = max(deadline, past_timestamp(self._node.updated_at, now=self._now))
+        if self._now >= stops_began_at + self._wait_limits[service.id]:
+            return False
+
+        dependents = self._dependent_tasks(service)
+        if leaves_last or self._now >= deadline:
+            return any(dependents)
+        if starts_first(service) or follows_volumes:
+            return False
+        # A bound dependent waits for this task to move, and then uses its replacement.
+        return any(not (other.is_live and self.is_bound(dependent, other)) for dependent, other in dependents)
 
     def has_movable_tasks(self) -> bool:
         return any(task.is_live and not self.is_bound(service, task) for service, task in self.tasks())
@@ -112,6 +144,31 @@ class DrainOrder:
         for task in self._snapshot.tasks_of_node(self._node.id):
             if (service := self._snapshot.service(task.service_id)) is not None and not service.spec.mode.is_job:
                 yield service, task
+
+    @cached_property
+    def _placed_tasks(self) -> list[Task]:
+        tasks = self._snapshot.tasks_of_node(self._node.id)
+        return [task for task in tasks if TaskState.ASSIGNED <= task.state <= TaskState.RUNNING]
+
+    @cached_property
+    def _dependents(self) -> dict[str, list[str]]:
+        return direct_dependents(dependency_graph(self._snapshot, self._placed_tasks))
+
+    @cached_property
+    def _wait_limits(self) -> dict[str, float]:
+        services = filter(None, map(self._snapshot.service, self._dependents))
+        return wait_limits(self._dependents, {service.id: service.spec.task_template for service in services})
+
+    def _dependent_tasks(self, service: Service) -> Iterator[tuple[Service, Task]]:
+        """Yield the node's tasks, including those of jobs, that depend on the service directly or indirectly."""
+        ids = {service.id}
+        for id in reversed(self._dependents):
+            if id in ids:
+                ids.update(self._dependents[id])
+        ids.remove(service.id)
+        for task in self._placed_tasks:
+            if task.service_id in ids and (dependent := self._snapshot.service(task.service_id)) is not None:
+                yield dependent, task
 
     def _own_slots(self) -> dict[str, set[SlotKey]]:
         """Return, by service id, the slots that are on the node or have left it in its drain."""
