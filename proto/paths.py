@@ -95,6 +95,11 @@ class NodePaths:
         return self.worker / "required-volumes.json"
 
     @property
+    def stop_order_file(self) -> Path:
+        """Which services depend on which, for a machine shutdown. It exists only while a task has dependencies."""
+        return self.worker / "stop-order.json"
+
+    @property
     def kept_images_file(self) -> Path:
         """Which images the node must keep, and why (node/kept_images.py)."""
         return self.worker / "images.json"

@@ -137,6 +137,7 @@ class NativeMember:
             affected_service=required_volumes.affected_service,
             has_volume=required_volumes.exists,
             paths=paths,
+            stop_order_file=paths.stop_order_file,
             task_volumes=TaskVolumes(paths.task_volumes),
             journal=self._journal,
             reporter=self._reporter,

@@ -7,6 +7,7 @@ therefore keep running whether or not a manager is reachable.
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
 from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
@@ -31,6 +32,7 @@ from pyswarm.worker.agent.interfaces import (
     SecretFilesPort,
     TaskVolumesPort,
 )
+from pyswarm.worker.agent.stop_order import ServiceDependencies, end_in_order
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.controller import TaskController
 from pyswarm.worker.agent.tasks.images import Images
@@ -70,6 +72,7 @@ class Agent:
         affected_service: Callable[[str], str] = lambda _volume: "",
         has_volume: Callable[[str], bool] = lambda _volume: False,
         paths: NodePaths | None = None,
+        stop_order_file: Path | None = None,
     ) -> None:
         """`volumes` records which volumes hold services' data. Without `layers`, images come only from registries."""
         self.images = Images(runtime, layers)
@@ -96,6 +99,7 @@ class Agent:
         self._stores: dict[str, DependencyStore] = {"payload": secrets, "logins": self.images.logins}
         """The stores of task dependencies, by kind."""
         self._stores["prefetch"] = Prefetcher(self._context, self._require_group)
+        self._stores["depends_on"] = self._dependencies = ServiceDependencies(stop_order_file)
         if volumes is not None:
             self._stores["volume"] = volumes
         if layers is not None:
@@ -236,9 +240,11 @@ class Agent:
     async def end_tasks(self) -> None:
         """Stop every task gracefully and start no new ones, for machine shutdown. The final states are journaled."""
         self._is_shutting_down = True
-        async with asyncio.TaskGroup() as group:
-            for controller in self._controllers.values():
-                group.create_task(controller.end(), name=f"end-{controller.task_id}")
+        service_ids = {accepted.task.id: accepted.task.service_id for accepted in self._context.journal.load()}
+        controllers: dict[str, list[TaskController]] = {}
+        for task_id, controller in self._controllers.items():
+            controllers.setdefault(service_ids.get(task_id, ""), []).append(controller)
+        await end_in_order(controllers, self._dependencies.graph)
         await self._context.journal.synced()
 
     async def remove_everything(self) -> None:
@@ -252,6 +258,7 @@ class Agent:
             self._empty.clear()
             await self._empty.wait()
         self.images.logins.keep_only({})
+        self._dependencies.keep_only({})
         await self._context.secrets.remove_everything()
         await self._context.task_volumes.keep_only(())
         if self._network_task is not None:

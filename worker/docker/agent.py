@@ -135,6 +135,7 @@ class EngineMember:
             clock=SYSTEM_CLOCK,
             node_id=node.node_id,
             node=description,
+            stop_order_file=paths.stop_order_file,
         )
         self._member = ClusterMember(
             paths,

@@ -20,6 +20,7 @@ from pyswarm.manager.core.dispatcher.required_volumes import (
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images, relocated_volumes_on
 from pyswarm.manager.core.operations.registry_logins import logins_for
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
+from pyswarm.manager.core.tasks.dependencies import dependency_graph
 from pyswarm.manager.core.volumes.locations import locations_on, services_needing
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
@@ -55,18 +56,22 @@ class Dependency(Struct, frozen=True):
 
     `content` is a secret or config; for a volume, the name of the service whose data it holds (if any) or a
     `RequiredVolume`; for an image or a volume job, its serialized message. The id of registry logins is the image
-    reference. For a prefetch, it is the pending task whose images to pull.
+    reference. For a prefetch, it is the pending task whose images to pull. For `depends_on`, it has service ids.
 
     A dependency is sent again when its version changes. Secrets and configs have no version because they are immutable.
-    Logins, volumes, volume jobs and the floating address are compared by content.
+    Logins, volumes, volume jobs, the floating address and `depends_on` are compared by content.
     """
 
     kind: str
     """The field of `Assignment` in dispatcher.proto that carries it."""
     id: str
-    content: Secret | Config | str | RequiredVolume | bytes | tuple[Login, ...] | FloatingAssignment | AssignedTask
+    content: (
+        Secret | Config | str | RequiredVolume | bytes | tuple[Login | str, ...] | FloatingAssignment | AssignedTask
+    )
     version: int = 0
 
+
+_COMPARED_BY_CONTENT = ("logins", "volume", "volume_job", "floating", "depends_on")
 
 Dependencies = Mapping[tuple[str, str], Dependency]
 """Keyed by kind and id."""
@@ -160,6 +165,8 @@ def assignments_of(
         needs["prefetch", pull_id(pull.task)] = Dependency("prefetch", pull_id(pull.task), pull)
     for logins in _logins_of(snapshot, node_id, (*assigned_tasks.values(), *pulls)):
         needs[logins.kind, logins.id] = logins
+    for service_id, dependency_ids in dependency_graph(snapshot, (a.task for a in assigned_tasks.values())).items():
+        needs["depends_on", service_id] = Dependency("depends_on", service_id, dependency_ids)
     if floating is not None:
         needs["floating", ""] = Dependency("floating", "", floating)
     return Assignments(assigned_tasks, needs)
@@ -186,6 +193,11 @@ def changes_logins(event: Event) -> bool:
     """Whether an event replaces registry logins of a service or of the cluster."""
     old, new = event.old, event.object
     return isinstance(old, Service | Cluster) and isinstance(new, Service | Cluster) and old.logins != new.logins
+
+
+def changes_stop_order(event: Event) -> bool:
+    old, new = event.old, event.object
+    return isinstance(old, Service) and isinstance(new, Service) and old.spec.depends_on != new.spec.depends_on
 
 
 def service_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, str]]:
@@ -282,7 +294,7 @@ def _dependency_changed(sent: Dependency | None, current: Dependency) -> bool:
     return (
         sent is None
         or sent.version != current.version
-        or (current.kind in ("logins", "volume", "volume_job", "floating") and sent.content != current.content)
+        or (current.kind in _COMPARED_BY_CONTENT and sent.content != current.content)
     )
 
 

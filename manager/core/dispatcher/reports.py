@@ -14,10 +14,12 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.host_folders import data_folders
 from pyswarm.common.rules.served_ports import LISTENERS_MAX
+from pyswarm.common.rules.slot_health import is_ready
 from pyswarm.common.specs.image_mounts import WRITTEN_PATHS_MAX
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.core.dispatcher.networks.data_paths import can_store_network_fields
 from pyswarm.manager.core.dispatcher.prefetch import pull_id, reported_task_id, with_pull_status
+from pyswarm.manager.core.tasks.dependencies import dependency_graph
 from pyswarm.manager.core.tasks.transitions import Actor, may_change
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
@@ -95,9 +97,19 @@ def fold(snapshot: Snapshot, reports: Iterable[Report], *, now: float) -> Plan:
 
 
 def withdrawal_reports(snapshot: Snapshot, node_id: str) -> list[Report]:
-    """Return reports that take all of a node's running tasks out of load balancing."""
+    """Return reports that take a node's running tasks out of load balancing, before its machine shuts down.
+
+    A service that others on the node depend on stays, unless another node serves it: they need it until they exit.
+    """
     running = [task for task in snapshot.tasks_of_node(node_id) if task.state is TaskState.RUNNING]
-    return [Report(node_id, task.id, replace(task.status, is_shut=True)) for task in running]
+    dependency_ids = {id for ids in dependency_graph(snapshot, running).values() for id in ids}
+    needed_ids = {id for id in dependency_ids if not _is_served_elsewhere(snapshot, id, node_id)}
+    withdrawn = [task for task in running if task.service_id not in needed_ids]
+    return [Report(node_id, task.id, replace(task.status, is_shut=True)) for task in withdrawn]
+
+
+def _is_served_elsewhere(snapshot: Snapshot, service_id: str, node_id: str) -> bool:
+    return any(task.node_id != node_id and is_ready(task) for task in snapshot.tasks_of_service(service_id))
 
 
 def _expected_reporter(task: Task) -> tuple[str, str]:

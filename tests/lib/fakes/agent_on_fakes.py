@@ -46,6 +46,7 @@ class Node:
             secrets=self.secrets,
             volumes=KeptVolumes(directory / "volumes.json"),
             task_volumes=task_volumes or TaskVolumes(directory / "task-volumes"),
+            stop_order_file=directory / "stop-order.json",
             journal=self.journal,
             reporter=self.reporter,
             clock=FakeClock(),

@@ -52,6 +52,7 @@ DEPENDENCY_PARSERS: Final[Mapping[str, Callable[[Any], object]]] = {
     "logins": lambda image: tuple([from_message(login, Login) for login in image.logins]),
     "volume_job": lambda job: job,
     "prefetch": lambda pull: partial(_parse_task, pull.task),
+    "depends_on": lambda dependencies: tuple(dependencies.service_ids),
     "floating": lambda assignment: from_message(assignment, FloatingAssignment),
 }
 """The parser of each kind that is stored by id. `Agent` passes the result to that kind's store."""

@@ -12,7 +12,12 @@ from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.heartbeat_timing import RELEASE_SECONDS
 from pyswarm.common.rpc.identity import Caller
-from pyswarm.manager.core.dispatcher.assignments import affects_assignments, changes_logins, replaces_in_place
+from pyswarm.manager.core.dispatcher.assignments import (
+    affects_assignments,
+    changes_logins,
+    changes_stop_order,
+    replaces_in_place,
+)
 from pyswarm.manager.core.dispatcher.floating_address import floating_assignments
 from pyswarm.manager.core.dispatcher.networks.network_table import changes_data_path_roles
 from pyswarm.manager.core.dispatcher.placement_pressure import PlacementPressure
@@ -182,7 +187,7 @@ class Dispatcher:
         self._wake_for_volumes(event, snapshot, failures)
         if isinstance(event.object, Service):
             self.images.recheck_holders()
-            if replaces_in_place(event) or changes_logins(event):
+            if replaces_in_place(event) or changes_logins(event) or changes_stop_order(event):
                 for task in snapshot.tasks_of_service(event.object.id):
                     self._wake(task.node_id)
         elif isinstance(event.object, Revision | Stack):

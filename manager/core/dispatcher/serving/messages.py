@@ -123,6 +123,7 @@ ENCODERS: Final[Mapping[str, Callable[[str, Any], Message]]] = {
     "logins": _logins,
     "volume_job": _volume_job,
     "prefetch": _prefetch,
+    "depends_on": lambda id, content: pb.ServiceDependencies(id=id, service_ids=content),
     "floating": lambda _, content: to_message(content, pb.FloatingAssignment),
 }
 

@@ -78,6 +78,7 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
             "volume_job",
             "floating",
             "prefetch",
+            "depends_on",
         ]
         self.sessions += 1
         script = self.scripts[self.sessions]

@@ -63,6 +63,7 @@ def test_an_agent_of_either_version_is_sent_the_same(monkeypatch: pytest.MonkeyP
         "volume_job": {},
         "floating": {},
         "prefetch": {},
+        "depends_on": {},
     }
     assert today.withdrawn == (("task", "t4"), ("payload", "s2"))
     assert read(CHANGED, ()) == today
@@ -75,7 +76,7 @@ def test_an_older_agent_is_sent_no_field_that_it_does_not_know():
 def test_an_agent_is_sent_only_the_kinds_that_it_supports():
     only_tasks = read(CHANGED, ("task",))
     assert (only_tasks.needs, only_tasks.withdrawn) == (
-        {"payload": {}, "volume": {}, "image": {}, "logins": {}, "volume_job": {}, "floating": {}, "prefetch": {}},
+        {kind: {} for kind in DEPENDENCY_PARSERS},
         (("task", "t4"),),
     )
 
