@@ -15,10 +15,10 @@ from pyswarm.common.values.network_address import derive_ipv6
 from pyswarm.manager.core.allocator.addresses import full_network_name
 from pyswarm.manager.core.allocator.hosts import NETWORK_FULL_REMEDY
 from pyswarm.manager.core.allocator.network_usage import networks_of, tasks_on
-from pyswarm.manager.core.dispatcher.networks.views import replica_addresses
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.network_support import NetworkRequirement, addressed_network_ids, why_unsupported
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.removals import replica_addresses
 from pyswarm.manager.store.kinds import addresses_held
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Attachment, Network, Node, Service, Task

@@ -9,7 +9,6 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from pyswarm.common.rules.persistence import is_addressed_directly
 from pyswarm.common.rules.served_ports import routed_ports
 from pyswarm.common.rules.slot_health import is_ready
 from pyswarm.manager.core.allocator.network_usage import networks_being_left
