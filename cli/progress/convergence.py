@@ -91,6 +91,8 @@ class Observation(Struct, frozen=True):
     lost_node_ids: frozenset[str] = frozenset()
     health: ServiceHealth | None = None
     assessed_at: float = 0.0
+    docker_node_ids: frozenset[str] = frozenset()
+    """The nodes that use Docker Engine, and so cannot report what a task listens on."""
 
     def assessment(self) -> Assessment:
         """The managers report no details of slots, so their rule is applied to the tasks again."""
@@ -230,7 +232,8 @@ def _verify(
             *(watched_until(service, task, watch, now=now) - observation.assessed_at for task in watched),
         ]
     )
-    unchecked = next((task for task in watched if not (is_checked(service, task) or is_listening([task]))), None)
+    may_be_loading = (task for task in watched if not (is_checked(service, task) or is_listening([task])))
+    unchecked = None if watch.was_worker else next(may_be_loading, None)
     if remaining > 0:
         seconds = f"{max(1, round(remaining))} second{'s' * (round(remaining) > 1)}"
         note = f"Waiting {seconds} to verify that tasks are stable..."

@@ -27,7 +27,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.common.rules.node_names import node_references
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
-from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.objects import DOCKER_RUNTIME, Task
 from pyswarm.proto.model.states import NodeState, TaskState
 
 READ_INTERVAL_SECONDS = 0.1
@@ -184,6 +184,7 @@ def observations_of(rows: Sequence[ServiceRow], task_list: TaskList, *, now: flo
     nodes = task_list.nodes.values()
     hostnames = node_references(nodes)
     lost = frozenset(node.id for node in nodes if node.status.state in (NodeState.DOWN, NodeState.DISCONNECTED))
+    docker_node_ids = frozenset(node.id for node in nodes if node.description.runtime == DOCKER_RUNTIME)
     return {
         row.service.id: Observation(
             row.service,
@@ -193,6 +194,7 @@ def observations_of(rows: Sequence[ServiceRow], task_list: TaskList, *, now: flo
             lost,
             row.health,
             row.assessed_at or now,
+            docker_node_ids,
         )
         for row in rows
     }

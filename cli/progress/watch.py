@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from pyswarm.common.rules.served_ports import PORT_WAIT_SECONDS
+from pyswarm.common.rules.served_ports import FIRST_PORT_SECONDS, PORT_WAIT_SECONDS
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import UpdateState
@@ -22,8 +22,8 @@ CHECKED_SECONDS: Final = 1.0
 LISTENING_SECONDS: Final = 4.0
 """After a task has begun to listen. Servers such as gunicorn do that before they load the application."""
 
-UNCHECKED_SECONDS: Final = 30.0
-"""For a task that has no check and is not seen to listen."""
+UNCHECKED_SECONDS: Final = FIRST_PORT_SECONDS
+"""For a task that has no check and is not seen to listen, unless its service is known to be a worker."""
 
 _DEFAULT_MONITOR_SECONDS: Final = UpdateConfig().monitor_seconds
 
@@ -33,7 +33,7 @@ class Watch(Struct, frozen=True):
 
     `up` is `is_thorough`: it succeeds only if the service serves, and waits as long as the evidence requires. Other
     commands wait for the monitor period, as Docker's do, and warn of what is still wrong. If the service
-    `was_listening` before the request, every command waits for its new tasks to listen.
+    `was_listening` before the request, every command waits for its new tasks to listen. If it `was_worker`, none does.
 
     `exempt_ids` are tasks that need no watching. At the monotonic time `ends_at`, only the monitor period still counts.
     Until then, a task must also run for `min_seconds`.
@@ -41,6 +41,7 @@ class Watch(Struct, frozen=True):
 
     is_thorough: bool = False
     was_listening: bool = False
+    was_worker: bool = False
     exempt_ids: frozenset[str] = frozenset()
     ends_at: float = math.inf
     min_seconds: float = 0.0
@@ -68,7 +69,9 @@ def _passed_at(service: Service, task: Task, watch: Watch, now: float) -> float:
         return max(monitored_until, started_at + PORT_WAIT_SECONDS)
     # A user who has shortened the monitor period wants a quick deploy.
     is_shortened = monitor_seconds < _DEFAULT_MONITOR_SECONDS
-    return monitored_until if is_shortened else max(monitored_until, started_at + UNCHECKED_SECONDS)
+    if watch.was_worker or is_shortened:
+        return monitored_until
+    return max(monitored_until, started_at + UNCHECKED_SECONDS)
 
 
 def is_checked(service: Service, task: Task) -> bool:

@@ -6,12 +6,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate, exit_counts
-from pyswarm.cli.progress.watch import Watch, is_listening, watched_until
+from pyswarm.cli.progress.watch import Watch, is_checked, is_listening, watched_until
 from pyswarm.common.rules.health import Assessment
 from pyswarm.common.rules.restart_tracker import STABLE_SECONDS, earlier_of, is_periodic, tracker_of
+from pyswarm.common.rules.served_ports import runs_as_worker
 from pyswarm.common.rules.slot_health import is_ready, stable_at
 from pyswarm.common.rules.slot_history import without_history
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
+from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.objects import Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
@@ -53,12 +55,13 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
     # Up to 0.6.0, only the history shows what a slot's earlier tasks did.
     relevant = without_history(service, tasks) if any(task.earlier for task in tasks) else tasks
     current = [task for task in relevant if task.spec_version == service.spec_version]
-    ready = {task.id: watched_until(service, task, THOROUGH) for task in tasks if is_ready(task)}
+    watch = replace(THOROUGH, was_worker=_is_worker(service, observation))
+    ready = {task.id: watched_until(service, task, watch) for task in tasks if is_ready(task)}
     passed = frozenset(id for id, until in ready.items() if until <= observation.assessed_at)
     is_proven = any(task.id in passed or _has_worked(service, task, observation.assessed_at) for task in current)
     # A task that was only moved, or started again after a reboot, needs no watching.
     exempt = frozenset(ready) if is_proven and not facts.is_restarting else passed
-    goal = Goal(service.id, service.spec.name, watch=replace(THOROUGH, exempt_ids=exempt), must_complete=must_complete)
+    goal = Goal(service.id, service.spec.name, watch=replace(watch, exempt_ids=exempt), must_complete=must_complete)
     # The managers complete an update after its monitor period, which a program may outlast and still crash.
     is_from_update = any(_goes_back_to(task, update) for task in current)
     is_unproven = update.state is UpdateState.COMPLETED and is_from_update and not is_proven
@@ -108,6 +111,16 @@ def were_rolled_back(
         name in before and name in after and before[name].has_unfinished_update and after[name].was_rolled_back
         for name in names
     )
+
+
+def _is_worker(service: Service, observation: Observation) -> bool:
+    """Whether the live tasks show that the program does not listen. Tasks whose ports nobody sees show nothing."""
+    is_on_host_network = any(network.network_id == HOST for network in service.spec.task_template.networks)
+    if is_on_host_network or is_listening(observation.tasks):
+        return False
+
+    visible = (task for task in observation.tasks if task.is_live and task.node_id not in observation.docker_node_ids)
+    return any(runs_as_worker(task, now=observation.assessed_at) and not is_checked(service, task) for task in visible)
 
 
 def _crash_seconds(facts: Assessment) -> float:

@@ -17,6 +17,9 @@ from pyswarm.proto.model.states import TaskState, UpdateState
 PORT_WAIT_SECONDS: Final = 60.0
 """How long an update waits for a new task to open a port."""
 
+FIRST_PORT_SECONDS: Final = 30.0
+"""A program that has opened no port after this long is taken for a worker, such as the consumer of a queue."""
+
 LISTENERS_MAX: Final = 256
 """If a task listens on more ports than this, they are not stored."""
 
@@ -126,6 +129,18 @@ def is_awaiting_ports(service: Service, task: Task) -> bool:
     return (
         task.port_wait is not None and not task.port_wait.is_over and task.is_live and bool(lost_ports(service, task))
     )
+
+
+def runs_as_worker(task: Task, *, now: float) -> bool:
+    """Whether a running task has shown that its program does not listen.
+
+    Agents report no listeners for such a task. They always do for one with a target port, and never look at the other
+    ports of a task that has passed a check.
+    """
+    status = task.status
+    if status.state is not TaskState.RUNNING or status.listeners is not None or status.is_checked:
+        return False
+    return now >= (status.running_at or status.timestamp) + FIRST_PORT_SECONDS
 
 
 def routed_ports(service: Service) -> frozenset[int]:

@@ -5,14 +5,24 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from lib.specs.builders import a_service, a_task
+from lib.specs.builders import a_node, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, ServiceProgress, Timers, evaluate
+from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.progress.watch import Watch
 from pyswarm.cli.projects.service_state import THOROUGH, state_of
-from pyswarm.proto.model.objects import Listeners, Service, Task, UpdateStatus
-from pyswarm.proto.model.spec import ContainerSpec, HealthConfig, PortConfig, RestartPolicy, UpdateConfig
+from pyswarm.cli.records import ServiceRow, TaskList
+from pyswarm.proto.model.networks import HOST
+from pyswarm.proto.model.objects import DOCKER_RUNTIME, Listeners, Service, Task, UpdateStatus
+from pyswarm.proto.model.spec import (
+    ContainerSpec,
+    HealthConfig,
+    NetworkReference,
+    PortConfig,
+    RestartPolicy,
+    UpdateConfig,
+)
 from pyswarm.proto.model.states import RestartCondition, TaskState, UpdateState
 
 START = 1000.0
@@ -259,3 +269,42 @@ def test_only_a_crash_loop_without_a_running_task_is_restarted(now: float, is_ba
 def test_the_next_version_of_a_crash_loop_is_watched_for_longer_than_its_tasks_have_run() -> None:
     watch = state_of(observed(WEB, crashes(after=20, listens_at=1), 72)).goal.watch
     assert follow(runs(listens_at=1), watch)[0] == 23
+
+
+@pytest.mark.parametrize(("history", "seconds"), [(runs(), 5), (runs(listens_at=3), 7)], ids=["worker", "now a server"])
+def test_the_next_version_of_a_worker_is_watched_for_the_monitor_period(history: History, seconds: float) -> None:
+    watch = state_of(observed(WEB, lambda _: [started(-30)], 0)).goal.watch
+    ended_at, progress = follow(history, watch, is_update=True)
+    assert (ended_at, progress.outcome, progress.warning) == (seconds, CONVERGED, "")
+
+
+@pytest.mark.parametrize(
+    ("tasks", "seconds"),
+    [
+        pytest.param([started(-20)], 30, id="it may still be loading"),
+        pytest.param([ended(started(-100), -1)], 30, id="it has crashed"),
+        pytest.param([ended(started(-100), -1, TaskState.SHUTDOWN)], 30, id="it was stopped"),
+        pytest.param([started(-100, is_checked=True)], 30, id="the ports of a checked task are not reported"),
+        pytest.param([started(-100, listeners=Listeners())], 30, id="it should have served a port"),
+        pytest.param([started(-100, listeners=Listeners(loopback_ports=(80,)))], 30, id="it listens on loopback"),
+        pytest.param([started(-100), replace(started(-99, listens_at=-98), slot=2)], 60, id="one replica listens"),
+    ],
+)
+def test_a_service_that_may_be_a_server_is_not_taken_for_a_worker(tasks: list[Task], seconds: float) -> None:
+    watch = state_of(observed(WEB, lambda _: tasks, 0)).goal.watch
+    ended_at, progress = follow(runs(), watch, is_update=True)
+    assert (ended_at, "could not be checked" in progress.warning) == (seconds, True)
+
+
+def test_a_service_whose_ports_cannot_be_seen_is_not_taken_for_a_worker() -> None:
+    task = replace(started(-100), node_id="n1")
+    template = replace(WEB.spec.task_template, networks=(NetworkReference(network_id=HOST),))
+    on_host_network = Observation(replace(WEB, spec=replace(WEB.spec, task_template=template)), 1, (task,))
+
+    node = a_node("n1")
+    node = replace(node, description=replace(node.description, runtime=DOCKER_RUNTIME))
+    on_engine = observations_of([ServiceRow(WEB, 1, 1)], TaskList((task,), {}, {"n1": node}, {}), now=START)[WEB.id]
+
+    for observation in (on_host_network, on_engine):
+        watch = state_of(replace(observation, assessed_at=START)).goal.watch
+        assert follow(runs(), watch, is_update=True)[0] == 30

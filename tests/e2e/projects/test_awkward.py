@@ -111,6 +111,12 @@ def test_workers_that_never_listen_are_watched_together_and_reported_as_unchecke
     assert (status, output.count("could not be checked")) == (0, 3)
     assert up(developer, stack) == (0, f"Stack {developer.name} is unchanged.\n")
 
+    stack["services"]["mail"] = worker | {"environment": {"VERSION": "2"}}
+    began = time.monotonic()
+    status, output = up(developer, stack)
+    assert 5 < time.monotonic() - began < 25
+    assert (status, "could not be checked" in output) == (0, False)
+
 
 def test_up_fails_while_an_unchanged_service_is_in_a_crash_loop(developer: Developer) -> None:
     quick = {"update_config": {"monitor": "1s"}, "restart_policy": {"delay": "1s"}}
