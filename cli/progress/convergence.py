@@ -16,7 +16,7 @@ from itertools import filterfalse
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.watch import Watch, is_checked, is_listening, unchecked_warning, watched_until
+from pyswarm.cli.progress.watch import Watch, crash_seconds, is_checked, is_listening, unchecked_warning, watched_until
 from pyswarm.cli.view.table import natural_key
 from pyswarm.common.rules.health import Assessment, assess
 from pyswarm.common.rules.host_folders import awaited_folder
@@ -36,6 +36,7 @@ from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Hold, Service, Task, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import FailureAction, JobState, StableSlots, TaskState, UpdateState
 
 FAILURES_MAX = 3
@@ -56,7 +57,7 @@ ExitCounts = Mapping[tuple[SlotKey, int], int]
 class Goal(Struct, frozen=True):
     """The service to wait for.
 
-    `baseline`, `previously_ended_ids` and `previous_exits` describe it before the request.
+    `baseline`, `previously_ended_ids`, `previous_exits` and `previous_spec` describe it before the request.
     """
 
     service_id: str
@@ -75,6 +76,9 @@ class Goal(Struct, frozen=True):
     previous_exits: ExitCounts = {}
     accepts_paused_update: bool = False
     """Whether the request only scales or starts the service, so that tasks of its last working version fulfil it."""
+    previous_spec: ServiceSpec | None = None
+    changed_nothing: bool = False
+    """Whether the request has left all followed services as they were, and so cannot have cured a crash loop."""
 
 
 class Observation(Struct, frozen=True):
@@ -195,6 +199,14 @@ def evaluate(goal: Goal, observation: Observation, timers: Timers, now: float) -
     return _verify(progress, goal, observation, facts, timers, now)
 
 
+def is_unchanged(goal: Goal, observation: Observation) -> bool:
+    """Whether the request has neither changed the service nor resumed its update."""
+    service = observation.service
+    if service is None or service.spec != goal.previous_spec:
+        return False
+    return _update_since_request(service, goal) is UpdateState.UNSET
+
+
 def exit_counts(service: Service, tasks: Sequence[Task]) -> ExitCounts:
     """Return a goal's `previous_exits`."""
     oldest_first = sorted(without_history(service, tasks), key=age_key)
@@ -229,6 +241,7 @@ def _verify(
     remaining = max(
         [
             since + service.spec.update_config.monitor_seconds - now if needs_period else 0.0,
+            _crash_loop_seconds_left(facts, observation.assessed_at) if goal.changed_nothing else 0.0,
             *(watched_until(service, task, watch, now=now) - observation.assessed_at for task in watched),
         ]
     )
@@ -254,6 +267,12 @@ def _verify(
     elif unchecked is not None:
         progress = replace(progress, warning=unchecked_warning(goal.name, unchecked, watch))
     return Verdict(_with_note(progress, note, Convergence.CONVERGED), Timers(since))
+
+
+def _crash_loop_seconds_left(facts: Assessment, assessed_at: float) -> float:
+    """Return how much longer the running tasks of a crash loop need to outlive their predecessors."""
+    started_at = (slot.task.status.running_at for slot in facts.slots if slot.state is HealthState.CRASH_LOOP)
+    return max(started_at, default=0.0) + crash_seconds(facts) - assessed_at
 
 
 def _until_it_serves(
@@ -519,11 +538,24 @@ def _task_failure(service: Service, observation: Observation, facts: Assessment,
             continue
 
         is_given_up = slot.reason is HealthReason.GIVEN_UP and facts.health.missing
-        count = slot.restarts.count if is_given_up else _exits_since_request(service, slot, goal)
+        is_known_to_fail = is_given_up or (goal.changed_nothing and _awaits_restart_in_crash_loop(slot))
+        count = slot.restarts.count if is_known_to_fail else _exits_since_request(service, slot, goal)
         if is_given_up or (count >= _exits_max(service, slot, goal) and not _is_tolerated(service, last_exit, goal)):
             times = f"{count} times" if count > 1 else "once and is not restarted" if is_given_up else "again"
             return f"{subject} failed {times}: {last_exit.cause or f'it is {last_exit.state.name.lower()}'}"
     return ""
+
+
+def _awaits_restart_in_crash_loop(slot: SlotHealth) -> bool:
+    """Whether a slot has crashed often enough to fail a wait, and its next attempt has not begun.
+
+    Rejected tasks do not count, because a request that changes no spec may still bring new registry logins.
+    """
+    last_exit = slot.restarts.last
+    if last_exit is None or last_exit.state is TaskState.REJECTED:
+        return False
+    has_begun = slot.task.is_live and slot.task.state >= TaskState.STARTING
+    return slot.restarts.crashes >= FAILURES_MAX and not has_begun
 
 
 def _exits_since_request(service: Service, slot: SlotHealth, goal: Goal) -> int:
@@ -537,7 +569,7 @@ def _exits_since_request(service: Service, slot: SlotHealth, goal: Goal) -> int:
 def _exits_max(service: Service, slot: SlotHealth, goal: Goal) -> int:
     # In a crash loop that began before the request, each further attempt comes only after a long delay.
     was_looping = slot.restarts.crashes - _exits_since_request(service, slot, goal) >= CRASH_LOOP_EXITS
-    if was_looping and goal.watch.is_thorough:
+    if was_looping and (goal.watch.is_thorough or goal.changed_nothing):
         return 1
     return CRASH_LOOP_EXITS if _update_since_request(service, goal) is UpdateState.COMPLETED else FAILURES_MAX
 

@@ -9,6 +9,8 @@ import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.progress.convergence import (
     Convergence,
@@ -18,6 +20,7 @@ from pyswarm.cli.progress.convergence import (
     Timers,
     evaluate,
     exit_counts,
+    is_unchanged,
 )
 from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.progress.reporter import Reporter
@@ -42,7 +45,16 @@ async def prepare_goal(client: ControlClient, service_id: str, name: str, *, is_
     running = frozenset(task.id for task in task_list.tasks if task.state is TaskState.RUNNING)
     watch = Watch(was_listening=is_listening(task_list.tasks), exempt_ids=running)
     exits = exit_counts(row.service, task_list.tasks)
-    return Goal(service_id, name, row.service.update_status, dead, is_rollback, watch=watch, previous_exits=exits)
+    return Goal(
+        service_id,
+        name,
+        row.service.update_status,
+        dead,
+        is_rollback,
+        watch=watch,
+        previous_exits=exits,
+        previous_spec=row.service.spec,
+    )
 
 
 async def follow(client: ControlClient, goals: Sequence[Goal], reporter: Reporter, *, stack: str = "") -> list[str]:
@@ -118,9 +130,9 @@ class _Follower:
         observations = await self._observe()
         self._retry.reset()
         now = SYSTEM_CLOCK.monotonic()
-        verdicts = [
-            evaluate(goal, observations[goal.service_id], self._timers[goal.service_id], now) for goal in self._goals
-        ]
+        changed_nothing = all(is_unchanged(goal, observations[goal.service_id]) for goal in self._goals)
+        goals = [replace(goal, changed_nothing=changed_nothing) for goal in self._goals]
+        verdicts = [evaluate(goal, observations[goal.service_id], self._timers[goal.service_id], now) for goal in goals]
         unfinished = frozenset(v.progress.name for v in verdicts if v.progress.outcome is Convergence.WORKING)
         for index, goal in enumerate(self._goals):
             key = goal.service_id

@@ -11,7 +11,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from pyswarm.common.rules.health import Assessment
 from pyswarm.common.rules.served_ports import FIRST_PORT_SECONDS, PORT_WAIT_SECONDS
+from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import UpdateState
@@ -24,6 +26,8 @@ LISTENING_SECONDS: Final = 4.0
 
 UNCHECKED_SECONDS: Final = FIRST_PORT_SECONDS
 """For a task that has no check and is not seen to listen, unless its service is known to be a worker."""
+
+_CRASH_MARGIN_SECONDS: Final = 3.0
 
 _DEFAULT_MONITOR_SECONDS: Final = UpdateConfig().monitor_seconds
 
@@ -72,6 +76,12 @@ def _passed_at(service: Service, task: Task, watch: Watch, now: float) -> float:
     if watch.was_worker or is_shortened:
         return monitored_until
     return max(monitored_until, started_at + UNCHECKED_SECONDS)
+
+
+def crash_seconds(facts: Assessment) -> float:
+    """Return how long a task must run to outlive those of a crash loop; 0 if the service is in none."""
+    exits = (slot.restarts.last for slot in facts.slots if slot.state is HealthState.CRASH_LOOP)
+    return max((exit.ran_seconds + _CRASH_MARGIN_SECONDS for exit in exits if exit and exit.ran_seconds), default=0.0)
 
 
 def is_checked(service: Service, task: Task) -> bool:

@@ -6,8 +6,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate, exit_counts
-from pyswarm.cli.progress.watch import Watch, is_checked, is_listening, watched_until
-from pyswarm.common.rules.health import Assessment
+from pyswarm.cli.progress.watch import Watch, crash_seconds, is_checked, is_listening, watched_until
 from pyswarm.common.rules.restart_tracker import STABLE_SECONDS, earlier_of, is_periodic, tracker_of
 from pyswarm.common.rules.served_ports import runs_as_worker
 from pyswarm.common.rules.slot_health import is_ready, stable_at
@@ -19,8 +18,6 @@ from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 THOROUGH = Watch(is_thorough=True)
-
-_CRASH_MARGIN_SECONDS = 3.0
 
 
 class ServiceState(Struct, frozen=True):
@@ -76,7 +73,7 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
             goal,
             previously_ended_ids=frozenset(task.id for task in tasks if task.state.is_terminal),
             previous_exits=exit_counts(service, tasks),
-            watch=replace(goal.watch, was_listening=is_listening(tasks), min_seconds=_crash_seconds(facts)),
+            watch=replace(goal.watch, was_listening=is_listening(tasks), min_seconds=crash_seconds(facts)),
         ),
         health,
         is_settled=is_settled,
@@ -121,12 +118,6 @@ def _is_worker(service: Service, observation: Observation) -> bool:
 
     visible = (task for task in observation.tasks if task.is_live and task.node_id not in observation.docker_node_ids)
     return any(runs_as_worker(task, now=observation.assessed_at) and not is_checked(service, task) for task in visible)
-
-
-def _crash_seconds(facts: Assessment) -> float:
-    """Return how long a new task must run to outlive those of a crash loop, which a new version always ends."""
-    exits = (slot.restarts.last for slot in facts.slots if slot.state is HealthState.CRASH_LOOP)
-    return max((exit.ran_seconds + _CRASH_MARGIN_SECONDS for exit in exits if exit and exit.ran_seconds), default=0.0)
 
 
 def _goes_back_to(task: Task, update: UpdateStatus) -> bool:

@@ -308,3 +308,25 @@ def test_a_service_whose_ports_cannot_be_seen_is_not_taken_for_a_worker() -> Non
     for observation in (on_host_network, on_engine):
         watch = state_of(replace(observation, assessed_at=START)).goal.watch
         assert follow(runs(), watch, is_update=True)[0] == 30
+
+
+@pytest.mark.parametrize(
+    ("history", "requested_at", "ended_at", "note"),
+    [
+        pytest.param(crashes(after=10), 42, 42, "task web.1 failed 3 times: boom", id="it waits for its restart"),
+        pytest.param(crashes(after=10), 46, 55, "task web.1 failed 4 times: boom", id="it runs, and crashes again"),
+        pytest.param(crashes(after=10), 27, 40, "task web.1 failed 3 times: boom", id="it has crashed only twice"),
+        pytest.param(crashes(after=10, times=3), 46, 58, "Service web converged", id="it has recovered"),
+    ],
+)
+def test_a_deploy_that_changes_nothing_counts_earlier_crashes(
+    history: History, requested_at: int, ended_at: int, note: str
+) -> None:
+    goal = replace(state_of(observed(WEB, history, requested_at)).goal, watch=DEPLOY, changed_nothing=True)
+    timers = Timers()
+    for now in range(requested_at, 300):
+        verdict = evaluate(goal, observed(WEB, history, now), timers, now)
+        if verdict.progress.outcome is not Convergence.WORKING:
+            break
+        timers = verdict.timers
+    assert (now, verdict.progress.note) == (ended_at, note)
