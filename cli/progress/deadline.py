@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from pyswarm.cli.progress.convergence import Convergence, Observation, ServiceProgress, Verdict, is_stopping, slot_name
 from pyswarm.common.rules.restart_tracker import replayed_tracker
 from pyswarm.common.rules.served_ports import is_awaiting_ports
-from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.common.rules.state_reasons import task_reason, update_reason
 from pyswarm.common.rules.task_waits import (
     PORT_STALL_SECONDS_MIN,
     current_update_config,
@@ -29,6 +29,7 @@ from pyswarm.common.rules.task_waits import (
     waits_for_volume_operation,
 )
 from pyswarm.proto.model.objects import Service, Task
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import FailureAction, RestartCondition, TaskState
 
 SHOW_AFTER_SECONDS: Final = 2.0
@@ -74,11 +75,13 @@ def apply_deadline(
     now: float,
     *,
     unfinished: frozenset[str] = frozenset(),
+    is_any_active: bool = False,
 ) -> tuple[Verdict, Clocks | None]:
     """Return the verdict with wait reasons, or a failure once the deadline has passed, and the new clocks.
 
     `unfinished` names the services that the same command is still waiting for. If this service depends on one of them,
-    its own deadline has not started yet, and the returned clocks are None.
+    its own deadline has not started yet, and the returned clocks are None. The same holds for a blocked update while
+    one of those services `is_active`, because the members of a group are updated one at a time.
     """
     service, progress = observation.service, verdict.progress
     if service is None or progress.outcome is not Convergence.WORKING:
@@ -86,6 +89,8 @@ def apply_deadline(
     slots = _tasks_by_slot(service, observation)
     if service.hold is not None and any(dep.service in unfinished for dep in service.spec.depends_on):
         return verdict, None
+    if is_any_active and _is_blocked(service):
+        return replace(verdict, progress=replace(progress, note=progress.note or service.update_status.message)), None
     clocks = _advance(clocks or Clocks(now), service, progress, slots, now)
     progress, shown_at = _with_wait_reasons(progress, service, observation, slots, clocks, now)
     due = _due_times(service, progress, slots, clocks)
@@ -93,6 +98,18 @@ def apply_deadline(
         return Verdict(_timed_out(progress, service, slots, overdue), verdict.timers), clocks
     wakeups = [at for at in (verdict.recheck_at, *shown_at, *due.values()) if at is not None]
     return Verdict(progress, verdict.timers, min(wakeups, default=None)), clocks
+
+
+def is_active(verdict: Verdict, observation: Observation) -> bool:
+    """Whether a service is unfinished and waits for no other, so that its own deadline or watch ends its wait."""
+    service = observation.service
+    if service is None or verdict.progress.outcome is not Convergence.WORKING:
+        return False
+    return service.hold is None and not _is_blocked(service)
+
+
+def _is_blocked(service: Service) -> bool:
+    return _is_updating(service) and update_reason(service.update_status).code == ReasonCode.UPDATE_BLOCKED
 
 
 def _tasks_by_slot(service: Service, observation: Observation) -> dict[str, list[Task]]:
@@ -251,7 +268,9 @@ def _timed_out(
     stalled = [slot for slot in unfinished if slot.name in overdue] or unfinished
     subject = f"service {progress.name}"
     reason = progress.note or f"{progress.done} of {progress.desired} tasks are done"
-    if stalled:
+    if _is_blocked(service):
+        reason = service.update_status.message
+    elif stalled:
         slot, task = stalled[0], slots[stalled[0].name][-1]
         subject = f"task {progress.name}.{slot.name}" + (f" (and {len(stalled) - 1} more)" if stalled[1:] else "")
         reasons = dict.fromkeys(filter(None, (slot.error or task.status.err, wait_reason(task, with_detail=True))))

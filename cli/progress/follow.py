@@ -22,7 +22,7 @@ from pyswarm.cli.progress.convergence import (
     exit_counts,
     is_unchanged,
 )
-from pyswarm.cli.progress.deadline import Clocks, apply_deadline
+from pyswarm.cli.progress.deadline import Clocks, apply_deadline, is_active
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.progress.watch import Watch, is_listening
 from pyswarm.cli.records import ServiceRow, TaskList
@@ -134,11 +134,17 @@ class _Follower:
         goals = [replace(goal, changed_nothing=changed_nothing) for goal in self._goals]
         verdicts = [evaluate(goal, observations[goal.service_id], self._timers[goal.service_id], now) for goal in goals]
         unfinished = frozenset(v.progress.name for v in verdicts if v.progress.outcome is Convergence.WORKING)
+        is_any_active = any(is_active(v, observations[g.service_id]) for g, v in zip(goals, verdicts, strict=True))
         for index, goal in enumerate(self._goals):
             key = goal.service_id
             self._timers[key] = verdicts[index].timers
             verdicts[index], self._clocks[key] = apply_deadline(
-                verdicts[index], observations[key], self._clocks[key], now, unfinished=unfinished
+                verdicts[index],
+                observations[key],
+                self._clocks[key],
+                now,
+                unfinished=unfinished,
+                is_any_active=is_any_active,
             )
         recheck_times = [verdict.recheck_at for verdict in verdicts if verdict.recheck_at is not None]
         return [verdict.progress for verdict in verdicts], min(recheck_times, default=None)
