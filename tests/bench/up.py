@@ -1,7 +1,7 @@
 """Benchmark `pyswarm up` against `docker compose up`: after an edit, with nothing changed, and with a new tag.
 
     python tests/bench/up.py [--rounds 7] [--compose 28|29] [--health-check] [--download-seconds 60]
-                             [--cases built,read-only,writable,large,tag]
+                             [--cases built,read-only,writable,large,worker,worker-checked,tag]
 
 Each tool has a lab host, and runs there against the local socket: a cluster of one node, or Debian's dockerd with
 BuildKit. Both get the same project, without any setting for either: a Python web service, built from a layer of
@@ -13,6 +13,10 @@ read-only, writable, or writable among 10,000 files. The program does not reload
 would leave it running. So Compose is timed with both commands that make the edit live: `restart web`, its quickest, and
 `up -d --force-recreate web`. `pyswarm up` needs no flag. It stops a service with a writable folder first, as Compose
 does, so only in the first two cases may none of its requests fail.
+
+The cases `worker` and `worker-checked` add a queue worker, built from the same source, which listens on no port. They
+time an edit until the prompt returns, beside `docker compose up --build --wait`. In the second, the file gives all
+three services a health check, and the other two wait for the database's.
 
 In the case `tag` the project is PostgreSQL alone, and its tag changes to an image that the throttled registry takes a
 minute to send. A request is a query. The outage is the longest time between two answers, in at most three rounds.
@@ -54,9 +58,12 @@ from peers.docker_api import clients
 from pyswarm.deploy.lab.lab import Lab
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import REGISTRY, REGISTRY_PORT
+from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.worker.kernel.namespaces import NamespaceHandle
 
 EDIT_AIM, LARGE_EDIT_AIM, UNCHANGED_AIM, OUTAGE_AIM = 0.6, 1.2, 1.0, 1.0
+CHECKED_RETURN_AIM = 0.8
+MONITOR_SECONDS = UpdateConfig().monitor_seconds
 TAG_ROUNDS_MAX = 3
 PORT = 8000
 REQUEST_INTERVAL_SECONDS = 0.01
@@ -120,6 +127,21 @@ with Server(("", settings["port"]), Handler) as server:
     server.serve_forever(poll_interval=0.01)
 """,
 }
+
+
+WORKER = """\
+import signal
+
+from version import VERSION
+
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+with open("/ready", "w") as file:
+    file.write(str(VERSION))
+signal.sigwait({signal.SIGTERM})
+"""
+
+WORKER_CASES = {"worker": False, "worker-checked": True}
+"""Whether the services have health checks."""
 
 
 @dataclass(frozen=True)
@@ -363,6 +385,53 @@ def measure_unchanged(ours: Tool, compose: Tool, rounds: int) -> dict[str, float
     }
 
 
+def measure_worker_project(lab: Lab, name: str, ours: Tool, compose: Tool, rounds: int) -> dict[str, float]:
+    has_checks = WORKER_CASES[name]
+    compose = replace(compose, name="compose up --build --wait", deploy=("up", "--build", "--wait"))
+    tools = [replace(tool, project=f"shop-{name}") for tool in (ours, compose)]
+    for tool in tools:
+        deploy(lab, tool, worker_project(has_checks=has_checks))
+
+    seconds = defaultdict[str, list[float]](list)
+    for version in range(1, rounds + 2):
+        for tool in in_turn(tools, version):
+            seconds[tool.name].append(edit(lab, tool, version).return_seconds)
+
+    title = f"with a worker, {'with' if has_checks else 'no'} health checks"
+    print(f"\n{title:<34}{'returns, s':>11}")
+    own, other = medians = [statistics.median(seconds[tool.name][1:]) for tool in tools]
+    for tool, median in zip(tools, medians, strict=True):
+        print(f"{tool.name:<34}{median:>11.3f}")
+        tool.run("down")
+
+    aim_seconds = CHECKED_RETURN_AIM * other if has_checks else other + MONITOR_SECONDS
+    aim = f"{CHECKED_RETURN_AIM:g}" if has_checks else f"Compose's time plus {MONITOR_SECONDS:g} s"
+    verdict = "meets" if own <= aim_seconds else "misses"
+    print(f"{'to ' + compose.name:<34}{own / other:>11.2f}  {verdict} the aim of {aim}, which is {aim_seconds:.3f} s")
+    key = name.replace("-", "_")
+    return {f"{key}_returns_vs_compose": round(own / other, 2), f"{key}_returns_vs_aim": round(own / aim_seconds, 2)}
+
+
+def worker_project(*, has_checks: bool) -> dict[str, str]:
+    depends_on = {"db": {"condition": "service_healthy" if has_checks else "service_started"}}
+    settings = "./settings.json:/etc/shop/settings.json:ro"
+    services: dict[str, dict[str, object]] = {
+        "web": {"build": ".", "ports": [f"{PORT}:{PORT}"], "volumes": [settings], "depends_on": depends_on},
+        "worker": {"build": ".", "command": [str(_PYTHON), "worker.py"], "depends_on": depends_on},
+        "db": {"image": f"{REGISTRY}/postgres:1", "volumes": [f"rows:{DATA}"]},
+    }
+    if has_checks:
+        checks = {
+            "web": f"nc 127.0.0.1 {PORT} < /dev/null",
+            "worker": "test -f /ready",
+            "db": "pg_isready -h 127.0.0.1",
+        }
+        for name, check in checks.items():
+            services[name]["healthcheck"] = {"test": check, "interval": "1s", "retries": 60}
+    file = json.dumps({"services": services, "volumes": {"rows": {}}})
+    return PROJECT | {"compose.yaml": file, "src/worker.py": WORKER}
+
+
 def measure_tag_changes(lab: Lab, ours: Tool, compose: Tool, options: argparse.Namespace) -> dict[str, float]:
     tools = (replace(ours, project="db"), replace(compose, name="compose up", project="db", deploy=("up", "-d")))
     push_database(lab, 0)
@@ -419,7 +488,7 @@ def main() -> None:
     parser.add_argument("--compose", choices=("28", "29"), default="29", help="the generation of Docker's clients (29)")
     parser.add_argument("--health-check", action="store_true", help="give the web service's image a HEALTHCHECK")
     parser.add_argument("--download-seconds", type=int, default=60, help="for the image of the case `tag` (60)")
-    cases = [*CASES, "tag"]
+    cases = [*CASES, *WORKER_CASES, "tag"]
     parser.add_argument("--cases", default=",".join(cases), help="separated by commas (%(default)s)")
     options = parser.parse_args()
     if unknown := set(options.cases.split(",")) - set(cases):
@@ -445,6 +514,8 @@ def main() -> None:
         for name in options.cases.split(","):
             if name == "tag":
                 figures |= measure_tag_changes(lab, ours, compose, options)
+            elif name in WORKER_CASES:
+                figures |= measure_worker_project(lab, name, ours, compose, options.rounds)
             else:
                 figures |= measure_case(lab, name, ours, compose, options)
     print(json.dumps(figures))
