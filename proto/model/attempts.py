@@ -68,6 +68,8 @@ class EarlierAttempts(Struct, frozen=True, omit_defaults=True, gc=False):
     """The drained node that the slot has left. The tasks that are bound to that node stop once this one has started."""
     data_changed_at: float = 0.0
     """When the slot last got a task that writes other volumes or host paths than its predecessor; 0 if never."""
+    follows_worker: bool = False
+    """For a persistent replica: whether the running task that it replaces was known not to listen on any port."""
     files_task_id: str = ""
     files_node_id: str = ""
     """For a persistent replica: the task with whose containers' files it continues, and that task's node."""

@@ -8,6 +8,7 @@ from pyswarm.common.rules.container_files import has_had_files
 from pyswarm.common.rules.mount_claims import data_mounts
 from pyswarm.common.rules.persistence import is_persistent
 from pyswarm.common.rules.restart_tracker import earlier_of
+from pyswarm.common.rules.served_ports import runs_as_worker
 from pyswarm.common.rules.slot_history import age_key
 from pyswarm.manager.core.orchestrator.updates.restarts import runs_same_containers
 from pyswarm.manager.core.tasks.attempts import earlier_attempts, version_in_use
@@ -36,6 +37,7 @@ def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Colle
         earlier_attempts(service, predecessors, task),
         drained_node_id=_drained_node_id(snapshot, predecessors),
         data_changed_at=_data_changed_at(snapshot, service, predecessors, task),
+        follows_worker=is_persistent(service.spec) and _follows_worker(predecessors, task),
     )
     if task.keeps_files and (source := _files_source(snapshot, service, predecessors, task)):
         # A replica that was asked to move uses its files only if it comes back to their node.
@@ -50,6 +52,11 @@ def _files_source(snapshot: Snapshot, service: Service, predecessors: Sequence[T
         if revision is not None and runs_same_containers(service, snapshot.revision_of(task), revision):
             return task
     return None
+
+
+def _follows_worker(predecessors: Sequence[Task], successor: Task) -> bool:
+    running = [task for task in predecessors if task.state is TaskState.RUNNING]
+    return bool(running) and runs_as_worker(running[-1], now=successor.created_at)
 
 
 def _drained_node_id(snapshot: Snapshot, predecessors: Sequence[Task]) -> str:

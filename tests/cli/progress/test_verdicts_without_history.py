@@ -15,6 +15,7 @@ from pyswarm.cli.view.services.service_pretty import service_fields
 from pyswarm.cli.view.services.tasks import task_rows
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.operations.services import stop_or_start_service
+from pyswarm.proto.model.states import Persistence
 
 OLD, NEW = "registry.lab/web:1", "registry.lab/web:2"
 
@@ -120,3 +121,20 @@ def test_a_stopped_service_starts_with_its_last_working_version(paused: World):
     assert follow(paused, goal).outcome is Convergence.CONVERGED
     assert task_rows(listing(paused), now=0)[0]["CurrentState"].endswith("(last working version)")
     assert dict(service_fields(paused.service("web"), now=0))["UpdateStatus"]["Last Working Version"] == "1"
+
+
+def test_a_worker_stays_known_through_quick_changes_but_not_through_a_crash(world: World):
+    for version in (2, 3):
+        goal, began_at = state_of(observe(world)).goal, world.clock.now()
+        spec = a_service_spec(image=f"registry.lab/web:{version}")
+        world.update(replace(spec, persistence=Persistence.PERSISTENT))
+
+        progress = follow(world, goal)
+        assert (progress.outcome, progress.warning) == (Convergence.CONVERGED, "")
+        assert world.clock.now() - began_at < 10
+        assert state_of(observe(world)).is_settled
+
+    world.fail(*world.running("web"))
+    world.run_for(10)
+    assert world.running("web")
+    assert not state_of(observe(world)).goal.watch.was_worker

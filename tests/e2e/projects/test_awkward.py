@@ -116,6 +116,7 @@ def test_workers_that_never_listen_are_watched_together_and_reported_as_unchecke
     status, output = up(developer, stack)
     assert 5 < time.monotonic() - began < 25
     assert (status, "could not be checked" in output) == (0, False)
+    assert up(developer, stack) == (0, f"Stack {developer.name} is unchanged.\n")
 
 
 def test_up_fails_while_an_unchanged_service_is_in_a_crash_loop(developer: Developer) -> None:
