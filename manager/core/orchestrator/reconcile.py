@@ -520,6 +520,8 @@ class _Pass:
             slot = slots[slot_key(self.service, task)]
             if self._may_stop_for_move(slot, task):
                 self._stop_replaced(slot, task, why)
+        if step.stop:
+            self._review_prefetches()  # an update in this pass then keeps the replacement whose images are there
         for slot, why in step.replace:
             running_spec = spec_of_revision(self.service, self.snapshot.revision_of(slot.live[0]))
             stops_first = not (starts_first(self.service) and starts_first(replace(self.service, spec=running_spec)))

@@ -150,7 +150,8 @@ class InvariantChecker:
         slot = slots_of(service, snapshot.tasks_of_service(service.id)).get(slot_key(service, stopped))
         if slot is None or slot.is_running:
             return
-        for task in slot.live:
+        # An update may prefetch beside the replacement that a move has just released.
+        for task in [task for task in slot.live if not task.is_prefetching] or slot.live:
             agent, revision = self._agents.get(task.node_id or pulled_node_id(task)), snapshot.revision_of(task)
             assert revision is not None
             if agent is None or revision.task_template.container_spec.image not in agent.images:
