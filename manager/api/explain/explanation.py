@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from pyswarm.common.rules.health import Assessment
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.restart_tracker import earlier_of
 from pyswarm.common.rules.slot_history import slot_key
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.task_ends import is_node_fault
@@ -318,9 +319,11 @@ def explained_tasks(snapshot: Snapshot, explanation: Explanation) -> tuple[Revis
     return None, ()
 
 
-def _discarded_file_facts(tasks: Iterable[Task]) -> list[str]:
+def _discarded_file_facts(tasks: Sequence[Task]) -> list[str]:
     """Return one line, about the latest task that has left files in an image mount; none if no task has."""
-    writers = [(task, task.status.discarded_files) for task in tasks if task.status.discarded_files is not None]
+    continued = {(earlier_of(task).files_task_id, task.node_id) for task in tasks}
+    ended = (task for task in tasks if (task.id, task.node_id) not in continued)
+    writers = [(task, task.status.discarded_files) for task in ended if task.status.discarded_files is not None]
     if not writers:
         return []
     task, files = max(writers, key=lambda writer: writer[0].status.timestamp)
