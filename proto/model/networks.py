@@ -34,7 +34,7 @@ DEFAULT_DATA_PATH_PORT: Final = 4789
 
 
 def virtual_address_key(service_name: str) -> str:
-    """Return the key in `Subnet.aux_addresses` that reserves an address as this service's virtual IP."""
+    """Return the key in `Subnet.aux_addresses` that reserves an address for this service or its only replica."""
     return f"service:{service_name}"
 
 

@@ -60,6 +60,7 @@ from pyswarm.cli.projects.takeover import (
     with_machine_constraint,
     with_project_label,
 )
+from pyswarm.cli.projects.virtual_addresses import virtual_address_warnings
 from pyswarm.cli.records import ServiceRow, StackDeploy, TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
@@ -260,6 +261,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         warnings += images.carry_over_notes(services)
     if orphans and not (removed or options.one_off or is_switched_on(project, "COMPOSE_IGNORE_ORPHANS")):
         warnings.append(f"the Compose file no longer defines {', '.join(orphans)}: `--remove-orphans` removes them")
+    warnings += virtual_address_warnings(specs, stack.networks, deployed.services)
     detached = detached_data(services, list(deployed.specs.values()), removed=removed)
     warnings += (f"{line}; its data stays on the node" for line in detached if not options.one_off)
     left_alone = [spec for spec in stack.services if not changes_services or spec.name not in selected]

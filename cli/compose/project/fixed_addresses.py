@@ -1,10 +1,12 @@
-"""Turn a service's `ipv4_address` into its virtual IP, by reserving that address in the network's subnet (pure)."""
+"""Reserve a service's `ipv4_address` in its network's subnet (pure).
+
+The managers give that address to a single persistent replica, and make it the virtual IP of any other service.
+"""
 
 from ipaddress import IPv4Address, IPv4Network
 
 from pyswarm.cli.compose.document import Node, Sequence, Table
 from pyswarm.cli.compose.external import is_external
-from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.trees import (
     nodes_at,
@@ -19,10 +21,9 @@ from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.model.networks import virtual_address_key
 
 _KEY = "ipv4_address"
-_PREDICATE = "is the service's virtual IP: others reach it there, but its tasks have addresses of their own"
 
 
-def with_fixed_addresses(tree: Table, stack: str, warnings: Warnings) -> Table:
+def with_fixed_addresses(tree: Table, stack: str) -> Table:
     """The services' `networks` must be mappings. The parser warns about each address that this leaves in the tree."""
     declared = tree.entries.get("networks")
     if not isinstance(declared, Table):
@@ -38,7 +39,6 @@ def with_fixed_addresses(tree: Table, stack: str, warnings: Warnings) -> Table:
         for name in uses.table.entries:
             use, network = uses.section(name), Section(declared, "networks").section(name)
             if (reserved := _with_reservation(network, stack_service_name(stack, key), use)) is not None:
-                warnings.add(use.table.keys[_KEY], use.name(_KEY), _PREDICATE)
                 declared = with_entries(declared, {name: reserved})
                 changed[name] = without_keys(use.table, [_KEY])
         services[key] = with_entries(service.table, {"networks": with_entries(uses.table, changed)})

@@ -62,7 +62,7 @@ def with_compose_networking(project: Project) -> Project:
         networks = top.section("networks")
         overlays = {key: _as_overlay(networks.section(key)) for key in networks.table.entries}
         changes["networks"] = with_entries(networks.table, overlays)
-    tree = with_fixed_addresses(with_entries(project.tree, changes), project.name, warnings)
+    tree = with_fixed_addresses(with_entries(project.tree, changes), project.name)
     return replace(project, tree=tree, warnings=(*project.warnings, *warnings.lines()))
 
 

@@ -18,7 +18,7 @@ from pyswarm.cli.compose.secrets_configs import mode_of
 from pyswarm.cli.compose.trees import services_of, text_node, with_entries
 from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, stack_service_name
-from pyswarm.proto.model.networks import HOST
+from pyswarm.proto.model.networks import HOST, virtual_address_key
 from pyswarm.proto.model.spec import ServiceSpec, containers_of
 from pyswarm.proto.model.states import FailureAction, PublishMode, RestartCondition, StartCondition, UpdateOrder
 
@@ -41,8 +41,11 @@ def stack_of_project(project: Project, read_text: ReadText) -> StackFile:
     )
     dependencies = (dependency for spec in stack.services for dependency in spec.depends_on)
     awaited = {dependency.service for dependency in dependencies if dependency.condition is StartCondition.COMPLETED}
+    reserved = {key for network in stack.networks for subnet in network.subnets for key in subnet.aux_addresses}
     specs = (
-        _with_compose_defaults(spec, service, is_awaited=spec.name in awaited)
+        _with_compose_defaults(
+            spec, service, is_awaited=spec.name in awaited, has_fixed_address=virtual_address_key(spec.name) in reserved
+        )
         for spec, service in zip(stack.services, services_of(tree).values(), strict=True)
     )
     return replace(stack, services=tuple(specs), warnings=(*project.warnings, *warnings.lines(), *stack.warnings))
@@ -64,7 +67,9 @@ def _check_services(project: Project) -> None:
         )
 
 
-def _with_compose_defaults(spec: ServiceSpec, service: Section, *, is_awaited: bool) -> ServiceSpec:
+def _with_compose_defaults(
+    spec: ServiceSpec, service: Section, *, is_awaited: bool, has_fixed_address: bool
+) -> ServiceSpec:
     """`is_awaited` says that another service waits for this one to complete. The parser has given it no restarts."""
     if spec.mode.is_job or is_awaited:
         return spec  # a rollback would run the step's previous version again
@@ -76,7 +81,8 @@ def _with_compose_defaults(spec: ServiceSpec, service: Section, *, is_awaited: b
     if deploy.section("update_config").is_blank("failure_action"):
         update = replace(update, failure_action=FailureAction.ROLLBACK)
     if deploy.section("update_config").is_blank("order"):
-        update = replace(update, order=UpdateOrder.START_FIRST if _can_overlap(spec) else UpdateOrder.STOP_FIRST)
+        starts_first = _can_overlap(spec) and not has_fixed_address
+        update = replace(update, order=UpdateOrder.START_FIRST if starts_first else UpdateOrder.STOP_FIRST)
     if deploy.section("rollback_config").is_blank("order"):
         rollback = replace(rollback, order=update.order)
     return replace(spec, task_template=task, update_config=update, rollback_config=rollback)

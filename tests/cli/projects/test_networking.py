@@ -7,8 +7,12 @@ import pytest
 from pyswarm.cli.compose import StackFile, parse_stack
 from pyswarm.cli.compose.project.networking import ContainerPlace, sidecar_places, with_compose_networking
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
+from pyswarm.cli.projects.takeover import with_project_label
+from pyswarm.cli.projects.virtual_addresses import virtual_address_warnings
 from pyswarm.cli.view.services.ports import ports_text
 from pyswarm.proto.errors import InvalidStackFile
+from pyswarm.proto.model.networks import VirtualAddress
+from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import Dependency, PortConfig, ServiceSpec
 from pyswarm.proto.model.states import PublishMode, StartCondition
 
@@ -64,7 +68,31 @@ networks:
     )
     reserved = {"service:shop_dns": "172.20.0.2", "service:shop_web": "172.20.0.3"}
     assert stack.networks[0].subnets[0].aux_addresses == reserved
-    assert ["is the service's virtual IP" in line for line in stack.warnings] == [True]
+    assert stack.warnings == ()
+
+
+@pytest.mark.parametrize(
+    ("options", "virtual_ip", "cause"),
+    [
+        ("", "172.20.0.9", ""),
+        ("", "172.20.0.2", "after `pyswarm down`"),
+        ("deploy: {update_config: {order: start-first}}", "172.20.0.9", "updates stop-first"),
+    ],
+)
+def test_a_fixed_address_gets_a_warning_if_it_is_virtual(tmp_path: Path, options: str, virtual_ip: str, cause: str):
+    text = f"""
+services:
+  dns: {{image: dns, networks: {{lan: {{ipv4_address: 172.20.0.2}}}}, {options}}}
+networks:
+  lan: {{ipam: {{config: [{{subnet: 172.20.0.0/24}}]}}}}
+"""
+    specs, stack = parse(tmp_path, text)
+    spec = with_project_label(specs["dns"], "shop")
+    deployed = Service(id="dns", spec=spec, virtual_addresses=(VirtualAddress("lan", virtual_ip),))
+
+    warnings = virtual_address_warnings([spec], stack.networks, [deployed])
+
+    assert [cause in warning for warning in warnings] == [True] * bool(cause)
 
 
 @pytest.mark.parametrize(("mode", "networks"), [("host", ["host"]), ("none", ["none"])])
