@@ -252,8 +252,6 @@ class TaskController:
                 await self._unpublish_ports()
                 await self._end_containers()
                 await self._record_end(TaskState.FAILED, "failed", reason, container=container)
-            case Step.REBOOTED, _:
-                await self._record_end(TaskState.FAILED, "failed", "the machine went down after the task was prepared")
             case _:
                 return await self._perform(step, checks, group)
         return True
@@ -310,6 +308,8 @@ class TaskController:
                 await self._record_exit(was_requested=False)
             case Step.LOST:
                 await self._record_end(TaskState.FAILED, "failed", "the container is gone")
+            case Step.REBOOTED:
+                await self._record_end(TaskState.FAILED, "failed", "the machine went down after the task was prepared")
             case Step.RELEASE:
                 await self._resources.release_after_exit()
             case _:

@@ -71,9 +71,11 @@ def next_step(
         if desired < TaskState.RUNNING:
             return Step.WAIT
         return _starting_step(health, is_ready=is_ready) if is_running and state is TaskState.STARTING else Step.START
-    # A power failure can erase the record of a container's start, and leave that of its creation.
-    if container is None or (has_rebooted and container.state == pb.CREATED):
+    if container is None:
         return Step.LOST
+    # A power failure can erase the record of a container's start, and leave that of its creation.
+    if has_rebooted and container.state == pb.CREATED:
+        return Step.REBOOTED
     if has_ended:
         return Step.RECORD_EXIT
     if health is HealthState.FAILING:

@@ -62,4 +62,4 @@ async def test_docker_engine_is_not_asked_to_keep_files(tmp_path: Path) -> None:
 
 def test_a_running_task_fails_if_a_power_cut_has_erased_its_containers_start() -> None:
     running, container = TaskState.RUNNING, pb.Container(state=pb.CREATED)
-    assert next_step(running, running, container, must_release=True, has_rebooted=True) is Step.LOST
+    assert next_step(running, running, container, must_release=True, has_rebooted=True) is Step.REBOOTED
