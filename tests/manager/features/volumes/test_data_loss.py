@@ -213,7 +213,7 @@ def test_a_folder_that_up_has_created_keeps_the_database_down():
     world.apply(
         [Update(replace(service, spec=replace(service.spec, labels=labels))), Update(replace(task, status=status))]
     )
-    world.round()
+    world.settle()
     (impact,) = without(world, "n1").services
     assert (impact.outcome, impact.cause) == (Outcome.STAYS_DOWN, "node n2 lacks host path /srv/backups")
 
