@@ -23,6 +23,7 @@ from pyswarm.cli.commands.stacks.networks import without_implied_network_on_wind
 from pyswarm.cli.commands.stacks.request import StackRequest, adapt_to_cluster, deploy_of, explaining_refusals
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import running_services
+from pyswarm.cli.compose.virtual_addresses import virtual_address_warnings
 from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.projects.builds import SERVICE, ImageBuild
 from pyswarm.cli.projects.deployed_merges import deployed_merges, undeployed_edits, with_merges
@@ -60,7 +61,6 @@ from pyswarm.cli.projects.takeover import (
     with_machine_constraint,
     with_project_label,
 )
-from pyswarm.cli.projects.virtual_addresses import virtual_address_warnings
 from pyswarm.cli.records import ServiceRow, StackDeploy, TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK

@@ -1,6 +1,6 @@
 """Give a project's networks, DNS names and ports the meaning that they have under Compose (pure).
 
-Shared network namespaces are in shared_namespaces.py, ports in ports.py, and `ipv4_address` in fixed_addresses.py.
+Shared network namespaces are in shared_namespaces.py, ports in ports.py, and `ipv4_address` in ../fixed_addresses.py.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.compose.document import Node, Scalar, Sequence, Table
 from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.fixed_addresses import with_fixed_addresses
 from pyswarm.cli.compose.networks import BRIDGE_OPTIONS, DEFAULT, DeclaredNetwork, declared_networks
-from pyswarm.cli.compose.project.fixed_addresses import with_fixed_addresses
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.ports import with_loopback_ports
 from pyswarm.cli.compose.project.shared_namespaces import (

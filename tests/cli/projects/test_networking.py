@@ -6,9 +6,9 @@ import pytest
 
 from pyswarm.cli.compose import StackFile, parse_stack
 from pyswarm.cli.compose.project.networking import ContainerPlace, sidecar_places, with_compose_networking
+from pyswarm.cli.compose.virtual_addresses import virtual_address_warnings
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
 from pyswarm.cli.projects.takeover import with_project_label
-from pyswarm.cli.projects.virtual_addresses import virtual_address_warnings
 from pyswarm.cli.view.services.ports import ports_text
 from pyswarm.proto.errors import InvalidStackFile
 from pyswarm.proto.model.networks import VirtualAddress
