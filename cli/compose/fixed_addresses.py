@@ -23,8 +23,11 @@ from pyswarm.proto.model.networks import virtual_address_key
 _KEY = "ipv4_address"
 
 
-def with_fixed_addresses(tree: Table, stack: str) -> Table:
-    """The services' `networks` must be mappings. The parser warns about each address that this leaves in the tree."""
+def with_fixed_addresses(tree: Table, stack: str, *, only_persistent: bool = False) -> Table:
+    """`only_persistent` leaves out the services without `deploy.persistent`, as Swarm ignores their addresses.
+
+    The parser warns about each address that this leaves in the tree. Raises InvalidStackFile.
+    """
     declared = tree.entries.get("networks")
     if not isinstance(declared, Table):
         return tree
@@ -33,6 +36,7 @@ def with_fixed_addresses(tree: Table, stack: str) -> Table:
         if (
             not any(nodes_at(service.table, f"networks.*.{_KEY}"))
             or text_at(service.table, "deploy.endpoint_mode") == "dnsrr"
+            or (only_persistent and not service.section("deploy").flag("persistent"))
         ):
             continue
         uses, changed = service.section("networks"), {}
@@ -42,7 +46,7 @@ def with_fixed_addresses(tree: Table, stack: str) -> Table:
                 declared = with_entries(declared, {name: reserved})
                 changed[name] = without_keys(use.table, [_KEY])
         services[key] = with_entries(service.table, {"networks": with_entries(uses.table, changed)})
-    return with_entries(with_services(tree, services), {"networks": declared})
+    return with_entries(with_services(tree, services), {"networks": declared}) if services else tree
 
 
 def _with_reservation(network: Section, service_name: str, use: Section) -> Table | None:

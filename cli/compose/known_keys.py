@@ -241,7 +241,10 @@ _ORDER_REMEDY = "Remove it: a task's interfaces are numbered from eth0, in the o
 
 NETWORK_USE = KnownKeys(
     frozenset({"aliases", "ready_aliases", "task_aliases", "port_map", "driver_opts"}),
-    ignored={"ipv4_address": _STATIC_ADDRESS_REASON, "ipv6_address": _STATIC_ADDRESS_REASON},
+    ignored={
+        "ipv4_address": "a fixed address needs deploy.persistent, and a subnet in this file that contains it",
+        "ipv6_address": _STATIC_ADDRESS_REASON,
+    },
     refused={
         "gw_priority": "Remove it: the default route always goes through the node's bridge.",
         "interface_name": _ORDER_REMEDY,

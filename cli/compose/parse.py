@@ -14,6 +14,7 @@ from pyswarm.cli.compose.dependencies import with_one_shot_restart_defaults, wit
 from pyswarm.cli.compose.document import FilePosition, Node, Table, failure, located, raise_together
 from pyswarm.cli.compose.endpoints import RestrictedPort, restricted_ports_of
 from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.fixed_addresses import with_fixed_addresses
 from pyswarm.cli.compose.interpolation import IgnoredDotEnv, Interpolation
 from pyswarm.cli.compose.known_keys import SERVICE, TOP
 from pyswarm.cli.compose.loader import parse_document
@@ -87,9 +88,10 @@ def parse_stack(
     warnings = Warnings()
     interpolation = Interpolation(environment)
     documents = _documents(files, interpolation)
-    top = Section(reduce(merge_tables, documents), "")
+    tree = reduce(merge_tables, documents)
     interpolation.warn(unread, warnings)
     try:
+        top = Section(with_fixed_addresses(tree, stack, only_persistent=True), "")
         return _stack_of(top, stack, environment, unread, read_text, folder, warnings)
     except InvalidStackFile as error:
         raise _with_unset_hint(error, interpolation) from error

@@ -19,7 +19,7 @@ def virtual_address_warnings(
             if not is_addressed_directly(spec):
                 cause = "only a single replica that updates stop-first has that address itself"
             elif (spec.name, address) in virtual_ips:
-                cause = "it was deployed that way, and gets the address itself after `pyswarm down`"
+                cause = "it was deployed that way, and stays so until its stack is removed and deployed again"
             else:
                 continue
             warnings.append(f"{address} is the virtual IP of {spec.name}, so its program cannot bind it: {cause}")

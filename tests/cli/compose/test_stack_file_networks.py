@@ -211,3 +211,11 @@ def test_the_merged_file_has_only_dockers_keys_and_is_equivalent() -> None:
         "ipam": {"driver": "default", "config": [{"subnet": "fd00:1::/64"}, {"subnet": "10.5.0.0/16"}]},
     }  # fmt: skip
     assert parse(printed).networks == parse(text, NAME="n", IS="on").networks
+
+
+@pytest.mark.parametrize(("persistent", "reserved"), [("true", {"service:s_web": "10.9.0.5"}), ("false", {})])
+def test_only_a_persistent_service_gets_its_fixed_address(persistent: str, reserved: dict[str, str]):
+    web = f"networks: {{default: {{ipv4_address: 10.9.0.5}}}}, deploy: {{persistent: {persistent}}}"
+    stack_file = parse(file(web, "{default: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}"))
+    assert stack_file.networks[0].subnets[0].aux_addresses == reserved
+    assert ["ipv4_address is ignored" in line for line in stack_file.warnings] == ([] if reserved else [True])

@@ -75,7 +75,7 @@ networks:
     ("options", "virtual_ip", "cause"),
     [
         ("", "172.20.0.9", ""),
-        ("", "172.20.0.2", "after `pyswarm down`"),
+        ("", "172.20.0.2", "removed and deployed again"),
         ("deploy: {update_config: {order: start-first}}", "172.20.0.9", "updates stop-first"),
     ],
 )
