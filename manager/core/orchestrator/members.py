@@ -85,7 +85,7 @@ class MemberGate:
             force = f"pyswarm service update --{self._config_name}-parallelism 0 {self._service.spec.name}"
             return (
                 f"{blocker.problem}, and stopping another one could cost the quorum; {blocker.remedy}, or go on "
-                f"regardless with `{force}` or `deploy.member_group: none`"
+                f"regardless with `{force}`"
             )
         if blocker is not None:
             return blocker.problem
@@ -203,20 +203,21 @@ def _members_of(snapshot: Snapshot, service: Service, now: float) -> Iterator[Me
     assessment = assess(service, tasks, desired=desired, lost_node_ids=LostNodes(snapshot), now=now)
     monitor_seconds = current_update_config(service).monitor_seconds
     for task in assessment.steady:
-        yield _running_member(service, task, monitor_seconds, now)
+        yield _running_member(snapshot, service, task, monitor_seconds, now)
     for slot in assessment.slots:
         if slot.state is not HealthState.COMPLETED:
-            yield _member_in(service, slot, monitor_seconds, now)
+            yield _member_in(snapshot, service, slot, monitor_seconds, now)
     if len(assessment.steady) + len(assessment.slots) < desired:
         yield Member(service, 0)
 
 
-def _member_in(service: Service, slot: SlotHealth, monitor_seconds: float, now: float) -> Member:
+def _member_in(snapshot: Snapshot, service: Service, slot: SlotHealth, monitor_seconds: float, now: float) -> Member:
     is_starting = slot.state is HealthState.STARTING
     if slot.is_filled and slot.state is not HealthState.DOWN:
         task = next(task for task in reversed(slot.live) if is_ready(task))
         # A ready task is still starting while it has yet to listen on its ports.
-        return _running_member(service, task, max(monitor_seconds, PORT_WAIT_SECONDS if is_starting else 0.0), now)
+        settle_seconds = max(monitor_seconds, PORT_WAIT_SECONDS if is_starting else 0.0)
+        return _running_member(snapshot, service, task, settle_seconds, now)
 
     reason = task_reason(slot.task.status)
     return Member(
@@ -240,6 +241,9 @@ def _next_assessment_at(slot: SlotHealth, now: float) -> float:
     return min((at for at in (since + PENDING_SECONDS, since + STARTING_SECONDS) if at > now), default=math.inf)
 
 
-def _running_member(service: Service, task: Task, settle_seconds: float, now: float) -> Member:
-    running_at = past_timestamp(task.status.running_at or task.status.timestamp, now=now)
-    return Member(service, task.slot, task.node_id, is_up=True, recheck_at=running_at + settle_seconds)
+def _running_member(snapshot: Snapshot, service: Service, task: Task, settle_seconds: float, now: float) -> Member:
+    """A task whose node has just returned settles again: its status is from before the silence."""
+    node = snapshot.node(task.node_id)
+    since = (task.status.running_at or task.status.timestamp, node.status.changed_at if node else 0.0)
+    up_since = max(past_timestamp(at, now=now) for at in since)
+    return Member(service, task.slot, task.node_id, is_up=True, recheck_at=up_since + settle_seconds)

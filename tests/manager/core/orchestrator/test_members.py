@@ -18,7 +18,7 @@ from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, UpdateStatus
 from pyswarm.proto.model.reboots import RebootState
 from pyswarm.proto.model.spec import UpdateConfig
-from pyswarm.proto.model.states import Availability, FailureAction, RestartCondition, TaskState, UpdateState
+from pyswarm.proto.model.states import Availability, FailureAction, NodeState, RestartCondition, TaskState, UpdateState
 
 NAMES = ("shop_a", "shop_b", "shop_c")
 
@@ -375,3 +375,19 @@ def test_a_rolling_reboot_stops_while_a_member_is_down():
     world.finish()
     assert (world.operation.state, world.rebooted) == (RebootState.STOPPED, [])
     assert "member shop_c is down" in world.operation.message
+
+
+def test_a_member_whose_node_was_silent_must_settle_again_before_another_stops():
+    world = started(services())
+    node_id = node_of(world, "shop_c")
+    world.set_state(node_id, NodeState.DOWN)
+    deploy(world, services("etcd:2"))
+    world.clock.advance(60)
+
+    world.set_state(node_id, NodeState.READY)  # its agent has yet to say how the task is
+    world.run_for(4)
+    assert all(task.is_wanted for task in world.tasks("shop_a"))
+    assert images(world) == ["etcd:1"] * 3
+
+    world.settle()
+    assert images(world) == ["etcd:2"] * 3
