@@ -25,7 +25,7 @@ RECOVERY_SECONDS = 180
 # The log is in a volume, and rows are numbered by the clock, so that the client may restart.
 WRITER = """#!/bin/sh
 until [ -e /log/initialized ]; do
-  member=one
+  member=three # RabbitMQ puts a queue on the nodes that have joined, and this one joins last
   {initialize} && touch /log/initialized || sleep 1
 done
 while true; do
