@@ -242,7 +242,7 @@ _ORDER_REMEDY = "Remove it: a task's interfaces are numbered from eth0, in the o
 NETWORK_USE = KnownKeys(
     frozenset({"aliases", "ready_aliases", "task_aliases", "port_map", "driver_opts"}),
     ignored={
-        "ipv4_address": "a fixed address needs deploy.persistent, and a subnet in this file that contains it",
+        "ipv4_address": "it needs a subnet of this file that contains it, `up` or deploy.persistent, and no dnsrr",
         "ipv6_address": _STATIC_ADDRESS_REASON,
     },
     refused={

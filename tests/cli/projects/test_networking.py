@@ -76,7 +76,10 @@ networks:
     [
         ("", "172.20.0.9", ""),
         ("", "172.20.0.2", "removed and deployed again"),
-        ("deploy: {update_config: {order: start-first}}", "172.20.0.9", "updates stop-first"),
+        ("deploy: {update_config: {order: start-first}}", "172.20.0.2", "is the virtual IP"),
+        ("deploy: {update_config: {order: start-first}}", "172.20.0.9", "do not get 172.20.0.2"),
+        ("deploy: {replicas: 2}", "172.20.0.9", ""),
+        ("deploy: {replicas: 2}", "", "is the virtual IP"),
     ],
 )
 def test_a_fixed_address_gets_a_warning_if_it_is_virtual(tmp_path: Path, options: str, virtual_ip: str, cause: str):
@@ -90,7 +93,7 @@ networks:
     spec = with_project_label(specs["dns"], "shop")
     deployed = Service(id="dns", spec=spec, virtual_addresses=(VirtualAddress("lan", virtual_ip),))
 
-    warnings = virtual_address_warnings([spec], stack.networks, [deployed])
+    warnings = virtual_address_warnings([spec], stack.networks, [deployed] if virtual_ip else [])
 
     assert [cause in warning for warning in warnings] == [True] * bool(cause)
 
