@@ -29,9 +29,10 @@ ALLOWED = {
     "host name, domain, drain delay and grace period, which are the whole task's": """
         cli/commands/projects/options.py
         cli/commands/task_waits.py common/rules/agent_features.py manager/core/dispatcher/networks/task_names.py
-        manager/api/access/dns_names.py
+        manager/api/access/dns_names.py common/rules/stop_order.py
         manager/core/orchestrator/updates/connection_draining.py manager/core/orchestrator/reconcile.py""",
     "the check of the main program, which a sidecar's does not replace": "cli/progress/watch.py",
+    "the program that a group's members share, whatever their sidecars": "common/rules/member_groups.py",
     "Engine nodes, which run no companions": "common/rules/engine_features.py",
     "keys that earlier releases ignored in the main container": """
         cli/commands/stacks/request.py manager/api/needs.py manager/api/explain/privileges.py""",
