@@ -7,6 +7,7 @@ SIGUSR2 makes it spin.
 """
 
 import asyncio
+import os
 import signal
 import sys
 import threading
@@ -16,13 +17,18 @@ from pyswarm.common.daemon import loop_heartbeat
 from pyswarm.proto.paths import NodePaths
 
 
+def announce(state: str) -> None:
+    """Unbuffered, `print` writes the newline separately, and a test may stop the process in between."""
+    os.write(sys.stdout.fileno(), f"{state}\n".encode())
+
+
 def deadlock() -> None:
-    print("deadlocked", flush=True)
+    announce("deadlocked")
     threading.Event().wait()
 
 
 def spin() -> None:
-    print("spinning", flush=True)
+    announce("spinning")
     while True:
         pass
 
@@ -37,7 +43,7 @@ async def serve(paths: NodePaths, fault: str) -> None:
     if fault not in ("no-socket", "old-release"):
         paths.runtime_socket.unlink(missing_ok=True)
         await asyncio.start_unix_server(lambda _, writer: writer.close(), paths.runtime_socket)
-    print("serving", flush=True)
+    announce("serving")
     await asyncio.Event().wait()
 
 
