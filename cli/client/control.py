@@ -23,7 +23,6 @@ from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.deferred_loop import ensure_event_loop
-from pyswarm.common.rules.container_files import restarted
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason
@@ -193,6 +192,8 @@ class ControlClient:
 
     async def restart_service(self, service: Service) -> Service:
         """Replace its tasks, as `service update --force` does, except that persistent replicas keep their files."""
+        from pyswarm.common.rules.container_files import restarted  # every command imports this module
+
         return await self.update_service(service, restarted(service.spec))
 
     async def set_stopped(self, service: Service, *, is_stopped: bool) -> None:
