@@ -24,8 +24,8 @@ def restarted(spec: ServiceSpec) -> ServiceSpec:
     return replace(spec, task_template=replace(template, force_update=template.force_update + step))
 
 
-def without_restarts(template: TaskSpec) -> TaskSpec:
-    return replace(template, force_update=template.force_update % RESTART_STEP)
+def without_restarts(task_spec: TaskSpec) -> TaskSpec:
+    return replace(task_spec, force_update=task_spec.force_update % RESTART_STEP)
 
 
 def has_had_files(task: Task) -> bool:

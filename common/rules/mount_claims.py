@@ -81,9 +81,9 @@ def blocking_claim(waiter: Writer, holder: Writer) -> Claim | None:
     return None
 
 
-def data_mounts(template: TaskSpec) -> set[tuple[str, str, str]]:
+def data_mounts(task_spec: TaskSpec) -> set[tuple[str, str, str]]:
     """Return the source, subpath and target of each mount that holds the program's data."""
-    return {(mount.source, mount.subpath, mount.target) for mount in mounts_of(template) if writes_data(mount)}
+    return {(mount.source, mount.subpath, mount.target) for mount in mounts_of(task_spec) if writes_data(mount)}
 
 
 def writes_data(mount: Mount) -> bool:

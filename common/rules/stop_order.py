@@ -42,6 +42,6 @@ def wait_limits(dependents: Mapping[str, Collection[str]], templates: Mapping[st
     return limits
 
 
-def stop_seconds(template: TaskSpec) -> float:
+def stop_seconds(task_spec: TaskSpec) -> float:
     """Return how long a task may take to stop before it is killed."""
-    return template.container_spec.drain_delay_seconds + template.container_spec.stop_grace_period_seconds
+    return task_spec.container_spec.drain_delay_seconds + task_spec.container_spec.stop_grace_period_seconds
