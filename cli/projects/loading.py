@@ -24,6 +24,7 @@ from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import StackData
 from pyswarm.cli.compose.trees import services_of
 from pyswarm.cli.projects.discovery import Discovery, ProjectFolder, discover, read_named_file
+from pyswarm.proto.model.spec import ServiceSpec
 
 
 class ProjectOptions(Struct, frozen=True):
@@ -82,13 +83,14 @@ def load_project_name(options: ProjectOptions) -> str:
     return _named_project(options).name
 
 
-def parse_project(project: Project) -> StackFile:
-    """Return the project's stack, with Compose's defaults. Raises InvalidStackFile.
+def parse_project(project: Project, deployed: Mapping[str, ServiceSpec] | None = None) -> StackFile:
+    """Return the project's stack, with Compose's defaults. `deployed` has its services by name.
 
     Its `warnings` include the project's, and the files of its secrets and configs are absolute.
+    Raises InvalidStackFile.
     """
     directory = Path(project.directory)
-    stack = stack_of_project(project, ProjectFolder(directory, {}).read)
+    stack = stack_of_project(project, ProjectFolder(directory, {}).read, deployed or {})
 
     def absolute(data: StackData) -> StackData:
         return replace(data, file=str(directory / os.path.expanduser(data.file))) if data.file else data

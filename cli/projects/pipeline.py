@@ -1,6 +1,6 @@
 """Run the passes that turn a loaded Compose project into a stack and the images that it needs."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -24,7 +24,13 @@ class Translation(Struct, frozen=True):
     mounts: MountPlan
 
 
-def translate_project(project: Project, deployed: DeployedMounts, *, start_empty: bool = False) -> Translation:
+def translate_project(
+    project: Project,
+    deployed: DeployedMounts,
+    *,
+    deployed_specs: Mapping[str, ServiceSpec] | None = None,
+    start_empty: bool = False,
+) -> Translation:
     """Read the sources of the project's mounts, and return its stack. The cluster is not contacted.
 
     A preview must already have its own names (previews.py).
@@ -32,7 +38,7 @@ def translate_project(project: Project, deployed: DeployedMounts, *, start_empty
     """
     project, builds = with_builds(project)
     mounts = plan_mounts(project, inspect_sources(project, deployed), deployed, start_empty=start_empty)
-    stack = parse_project(with_compose_networking(with_volume_labels(mounts.project)))
+    stack = parse_project(with_compose_networking(with_volume_labels(mounts.project)), deployed_specs)
     return Translation(replace(stack, services=with_volume_images(stack.services, mounts)), builds, mounts)
 
 

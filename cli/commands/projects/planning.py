@@ -19,11 +19,10 @@ from pyswarm.cli.commands.projects.pinning import ProjectImages
 from pyswarm.cli.commands.projects.shipped_changes import find_shipped_changes
 from pyswarm.cli.commands.projects.stale_folders import StaleVolumes, stale_volumes
 from pyswarm.cli.commands.stacks.compose_files import secrets_and_configs_of
-from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
+from pyswarm.cli.commands.stacks.networks import unmet_fixed_addresses, without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import StackRequest, adapt_to_cluster, deploy_of, explaining_refusals
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import running_services
-from pyswarm.cli.compose.virtual_addresses import virtual_address_warnings
 from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.projects.builds import SERVICE, ImageBuild
 from pyswarm.cli.projects.deployed_merges import deployed_merges, undeployed_edits, with_merges
@@ -164,7 +163,9 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         read_stack(client, name), fetch_deployed(client, name), with_own_names(client, project)
     )
     project = without_other_payloads(project, options.services, no_deps=options.no_deps)
-    translation = translate_project(project, deployed_mounts, start_empty=options.upload_data is False)
+    translation = translate_project(
+        project, deployed_mounts, deployed_specs=deployed.specs, start_empty=options.upload_data is False
+    )
     secrets, configs = secrets_and_configs_of(translation.stack, project.files)
     request = StackRequest(name, translation.stack, secrets, configs, "replace", is_from_manifests=False)
     stack = await with_free_ports(client, project, await adapt_to_cluster(client, request, deployed.rows))
@@ -261,7 +262,7 @@ async def plan_project(settings: Settings, client: ControlClient, project: Proje
         warnings += images.carry_over_notes(services)
     if orphans and not (removed or options.one_off or is_switched_on(project, "COMPOSE_IGNORE_ORPHANS")):
         warnings.append(f"the Compose file no longer defines {', '.join(orphans)}: `--remove-orphans` removes them")
-    warnings += virtual_address_warnings(specs, stack.networks, deployed.services)
+    warnings += await unmet_fixed_addresses(client, specs, stack, deployed.rows)
     detached = detached_data(services, list(deployed.specs.values()), removed=removed)
     warnings += (f"{line}; its data stays on the node" for line in detached if not options.one_off)
     left_alone = [spec for spec in stack.services if not changes_services or spec.name not in selected]

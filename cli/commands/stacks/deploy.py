@@ -22,7 +22,7 @@ from pyswarm.cli.commands.stacks.compose_files import (
     relative_reader,
 )
 from pyswarm.cli.commands.stacks.inputs import TRANSLATED_HEADER, Inputs, input_options, parse_sources, read_sources
-from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
+from pyswarm.cli.commands.stacks.networks import unmet_fixed_addresses, without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import (
     StackRequest,
     adapt_to_cluster,
@@ -33,7 +33,6 @@ from pyswarm.cli.commands.stacks.request import (
     secrets_option,
 )
 from pyswarm.cli.compose import merged_text, tree_text
-from pyswarm.cli.compose.virtual_addresses import virtual_address_warnings
 from pyswarm.cli.flags.service_options import registry_auth_option
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.progress.convergence import Goal
@@ -141,7 +140,7 @@ async def submit_stack(
     services = without_implied_network_on_windows(services, parsed)
     unmet = await unmet_needs(client, services)
     echo_warnings(unmet)
-    echo_warnings(virtual_address_warnings(services, parsed.networks, (row.service for row in rows)))
+    echo_warnings(await unmet_fixed_addresses(client, services, parsed, rows))
     from_up = [row.spec for row in rows if PROJECT_LABEL in row.spec.labels]
     echo_warnings(
         f"{line}, which `pyswarm up` has mounted; its data stays on the node"

@@ -13,6 +13,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.compose import StackFile
+from pyswarm.cli.compose.fixed_addresses import fixed_address_warnings, fixed_addresses
 from pyswarm.cli.flags.networks import is_short_id
 from pyswarm.cli.records import ServiceRow
 from pyswarm.common.rules.windows import runs_only_on_windows
@@ -69,6 +70,17 @@ async def adapt_networks(client: ControlClient, parsed: StackFile, rows: Sequenc
             remedy=f"Create it first: `pyswarm network create {missing[0][0]}`.",
         )
     return parsed
+
+
+async def unmet_fixed_addresses(
+    client: ControlClient, services: Sequence[ServiceSpec], parsed: StackFile, rows: Sequence[ServiceRow]
+) -> list[str]:
+    """Return a warning for each `ipv4_address` that the containers of `services` will not have."""
+    if not any(map(fixed_addresses, parsed.networks)):
+        return []
+    stored = await NetworksClient.beside(client).networks()
+    deployed = [row.service for row in rows]
+    return list(fixed_address_warnings(services, parsed.networks, stored_networks=stored.networks, deployed=deployed))
 
 
 def without_implied_network_on_windows(services: Sequence[ServiceSpec], parsed: StackFile) -> tuple[ServiceSpec, ...]:

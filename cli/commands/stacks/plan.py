@@ -19,7 +19,7 @@ from pyswarm.cli.commands.stacks.compose_files import (
     prune_option,
 )
 from pyswarm.cli.commands.stacks.inputs import Inputs, input_options
-from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
+from pyswarm.cli.commands.stacks.networks import unmet_fixed_addresses, without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import (
     adapt_to_cluster,
     deploy_of,
@@ -71,6 +71,7 @@ def plan(
             with explaining_refusals(request, policy):
                 planned = await client.plan_deploy(deploy)
             planned.warnings[:] = dict.fromkeys([*planned.warnings, *await unmet_needs(client, services)])
+            planned.warnings.extend(await unmet_fixed_addresses(client, services, parsed, rows))
             return planned
 
     stack_plan = run(request_plan())

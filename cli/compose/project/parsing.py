@@ -3,6 +3,8 @@
 docs/decisions/212-restart-defaults.md gives the reasons for the default restart policy and update settings.
 """
 
+from collections.abc import Iterable, Mapping
+
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.containers.companions import map_container_tables
@@ -10,6 +12,7 @@ from pyswarm.cli.compose.containers.variables import ReadText
 from pyswarm.cli.compose.deploy import has_restart_setting
 from pyswarm.cli.compose.document import Node, Sequence, Table, failure
 from pyswarm.cli.compose.file_warnings import Warnings
+from pyswarm.cli.compose.fixed_addresses import fixed_addresses
 from pyswarm.cli.compose.parse import StackFile, parse_tree
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.service_keys import as_stack_tree
@@ -18,15 +21,18 @@ from pyswarm.cli.compose.secrets_configs import mode_of
 from pyswarm.cli.compose.trees import services_of, text_node, with_entries
 from pyswarm.common.rules.mount_claims import has_writable_mount
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, stack_service_name
-from pyswarm.proto.model.networks import HOST, virtual_address_key
+from pyswarm.proto.model.networks import HOST, NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec, containers_of
 from pyswarm.proto.model.states import FailureAction, PublishMode, RestartCondition, StartCondition, UpdateOrder
 
 _READABLE_BY_ALL = 0o004
 
 
-def stack_of_project(project: Project, read_text: ReadText) -> StackFile:
-    """Return the project's stack. Its warnings include the project's. Raises InvalidStackFile."""
+def stack_of_project(project: Project, read_text: ReadText, deployed: Mapping[str, ServiceSpec]) -> StackFile:
+    """Return the project's stack, given its `deployed` services by name. Its warnings include the project's.
+
+    Raises InvalidStackFile.
+    """
     _check_services(project)
     warnings = Warnings()
     tree = as_stack_tree(_with_file_owners(project.tree, warnings), warnings)
@@ -41,11 +47,9 @@ def stack_of_project(project: Project, read_text: ReadText) -> StackFile:
     )
     dependencies = (dependency for spec in stack.services for dependency in spec.depends_on)
     awaited = {dependency.service for dependency in dependencies if dependency.condition is StartCondition.COMPLETED}
-    reserved = {key for network in stack.networks for subnet in network.subnets for key in subnet.aux_addresses}
+    addressed = _services_with_fixed_address(stack.networks, deployed)
     specs = (
-        _with_compose_defaults(
-            spec, service, is_awaited=spec.name in awaited, has_fixed_address=virtual_address_key(spec.name) in reserved
-        )
+        _with_compose_defaults(spec, service, is_awaited=spec.name in awaited, has_fixed_address=spec.name in addressed)
         for spec, service in zip(stack.services, services_of(tree).values(), strict=True)
     )
     return replace(stack, services=tuple(specs), warnings=(*project.warnings, *warnings.lines(), *stack.warnings))
@@ -65,6 +69,21 @@ def _check_services(project: Project) -> None:
             f"the service name {name} has more than the {NAME_CHARACTERS_MAX} characters that DNS allows",
             f"Give the project a name of at most {room} characters, with --name or `name:`.",
         )
+
+
+def _services_with_fixed_address(networks: Iterable[NetworkSpec], deployed: Mapping[str, ServiceSpec]) -> set[str]:
+    """Return the names of the services whose container can have its `ipv4_address` if it updates stop-first.
+
+    A service that already updates start-first on that network, as earlier releases deployed it, would gain nothing.
+    """
+    overlapping = {
+        (spec.name, use.network_name)
+        for spec in deployed.values()
+        if spec.update_config.order is UpdateOrder.START_FIRST
+        for use in spec.task_template.networks
+    }
+    reserved = {(name, network.name) for network in networks for name in fixed_addresses(network)}
+    return {name for name, _ in reserved - overlapping}
 
 
 def _with_compose_defaults(

@@ -17,7 +17,7 @@ from pyswarm.manager.store.changes import NewId
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
-from pyswarm.proto.model.networks import NetworkSpec, virtual_address_key
+from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import STACK_LABEL, Network
 from pyswarm.proto.model.spec import ServiceSpec
 
@@ -81,16 +81,7 @@ def _unchanged(snapshot: Snapshot, network: Network, request: NetworkSpec) -> Ne
     )
     if desired.is_encrypted and not current.is_encrypted:
         warning += " Until then it is not encrypted."
-    for name, address in sorted(_fixed_addresses(desired).items() - _fixed_addresses(current).items()):
-        warning += f" Until then {name} does not get its ipv4_address, {address}."
     return NetworkStep(network, "unchanged", warnings=(warning, *hidden_range_warnings(snapshot, network)))
-
-
-def _fixed_addresses(spec: NetworkSpec) -> dict[str, str]:
-    """Return the `ipv4_address` of each service that has one, by the service's name."""
-    prefix = virtual_address_key("")
-    reserved = (item for subnet in spec.subnets for item in subnet.aux_addresses.items())
-    return {key.removeprefix(prefix): address for key, address in reserved if key.startswith(prefix)}
 
 
 def _without_stack(spec: NetworkSpec) -> NetworkSpec:

@@ -6,15 +6,11 @@ import pytest
 
 from pyswarm.cli.compose import StackFile, parse_stack
 from pyswarm.cli.compose.project.networking import ContainerPlace, sidecar_places, with_compose_networking
-from pyswarm.cli.compose.virtual_addresses import virtual_address_warnings
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
-from pyswarm.cli.projects.takeover import with_project_label
 from pyswarm.cli.view.services.ports import ports_text
 from pyswarm.proto.errors import InvalidStackFile
-from pyswarm.proto.model.networks import VirtualAddress
-from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import Dependency, PortConfig, ServiceSpec
-from pyswarm.proto.model.states import PublishMode, StartCondition
+from pyswarm.proto.model.states import PublishMode, StartCondition, UpdateOrder
 
 
 def load(folder: Path, text: str):
@@ -71,31 +67,31 @@ networks:
     assert stack.warnings == ()
 
 
-@pytest.mark.parametrize(
-    ("options", "virtual_ip", "cause"),
-    [
-        ("", "172.20.0.9", ""),
-        ("", "172.20.0.2", "removed and deployed again"),
-        ("deploy: {update_config: {order: start-first}}", "172.20.0.2", "is the virtual IP"),
-        ("deploy: {update_config: {order: start-first}}", "172.20.0.9", "do not get 172.20.0.2"),
-        ("deploy: {replicas: 2}", "172.20.0.9", ""),
-        ("deploy: {replicas: 2}", "", "is the virtual IP"),
-    ],
-)
-def test_a_fixed_address_gets_a_warning_if_it_is_virtual(tmp_path: Path, options: str, virtual_ip: str, cause: str):
-    text = f"""
+STATELESS = """
 services:
-  dns: {{image: dns, networks: {{lan: {{ipv4_address: 172.20.0.2}}}}, {options}}}
+  dns: {image: dns, networks: {%s}}
 networks:
-  lan: {{ipam: {{config: [{{subnet: 172.20.0.0/24}}]}}}}
+  lan: {ipam: {config: [{subnet: 172.20.0.0/24}]}}
 """
-    specs, stack = parse(tmp_path, text)
-    spec = with_project_label(specs["dns"], "shop")
-    deployed = Service(id="dns", spec=spec, virtual_addresses=(VirtualAddress("lan", virtual_ip),))
+FIXED = STATELESS % "lan: {ipv4_address: 172.20.0.2}"
 
-    warnings = virtual_address_warnings([spec], stack.networks, [deployed] if virtual_ip else [])
 
-    assert [cause in warning for warning in warnings] == [True] * bool(cause)
+def test_a_service_that_was_deployed_start_first_with_a_fixed_address_stays_unchanged(tmp_path: Path) -> None:
+    released = parse(tmp_path, STATELESS % "lan: {}")[0]["dns"]  # up to 0.6.0, the address did not affect the spec
+    assert released.update_config.order is UpdateOrder.START_FIRST
+
+    stack = parse_project(with_compose_networking(load(tmp_path, FIXED)), {released.name: released})
+
+    assert stack.services == (released,)
+
+
+@pytest.mark.parametrize("earlier", [FIXED, STATELESS % "default: {}"], ids=["unchanged", "on another network"])
+def test_a_service_that_can_get_its_fixed_address_updates_stop_first(tmp_path: Path, earlier: str) -> None:
+    deployed = parse(tmp_path, earlier)[0]["dns"]
+
+    (spec,) = parse_project(with_compose_networking(load(tmp_path, FIXED)), {deployed.name: deployed}).services
+
+    assert spec.update_config.order is spec.rollback_config.order is UpdateOrder.STOP_FIRST
 
 
 @pytest.mark.parametrize(("mode", "networks"), [("host", ["host"]), ("none", ["none"])])

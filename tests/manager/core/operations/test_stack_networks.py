@@ -130,11 +130,3 @@ def test_an_update_that_fails_is_rolled_back_onto_the_network_that_its_deploy_pr
     assert web.update_status.state is UpdateState.ROLLBACK_COMPLETED
     assert [each.network_id for each in web.virtual_addresses] == [world.network("back").id]
     assert len(world.running("shop_web")) == 2
-
-
-def test_a_fixed_address_that_an_existing_network_lacks_is_named():
-    world = World()
-    deploy(world, BACK)
-    subnet = Subnet("10.232.0.0/24", aux_addresses={"service:shop_web": "10.232.0.9"})
-    (warning,) = deploy(world, NetworkSpec("back", subnets=(subnet,)))["back"].warnings
-    assert warning.endswith("shop_web does not get its ipv4_address, 10.232.0.9.")
