@@ -8,6 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from pyswarm.cli.compose.document import Node, Sequence, Table
 from pyswarm.cli.compose.external import is_external
+from pyswarm.cli.compose.networks import effective_key
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.trees import (
     nodes_at,
@@ -107,7 +108,8 @@ def _reserved_address_warning(
 
 def _with_reservation(network: Section, service_name: str, use: Section) -> Table | None:
     """Return the network with the address among its auxiliary addresses; None unless the stack defines its subnet."""
-    ipam, address = network.section("ipam"), use.text(_KEY)
+    ipam_key = effective_key(network, "ipam")
+    ipam, address = network.section(ipam_key), use.text(_KEY)
     configs: list[Node] = list(ipam.items("config"))
     for index, config in enumerate(configs):
         if isinstance(config, Table) and not is_external(network) and _contains(text_at(config, "subnet"), address):
@@ -115,7 +117,7 @@ def _with_reservation(network: Section, service_name: str, use: Section) -> Tabl
             auxiliary = with_entries(Section(config, ipam.name("config")).section("aux_addresses").table, reservation)
             configs[index] = with_entries(config, {"aux_addresses": auxiliary})
             changed = with_entries(ipam.table, {"config": Sequence(tuple(configs), ipam.location)})
-            return with_entries(network.table, {"ipam": changed})
+            return with_entries(network.table, {ipam_key: changed})
     return None
 
 

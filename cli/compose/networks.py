@@ -107,7 +107,7 @@ def _spec(network: DeclaredNetwork, stack: str, warnings: Warnings) -> NetworkSp
         raise failure(
             entry.table.keys["enable_ipv4"], message, "Remove it: with enable_ipv6, containers get both IPv4 and IPv6."
         )
-    ipam = entry.checked_section(_key(entry, "ipam"), IPAM, warnings)
+    ipam = entry.checked_section(effective_key(entry, "ipam"), IPAM, warnings)
     if ipam.text("driver") not in ("", "default"):
         message = f"{ipam.name('driver')} is not supported: the managers allocate all addresses"
         raise failure(ipam.table.keys["driver"], message, "Remove it.")
@@ -118,7 +118,7 @@ def _spec(network: DeclaredNetwork, stack: str, warnings: Warnings) -> NetworkSp
         options=_options(entry, warnings),
         internal=entry.flag("internal"),
         attachable=entry.flag("attachable"),
-        ipv6=entry.flag(_key(entry, "enable_ipv6")),
+        ipv6=entry.flag(effective_key(entry, "enable_ipv6")),
         subnets=tuple(sorted(_subnets(ipam, warnings), key=lambda subnet: ":" in subnet.subnet)),
         ipam_options=ipam.text_map("options"),
     )
@@ -127,7 +127,8 @@ def _spec(network: DeclaredNetwork, stack: str, warnings: Warnings) -> NetworkSp
     return spec
 
 
-def _key(entry: Section, key: str) -> str:
+def effective_key(entry: Section, key: str) -> str:
+    """Return the extension key in which `stack config` has kept the value that Docker would refuse, or else `key`."""
     return EXTENSION_KEYS[key] if entry.get(EXTENSION_KEYS[key]) is not None else key
 
 

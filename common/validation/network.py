@@ -23,6 +23,7 @@ from pyswarm.proto.model.networks import (
     OVERLAY,
     NetworkSpec,
     Subnet,
+    virtual_address_key,
 )
 from pyswarm.proto.model.spec import ClusterSpec
 
@@ -199,7 +200,7 @@ def _check_subnet_addresses(config: Subnet, subnet: AnySubnet, *, derives_ipv6: 
             )
     used: dict[int, str] = {}
     addresses = [("the gateway", config.gateway or str(subnet[1]))]
-    for what, text in addresses + [(f"the auxiliary address {name}", ip) for name, ip in config.aux_addresses.items()]:
+    for what, text in addresses + [(_describe_auxiliary(key), ip) for key, ip in config.aux_addresses.items()]:
         address = parse_address(text)
         if address not in subnet or address in (subnet.network_address, subnet.broadcast_address):
             raise InvalidArgument(
@@ -208,3 +209,8 @@ def _check_subnet_addresses(config: Subnet, subnet: AnySubnet, *, derives_ipv6: 
             )
         if (other := used.setdefault(int(address), what)) != what:
             raise InvalidArgument(f"{other} and {what} are both {text}", remedy="Give each a different address.")
+
+
+def _describe_auxiliary(key: str) -> str:
+    service_name = key.removeprefix(virtual_address_key(""))
+    return f"the auxiliary address {key}" if service_name == key else f"the ipv4_address of {service_name}"

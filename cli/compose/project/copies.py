@@ -122,6 +122,14 @@ def _without_subnets(tree: Table, in_use: NamesInUse, reason: str, warnings: War
         if subnets and not is_external(entry) and not any(("subnets", subnet) in in_use for subnet in subnets):
             entry.ignore("ipam", f"{reason}, so the cluster chooses the addresses", warnings)
             changes[key] = without_keys(entry.table, ["ipam"])
+    if not changes:
+        return tree
+
+    for _, service in _entries(Section(tree, ""), "services"):
+        for key, use in _entries(service, "networks"):
+            for name in _ADDRESS_KEYS:
+                if key in changes and use.get(name) is not None:
+                    use.ignore(name, f"{reason}. Reach the service by its name", warnings)
 
     def without_addresses(uses: Node) -> Node:
         if not isinstance(uses, Table):

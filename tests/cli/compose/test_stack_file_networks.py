@@ -219,3 +219,29 @@ def test_only_a_persistent_service_gets_its_fixed_address(persistent: str, reser
     stack_file = parse(file(web, "{default: {ipam: {config: [{subnet: 10.9.0.0/24}]}}}"))
     assert stack_file.networks[0].subnets[0].aux_addresses == reserved
     assert ["ipv4_address is ignored" in line for line in stack_file.warnings] == ([] if reserved else [True])
+
+
+def fixed(address: str) -> str:
+    return f"networks: {{default: {{ipv4_address: {address}}}}}, deploy: {{persistent: true}}"
+
+
+WITH_GATEWAY = "{default: {ipam: {config: [{subnet: 10.9.0.0/24, gateway: 10.9.0.254}]}}}"
+
+
+def test_a_fixed_address_survives_stack_config() -> None:
+    text = file(fixed("10.9.0.5"), WITH_GATEWAY)
+    printed = merged_text([("0.yaml", text)], environment={})
+    assert parse(printed).networks[0].subnets[0].aux_addresses == {"service:s_web": "10.9.0.5"}
+
+
+@pytest.mark.parametrize(
+    ("address", "message"),
+    [
+        ("10.9.0.5", "the ipv4_address of s_web and the ipv4_address of s_db are both 10.9.0.5"),
+        ("10.9.0.254", "the gateway and the ipv4_address of s_db are both 10.9.0.254"),
+    ],
+)
+def test_a_fixed_address_that_is_taken_is_refused_with_both_users(address: str, message: str) -> None:
+    with pytest.raises(InvalidStackFile, match=message) as raised:
+        parse(file(fixed("10.9.0.5"), WITH_GATEWAY, db=fixed(address)))
+    assert raised.value.remedy == "Give each a different address."

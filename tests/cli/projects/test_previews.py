@@ -105,7 +105,10 @@ networks: {default: {ipam: {config: [{subnet: 172.20.0.0/24}]}}}
 """
     user = UserSpec(stacks=("shop",))
     stack = parse_project(within_scope(load(tmp_path, text % "172.20.0.25"), user, ()))
-    assert (stack.networks[0].subnets, len(stack.warnings)) == ((), 1)
+    subnet_warning, address_warning = stack.warnings
+    assert stack.networks[0].subnets == ()
+    assert "networks.default.ipam is ignored: your user" in subnet_warning
+    assert "compose.yaml:3:42: services.dns.networks.default.ipv4_address is ignored: your user" in address_warning
     project = load(tmp_path, text % "172.20.0.2")
     with pytest.raises(InvalidStackFile, match=r"compose\.yaml:4:.*172\.20\.0\.2 is used here"):
         within_scope(project, user, ())
