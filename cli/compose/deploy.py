@@ -3,6 +3,8 @@
 Compose's `cpus`, `mem_limit`, `memswap_limit` and `pids_limit` are other spellings of `resources.limits`.
 """
 
+from collections import Counter
+from collections.abc import Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -25,6 +27,7 @@ from pyswarm.cli.compose.known_keys import (
     UPDATE_CONFIG,
 )
 from pyswarm.cli.compose.reader import Section
+from pyswarm.common.rules.member_groups import NO_GROUP
 from pyswarm.common.rules.platforms import parse_platforms
 from pyswarm.common.specs.autoscale import with_setting
 from pyswarm.common.specs.constraint import label_preferences, preference_warnings
@@ -94,6 +97,28 @@ def deployment_of(service: Section, warnings: Warnings) -> ServiceSpec:
         persistence=_persistence(deploy),
         member_group=deploy.text("member_group"),
     )
+
+
+def warn_about_member_groups(services: Sequence[Section], specs: Sequence[ServiceSpec], warnings: Warnings) -> None:
+    """Warn about each `deploy.member_group` that has no effect. `specs` are the parsed `services`."""
+    replicas: Counter[str] = Counter()
+    for spec in specs:
+        if spec.mode.replicated is not None:
+            replicas[spec.member_group] += spec.replicas_max or 0
+
+    for service, spec in zip(services, specs, strict=True):
+        deploy, group = service.section("deploy"), spec.member_group
+        if deploy.get("member_group") is None or group == NO_GROUP:
+            continue
+        if spec.mode.replicated is None:
+            reason = "only replicated services can be members. Use one service for each member"
+        elif not group:
+            reason = f"it is empty. Name a group, or write `{NO_GROUP}` to keep the service out of all groups"
+        elif replicas[group] == 1:
+            reason = f"no other replica of this file is in group {group}. Give all members the same group"
+        else:
+            continue
+        deploy.ignore("member_group", reason, warnings)
 
 
 def _persistence(deploy: Section) -> Persistence:

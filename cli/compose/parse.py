@@ -11,6 +11,7 @@ from pyswarm.cli.compose.containers.companions import companion_entries, map_con
 from pyswarm.cli.compose.containers.mounts import MountSources
 from pyswarm.cli.compose.containers.variables import ReadText, with_env_files_inlined
 from pyswarm.cli.compose.dependencies import with_one_shot_restart_defaults, without_cycles
+from pyswarm.cli.compose.deploy import warn_about_member_groups
 from pyswarm.cli.compose.document import FilePosition, Node, Table, failure, located, raise_together
 from pyswarm.cli.compose.endpoints import RestrictedPort, restricted_ports_of
 from pyswarm.cli.compose.file_warnings import Warnings
@@ -157,6 +158,7 @@ def _stack_of(
     )
     specs = [_service(services, name, context, warnings) for name in names]
     specs = with_one_shot_restart_defaults(services, without_cycles(services, specs, warnings), warnings)
+    warn_about_member_groups(entries, specs, warnings)
     return StackFile(
         tuple(specs),
         warnings.lines(),

@@ -52,3 +52,21 @@ def test_a_cause_that_many_services_share_gives_one_line(keys: str) -> None:
     services = "".join(f"  s{number}: {{image: a, {keys}}}\n" for number in range(12))
     (warning,) = warnings_of(f"services:\n  job: {{image: a}}\n{services}")
     assert warning.endswith(" and 3 more)")
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "reason"),
+    [
+        ("member_group: ''", "", "it is empty"),
+        ("member_group: mq, mode: global", "", "only replicated services"),
+        ("member_group: mq, mode: replicated-job", "member_group: mq, replicas: 2", "only replicated services"),
+        ("member_group: mq", "member_group: qm, replicas: 2", "no other replica of this file is in group mq"),
+        ("member_group: mq", "member_group: mq", ""),
+        ("member_group: mq, replicas: 3", "", ""),
+        ("member_group: none", "member_group: none, mode: global", ""),
+    ],
+)
+def test_a_member_group_without_effect_is_named(first: str, second: str, reason: str) -> None:
+    warnings = warnings_of(f"services: {{a: {{image: a, deploy: {{{first}}}}}, b: {{image: b, deploy: {{{second}}}}}}}")
+    expected = f"services.a.deploy.member_group is ignored: {reason}"
+    assert [expected in warning for warning in warnings] == ([True] if reason else [])
