@@ -22,6 +22,13 @@ def sudo_command(*arguments: str) -> str:
     return shlex.join(("sudo", "pyswarm" if is_found else str(program), *arguments))
 
 
+def own_command(*arguments: str) -> str:
+    """Return the shell command that runs this pyswarm as the same user."""
+    program, on_path = _program(), shutil.which("pyswarm")
+    is_found = on_path is not None and Path(on_path).resolve() == program.resolve()
+    return shlex.join(("pyswarm" if is_found else str(program), *arguments))
+
+
 def sudo_remedy() -> str:
     """Advise to repeat the current command as root. Its arguments are left out, because they may be secret."""
     return f"Run the command again with sudo: `{sudo_command('...')}`."

@@ -30,7 +30,7 @@ def require_local_node(settings: Settings) -> None:
         on_node = "Run it on a node of that cluster, as with `ssh NODE pyswarm …`. "
         if lab := lab_of(settings):
             on_node = (
-                f"Run it on a host of that lab: `{lab_command('exec', lab.name, 'm1', 'pyswarm')} …`.\n"
+                f"Run it on a host of that lab: `{lab_command('exec', lab, 'm1', 'pyswarm')} …`.\n"
                 "`pyswarm compose ps` and `pyswarm service ls` show what runs in the whole lab.\n"
             )
         raise FailedPrecondition(

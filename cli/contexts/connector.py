@@ -189,7 +189,7 @@ def explain_failure(context: Context, failure: NoManagerAnswered, *, can_update:
         update = f"If the address or port has changed, run `pyswarm context update{name} --address HOST:PORT`."
         remedy = f"{failure.remedy} {update}".lstrip() if can_update else failure.remedy
         if context.lab_directory is not None:
-            start = lab_command("up", context.lab_directory.name)
+            start = lab_command("up", context.lab_directory)
             remedy = f"It is a lab on this machine, which stops when the machine does. `{start}` starts it again."
         elif context.deployment is not None:
             remedy = context.deployment.start_remedy

@@ -11,11 +11,12 @@ import msgspec
 from pyswarm.cli.contexts.selection import selected_context
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import unix_socket
-from pyswarm.common.sudo import sudo_command
+from pyswarm.common.sudo import own_command, sudo_command
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.paths import NodePaths
 
 LABS: Final = Path("/var/lib/pyswarm-lab")
+"""The folder of root's labs. Those of any other user are in `user_labs()`."""
 DEFAULT_LAB: Final = "lab"
 STATUS_SOCKET: Final = "uplink.sock"
 """In a lab's folder. The uplink reads one line from each connection, and answers with an `UplinkStatus`."""
@@ -63,27 +64,49 @@ def uplink_status(lab_directory: Path, *, update_ports: bool) -> UplinkStatus:
             connection.sendall(UPDATE_PORTS if update_ports else b"\n")
             return msgspec.json.decode(reply.read(), type=UplinkStatus)
     except (OSError, msgspec.DecodeError) as error:
-        restart = lab_command("up", lab_directory.name, "--uplink")
+        restart = lab_command("up", lab_directory, "--uplink")
         raise Unavailable(f"the lab's uplink does not answer: {error}", remedy=f"`{restart}` restarts it.") from error
 
 
-def lab_command(verb: str, lab: str, *arguments: str) -> str:
+def user_labs() -> Path:
+    """Return the folder of the labs that this user runs without root."""
+    data_home = Path(os.environ.get("XDG_DATA_HOME", ""))
+    # The XDG specification says to ignore an empty or relative value.
+    if not data_home.is_absolute():
+        data_home = Path(os.path.expanduser("~/.local/share"))
+    return data_home / "pyswarm-lab"
+
+
+def is_rootless(lab_directory: Path) -> bool:
+    """Whether this user runs the lab without root."""
+    return lab_directory.parent == user_labs()
+
+
+def lab_command(verb: str, lab_directory: Path, *arguments: str) -> str:
     """Return a `pyswarm lab` command as the user must type it."""
-    return sudo_command("lab", verb, *(() if lab == DEFAULT_LAB else ("--name", lab)), *arguments)
+    name = () if lab_directory.name == DEFAULT_LAB else ("--name", lab_directory.name)
+    spell = own_command if is_rootless(lab_directory) else sudo_command
+    return spell("lab", verb, *name, *arguments)
+
+
+def lab_directories(labs: Path) -> list[Path]:
+    """Return the labs in that folder."""
+    # Unlike Path.glob in Python 3.11, this ignores a folder that is closed to the user.
+    return sorted(Path(layout).parent for layout in glob.glob(f"{glob.escape(str(labs))}/*/lab.json"))
 
 
 def lab_advice(paths: NodePaths) -> str:
     """For a command that has found no node: say how to use this machine's lab. Return "" if there is none."""
-    labs = sorted(glob.glob(f"{LABS}/*/lab.json"))
+    labs = [*lab_directories(user_labs()), *lab_directories(LABS)]
     if not labs or paths.root != Path("/") or os.path.exists(paths.runtime):
         return ""
-    directory = Path(labs[0]).parent
-    shell = f"`{lab_command('exec', directory.name, 'm1', 'bash')}` opens a shell on one of its hosts."
+    directory = labs[0]
+    shell = f"`{lab_command('exec', directory, 'm1', 'bash')}` opens a shell on one of its hosts."
     if (directory / STATUS_SOCKET).exists():
         return (
             "This machine has a lab. The user who started it has its context, which works without sudo: "
             "see `pyswarm context ls` and `pyswarm context use NAME`.\n"
-            f"If that context is missing, `{lab_command('up', directory.name)}` creates it again.\n{shell}"
+            f"If that context is missing, `{lab_command('up', directory)}` creates it again.\n{shell}"
         )
-    connect = lab_command("up", directory.name, "--uplink")
+    connect = lab_command("up", directory, "--uplink")
     return f"This machine has a sealed lab. `{connect}` gives you a context for it.\n{shell}"

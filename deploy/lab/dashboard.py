@@ -30,7 +30,7 @@ def serve_dashboard(lab: Lab, *, port: int, is_read_only: bool, opens_browser: b
         paths = NodePaths(Path(root))
         paths.manager_socket.parent.mkdir(parents=True)
         if not _link_to_manager(lab, paths.manager_socket):
-            raise RuntimeError(f"no manager of lab {name} is running; `{lab_command('up', name)}` starts them")
+            raise RuntimeError(f"no manager of lab {name} is running; `{lab_command('up', lab.directory)}` starts them")
         run(_serve(lab, paths, options))
 
 

@@ -74,8 +74,8 @@ class Lab:
             existing_managers = sum(h.is_manager for h in lab.plan.hosts)
             raise ValueError(
                 f"lab {name} exists with {existing_managers} managers and {len(lab.plan.hosts) - existing_managers} "
-                f"workers\n`{lab_command('up', name)}` starts it as it is. "
-                f"For other numbers, first delete it with its data: `{lab_command('down', name)}`."
+                f"workers\n`{lab_command('up', lab.directory)}` starts it as it is. "
+                f"For other numbers, first delete it with its data: `{lab_command('down', lab.directory)}`."
             )
         return lab
 
@@ -84,7 +84,7 @@ class Lab:
         try:
             stored = json.loads((labs / name / "lab.json").read_text())
         except FileNotFoundError:
-            raise LabNotFound(f"no such lab: {name}; create it with `{lab_command('up', name)}`") from None
+            raise LabNotFound(f"no such lab: {name}; create it with `{lab_command('up', labs / name)}`") from None
         plan = LabPlan.of_hosts(name, stored["hosts"])
         lab = cls(plan, labs / name)
         lab.switch.process = _handle_from_json(stored["switch"])

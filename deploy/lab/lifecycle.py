@@ -70,7 +70,7 @@ def _offer_context(lab: Lab, record: UplinkRecord) -> None:
         raise RuntimeError(
             f"the lab runs, but user {user} got no context for it: {error}\n"
             f"Let that user run {sys.executable} and write to their configuration folder, "
-            f"and run `{lab_command('up', lab.plan.name)}`."
+            f"and run `{lab_command('up', lab.directory)}`."
         ) from error
     is_current = context.current == context.name
     pyswarm = "pyswarm" if is_current else f"pyswarm --context {context.name}"

@@ -60,6 +60,10 @@ class LabHost:
         return self.init is not None and self.init.is_running
 
     @property
+    def lab_directory(self) -> Path:
+        return self.state.parents[1]
+
+    @property
     def logs(self) -> Path:
         return self.state / "var/log/pyswarm"
 
@@ -120,7 +124,7 @@ class LabHost:
 
     def _start_reboot_watcher(self, init_output: IO[bytes]) -> None:
         """Start a shell that runs `reboot.py` if init requests a reboot, and otherwise exits with the host."""
-        reboot = python_command("-m", "pyswarm.deploy.lab.reboot", str(self.state.parents[1]), self.name)
+        reboot = python_command("-m", "pyswarm.deploy.lab.reboot", str(self.lab_directory), self.name)
         reboot += [f"{name}={value}" for name, value in self.extra_environment.items()]
         with (self.logs / "init.log").open("ab") as log:
             watcher = ["sh", "-c", 'read request && cat && exec "$@"', "sh", *reboot]
@@ -182,7 +186,7 @@ class LabHost:
     def _network_environment(self) -> dict[str, str]:
         if uplink := self.uplink_files.load():
             return uplink.environment
-        connect = lab_command("up", self.lab.name, "--uplink")
+        connect = lab_command("up", self.lab_directory, "--uplink")
         return {OFFLINE_VARIABLE: f"This lab is sealed, and reaches nothing outside. `{connect}` connects it."}
 
     def command(self, arguments: Sequence[str]) -> list[str]:
@@ -193,7 +197,7 @@ class LabHost:
     def require_running(self) -> ProcessHandle:
         """Return the host's first process. Raises RuntimeError if the host is down."""
         if self.init is None or not self.init.is_running:
-            raise RuntimeError(f"host {self.name} is down; `{lab_command('up', self.lab.name)}` starts it again")
+            raise RuntimeError(f"host {self.name} is down; `{lab_command('up', self.lab_directory)}` starts it again")
         return self.init
 
     def run(

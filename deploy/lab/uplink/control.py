@@ -51,7 +51,7 @@ def configure(lab: Lab, environment: Mapping[str, str], warn: Report) -> None:
         variables["SSL_CERT_FILE"] = str(files.ca_bundle)
         config += f"builds.ca-bundle = {json.dumps(str(files.ca_bundle))}\n"
     if missing := missing_for_outbound():
-        again = lab_command("up", lab.plan.name, "--uplink")
+        again = lab_command("up", lab.directory, "--uplink")
         variables[OFFLINE_VARIABLE] = f"The lab reaches nothing outside, because {missing}, and run `{again}`."
     caller = calling_user(environment)
     record = old or UplinkRecord(owner=caller)
