@@ -74,7 +74,7 @@ def user_labs() -> Path:
     # The XDG specification says to ignore an empty or relative value.
     if not data_home.is_absolute():
         data_home = Path(os.path.expanduser("~/.local/share"))
-    return data_home / "pyswarm-lab"
+    return (data_home / "pyswarm-lab").resolve()
 
 
 def is_rootless(lab_directory: Path) -> bool:

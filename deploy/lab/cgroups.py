@@ -1,12 +1,20 @@
-"""Set the CPU weight of the labs' cgroup, and remove a host's cgroups, as a reboot would on a real machine."""
+"""The cgroups of a lab's hosts: where they are, their CPU weight, and their removal, as at a real machine's reboot.
+
+Root's hosts use the machine's hierarchies directly. Any other user's hosts see only a delegated subtree, as a container
+does. On cgroup v2 that is a scope of the user's systemd, which removes it with the host. On v1 it is a folder that
+prepare-machine.sh has given to the user.
+"""
 
 import errno
 import os
+import shlex
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from pyswarm.common.procfs import read_mountinfo
+from pyswarm.deploy.lab.rootless import rootless_uid
 
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 _REMOVE_TIMEOUT_SECONDS = 5.0
@@ -14,8 +22,49 @@ _WEIGHT_IN_PROCESSES = 8
 
 
 def hierarchies() -> list[Path]:
-    """Return the mount points of every cgroup hierarchy, v1 and v2."""
-    return sorted({Path(mount.mount_point) for mount in read_mountinfo() if mount.file_system in ("cgroup", "cgroup2")})
+    """Return the top of every cgroup hierarchy, v1 and v2, as far as the caller's labs have one outside systemd."""
+    mounts = {Path(mount.mount_point) for mount in read_mountinfo() if mount.file_system in ("cgroup", "cgroup2")}
+    if rootless_uid() is None:
+        return sorted(mounts)
+    return sorted(filter(Path.is_dir, map(_own_top, mounts)))
+
+
+def _own_top(mount_point: Path) -> Path:
+    uid = rootless_uid()
+    return mount_point if uid is None else mount_point / f"pyswarm-lab-{uid}"
+
+
+def with_host_cgroups(command: Sequence[str], *, description: str) -> list[str]:
+    """Return the command line that runs a host's `command`, under the same pid, with cgroups that it may change.
+
+    It must start in a mount namespace of its own.
+    """
+    uid = rootless_uid()
+    if uid is None:
+        return list(command)
+
+    # The machine's mounts are locked in a user namespace, so they can only be covered.
+    mounts = [f"mount -t tmpfs -o mode=755 cgroups {CGROUP_ROOT}"]
+    if (CGROUP_ROOT / "cgroup.controllers").exists():
+        enter = ["env", f"XDG_RUNTIME_DIR=/run/user/{uid}", "systemd-run", "--user", "--scope", "--quiet", "--collect"]
+        enter += ["--property=Delegate=yes", f"--description={description}", "env", "--unset=XDG_RUNTIME_DIR"]
+        mounts.append(f"mount -t cgroup2 cgroup2 {CGROUP_ROOT}")
+    else:
+        enter = _after_shell_commands([f"echo $$ > {shlex.quote(str(top))}/cgroup.procs" for top in hierarchies()])
+        mounts += [_mount_v1_hierarchy(top.parent) for top in hierarchies()]
+    return [*enter, "unshare", "--cgroup", *_after_shell_commands(mounts), *command]
+
+
+def _mount_v1_hierarchy(mount_point: Path) -> str:
+    """Return a shell command. A mount point is named after its controllers, such as `cpu,cpuacct`."""
+    commands = [f"mount --mkdir -t cgroup -o {mount_point.name} cgroup {mount_point}"]
+    if "," in mount_point.name:
+        commands += [f"ln -s {mount_point.name} {CGROUP_ROOT / name}" for name in mount_point.name.split(",")]
+    return "; ".join(commands)
+
+
+def _after_shell_commands(commands: Sequence[str]) -> list[str]:
+    return ["sh", "-ec", "; ".join([*commands, 'exec "$@"']), "sh"]
 
 
 def cgroup_paths(name: str) -> list[Path]:
@@ -45,7 +94,7 @@ def set_lab_cpu_weight(name: str = "pyswarm-lab") -> None:
 
 def thaw_cgroup_tree(name: str) -> None:
     """Thaw a cgroup and its descendants: on cgroup v1, SIGKILL does not kill a frozen process."""
-    for directory, _, _ in os.walk(CGROUP_ROOT / "freezer" / name):
+    for directory, _, _ in os.walk(_own_top(CGROUP_ROOT / "freezer") / name):
         try:
             Path(directory, "freezer.state").write_text("THAWED")
         except OSError as error:

@@ -1,4 +1,4 @@
-"""`pyswarm lab up|down|ls|exec|dashboard|kill|partition|heal`: a thin command-line wrapper around `lab.py`."""
+"""`pyswarm lab …`: options, the choice between root's labs and the user's own, and errors."""
 
 import json
 import os
@@ -13,11 +13,14 @@ import click
 from pyswarm.cli.command_classes import without_separator
 from pyswarm.cli.commands.dashboard import dashboard_options
 from pyswarm.cli.contexts.labs import DEFAULT_LAB, LABS
+from pyswarm.cli.contexts.store import lab_contexts
 from pyswarm.cli.lazy_group import Heading, ListedGroup
 from pyswarm.common.platforms import require_linux
 from pyswarm.common.sudo import sudo_command
+from pyswarm.deploy.lab.hosts import add_host, remove_host
 from pyswarm.deploy.lab.lab import Lab, LabNotFound
 from pyswarm.deploy.lab.machine import CommandFailed
+from pyswarm.deploy.lab.rootless import execute_in_user_namespace, own_labs, require_prepared_machine
 
 _name = click.option("--name", default=DEFAULT_LAB, show_default=True, help="Name of the lab.")
 
@@ -32,10 +35,6 @@ def _translate_errors(command: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(command)
     def run(*args: Any, **kwargs: Any) -> Any:
         require_linux()
-        if os.geteuid() != 0:
-            raise click.ClickException(
-                f"a lab needs root, because its hosts are namespaces\nRun `{sudo_command(*sys.argv[1:])}`."
-            )
         try:
             return command(*args, **kwargs)
         except (LabNotFound, CommandFailed, RuntimeError, ValueError, TimeoutError) as error:
@@ -43,7 +42,7 @@ def _translate_errors(command: Callable[..., Any]) -> Callable[..., Any]:
         except subprocess.TimeoutExpired as error:
             raise click.ClickException(
                 f"a command on a host did not finish in {error.timeout:g} s\n"
-                f"See the logs in {LABS / kwargs['name']}/hosts/*/var/log/pyswarm, and run this command again."
+                f"See the logs in {own_labs() / kwargs['name']}/hosts/*/var/log/pyswarm, and run this command again."
             ) from error
         except subprocess.CalledProcessError as error:
             raise click.ClickException(f"{error}\n{error.stderr or ''}".strip()) from error
@@ -51,10 +50,37 @@ def _translate_errors(command: Callable[..., Any]) -> Callable[..., Any]:
     return run
 
 
+def _load(name: str) -> Lab:
+    """Return one of the caller's labs. Raises LabNotFound, which names the other labs that may be meant."""
+    names = Lab.names(own_labs())
+    if name not in names and os.geteuid() != 0 and name in Lab.names(LABS):
+        raise LabNotFound(f"lab {name} was started as root\nRun `{sudo_command(*sys.argv[1:])}`.")
+    if name not in names and names:
+        raise LabNotFound(f"no such lab: {name}\nChoose one with --name: {', '.join(names)}.")
+    return Lab.load(name, labs=own_labs())
+
+
+def _enter(name: str) -> Lab:
+    """Like `_load`, for a command that needs privileges. An ordinary user's command starts again, with them."""
+    lab = _load(name)
+    if os.geteuid() != 0:
+        execute_in_user_namespace(lab.switch.process)
+    return lab
+
+
+def _exists(name: str) -> bool:
+    """Whether the caller has this lab, or has started it with sudo. Root's lab may also be another user's."""
+    if name in Lab.names(own_labs()):
+        return True
+    has_context = os.geteuid() != 0 and any(context.lab_directory == LABS / name for context in lab_contexts())
+    return has_context and name in Lab.names(LABS)
+
+
 lab = ListedGroup(
     "lab",
-    headings=[Heading("Commands", "up ls exec dashboard kill partition heal down")],
-    help="Run a whole cluster on this machine, for testing. Its hosts are made of network namespaces.",
+    headings=[Heading("Labs", "up ls dashboard stop down"), Heading("Hosts", "exec add rm kill partition heal")],
+    help="Run a whole cluster on this machine, for testing. Its hosts are made of namespaces. "
+    "With sudo, these commands act on root's labs, and without it on your own.",
 )
 
 
@@ -75,9 +101,23 @@ lab = ListedGroup(
 )
 @_translate_errors
 def up(name: str, managers: int | None, workers: int | None, bare: bool, uplink: bool | None) -> None:
+    if os.geteuid() != 0:
+        switch = _load(name).switch.process if _exists(name) else None
+        require_prepared_machine()
+        execute_in_user_namespace(switch)
+
     from pyswarm.deploy.lab.lifecycle import bring_up  # it cannot be imported on Windows
 
-    bring_up(name, managers=managers, workers=workers, bare=bare, uplink=uplink)
+    bring_up(own_labs() / name, managers=managers, workers=workers, bare=bare, uplink=uplink)
+
+
+@lab.command(help="Shut a lab down, and keep its data. `up` starts it again.", epilog=_example("stop"))
+@_name
+@_translate_errors
+def stop(name: str) -> None:
+    from pyswarm.deploy.lab.lifecycle import stop_lab
+
+    stop_lab(_enter(name))
 
 
 @lab.command(help="Stop a lab and delete its data.", epilog=_example("down"))
@@ -87,30 +127,78 @@ def up(name: str, managers: int | None, workers: int | None, bare: bool, uplink:
 def down(name: str, if_exists: bool) -> None:
     from pyswarm.deploy.lab.lifecycle import take_down
 
-    if if_exists and name not in Lab.names():
+    if if_exists and not _exists(name):
         return
-    take_down(Lab.load(name))
+    take_down(_enter(name))
     click.echo(f"lab {name} is gone")
 
 
-@lab.command(help="List the hosts of a lab.", epilog=_example("ls"))
+@lab.command(help="List the hosts of a lab, or all labs.", epilog=_example("ls"))
 @_name
+@click.option("-a", "--all", "lists_labs", is_flag=True, help="List all labs instead.")
 @click.option("--format", "form", type=click.Choice(["table", "json"]), default="table")
-@click.option("-q", "--quiet", is_flag=True, help="Print only host names.")
+@click.option("-q", "--quiet", is_flag=True, help="Print only names.")
 @_translate_errors
-def ls(name: str, form: str, quiet: bool) -> None:
-    hosts = Lab.load(name).hosts.values()
-    if quiet:
-        for host in hosts:
-            click.echo(host.name)
-    elif form == "json":
-        for host in hosts:
-            row = {"Name": host.name, "Address": host.address, "Running": host.is_running, "Root": str(host.state)}
-            click.echo(json.dumps(row))
+def ls(name: str, lists_labs: bool, form: str, quiet: bool) -> None:
+    rows = _lab_rows() if lists_labs else _host_rows(_load(name))
+    if quiet or form == "json":
+        for row in rows:
+            click.echo(row["Name"] if quiet else json.dumps(row))
+    elif lists_labs:
+        click.echo(f"{'LAB':14}{'HOSTS UP':10}{'UPLINK':8}{'ROOT':6}FOLDER")
+        for row in rows:
+            hosts, uplink, root = f"{row['Running']}/{row['Hosts']}", _yes_no(row["Uplink"]), _yes_no(row["Root"])
+            click.echo(f"{row['Name']:14}{hosts:10}{uplink:8}{root:6}{row['Folder']}")
     else:
         click.echo(f"{'HOST':8}{'ADDRESS':14}{'STATUS':9}ROOT")
-        for host in hosts:
-            click.echo(f"{host.name:8}{host.address:14}{'up' if host.is_running else 'down':9}{host.state}")
+        for row in rows:
+            click.echo(f"{row['Name']:8}{row['Address']:14}{'up' if row['Running'] else 'down':9}{row['Root']}")
+
+
+def _host_rows(lab: Lab) -> list[dict[str, Any]]:
+    return [
+        {"Name": host.name, "Address": host.address, "Running": host.is_running, "Root": str(host.state)}
+        for host in lab.hosts.values()
+    ]
+
+
+def _lab_rows() -> list[dict[str, Any]]:
+    """Describe the caller's own labs, and root's."""
+    folders = dict.fromkeys((own_labs(), LABS))
+    labs = [Lab.load(name, labs=folder) for folder in folders for name in Lab.names(folder)]
+    return [
+        {
+            "Name": lab.plan.name,
+            "Hosts": len(lab.hosts),
+            "Running": sum(host.is_running for host in lab.hosts.values()),
+            "Uplink": lab.uplink_files.directory.exists(),
+            "Root": lab.directory.parent == LABS,
+            "Folder": str(lab.directory),
+        }
+        for lab in labs
+    ]
+
+
+def _yes_no(value: bool) -> str:
+    return "yes" if value else "no"
+
+
+@lab.command(help="Add a host to a running lab, and join it to the cluster.", epilog=_example("add --no-join"))
+@_name
+@click.option("--manager", is_flag=True, help="Add a manager instead of a worker.")
+@click.option("--no-join", is_flag=True, help="Leave the host outside the cluster, and print the command that joins.")
+@_translate_errors
+def add(name: str, manager: bool, no_join: bool) -> None:
+    add_host(_enter(name), is_manager=manager, joins=not no_join)
+
+
+@lab.command(help="Drain a host, take it out of the cluster, and delete it.", epilog=_example("rm w2"))
+@_name
+@click.option("-f", "--force", is_flag=True, help="Do not drain it, and delete its volumes too.")
+@click.argument("host")
+@_translate_errors
+def rm(name: str, force: bool, host: str) -> None:
+    remove_host(_enter(name), host, force=force)
 
 
 @lab.command(
@@ -124,7 +212,7 @@ def ls(name: str, form: str, quiet: bool) -> None:
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED, callback=without_separator)
 @_translate_errors
 def execute(name: str, host: str, command: tuple[str, ...]) -> None:
-    machine = Lab.load(name).host(host)
+    machine = _enter(name).host(host)
     argv = machine.command(command)
     os.execvpe(argv[0], argv, machine.environment())
 
@@ -136,7 +224,7 @@ def execute(name: str, host: str, command: tuple[str, ...]) -> None:
 def dashboard(name: str, port: int, read_only: bool, no_browser: bool) -> None:
     from pyswarm.deploy.lab.dashboard import serve_dashboard
 
-    serve_dashboard(Lab.load(name), port=port, is_read_only=read_only, opens_browser=not no_browser)
+    serve_dashboard(_load(name), port=port, is_read_only=read_only, opens_browser=not no_browser)
 
 
 @lab.command(help="Power off a host: SIGKILL every process on it. `up` boots it again.", epilog=_example("kill w1"))
@@ -144,7 +232,7 @@ def dashboard(name: str, port: int, read_only: bool, no_browser: bool) -> None:
 @click.argument("host")
 @_translate_errors
 def kill(name: str, host: str) -> None:
-    Lab.load(name).kill(host)
+    _enter(name).kill(host)
     click.echo(f"{host} is down")
 
 
@@ -153,7 +241,7 @@ def kill(name: str, host: str) -> None:
 @click.argument("host")
 @_translate_errors
 def partition(name: str, host: str) -> None:
-    machine = Lab.load(name).host(host)
+    machine = _enter(name).host(host)
     machine.require_running()
     machine.partition()
     click.echo(f"{host} is cut off")
@@ -164,7 +252,7 @@ def partition(name: str, host: str) -> None:
 @click.argument("host")
 @_translate_errors
 def heal(name: str, host: str) -> None:
-    machine = Lab.load(name).host(host)
+    machine = _enter(name).host(host)
     machine.require_running()
     machine.heal()
     click.echo(f"{host} is connected")

@@ -15,7 +15,6 @@ from pyswarm.cli.dashboard.backend import Options
 from pyswarm.cli.dashboard.launch import run_dashboard
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import accepts_connections
-from pyswarm.deploy.lab.demo import name_option
 from pyswarm.deploy.lab.lab import Lab, LabNotFound
 from pyswarm.proto.paths import NodePaths
 
@@ -24,7 +23,7 @@ _CHECK_SECONDS: Final = 0.5
 
 def serve_dashboard(lab: Lab, *, port: int, is_read_only: bool, opens_browser: bool) -> None:
     """Serve until interrupted. Raises RuntimeError if no manager runs."""
-    name, command = lab.plan.name, f"pyswarm lab exec{name_option(lab)} m1 pyswarm"
+    name, command = lab.plan.name, lab_command("exec", lab.directory, "m1", "pyswarm")
     options = Options(port=port, is_read_only=is_read_only, opens_browser=opens_browser, name=name, command=command)
     with tempfile.TemporaryDirectory(prefix="pyswarm-lab-") as root:
         paths = NodePaths(Path(root))

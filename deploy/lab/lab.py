@@ -12,8 +12,9 @@ it over or clean it up after a crash.
 import json
 import os
 import shutil
+import subprocess
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -21,7 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from pyswarm.cli.contexts.labs import LABS as LABS
-from pyswarm.cli.contexts.labs import lab_command
+from pyswarm.cli.contexts.labs import lab_command, lab_directories
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
 from pyswarm.deploy.lab.fork_server import ForkServer
@@ -51,6 +52,8 @@ class Lab:
         self.switch = Switch()
         self.registry: ProcessHandle | None = None
         self.uplink_files = UplinkFiles(directory)
+        self.self_joining: set[str] = set()
+        """The hosts that the user joins to the cluster. The lab only boots them."""
         self._fork_server = ForkServer()
         self.hosts: dict[str, LabHost] = {host.name: self._new_host(host) for host in plan.hosts}
 
@@ -75,7 +78,7 @@ class Lab:
             raise ValueError(
                 f"lab {name} exists with {existing_managers} managers and {len(lab.plan.hosts) - existing_managers} "
                 f"workers\n`{lab_command('up', lab.directory)}` starts it as it is. "
-                f"For other numbers, first delete it with its data: `{lab_command('down', lab.directory)}`."
+                f"`{lab_command('add', lab.directory)}` and `{lab_command('rm', lab.directory, 'HOST')}` change that."
             )
         return lab
 
@@ -88,6 +91,7 @@ class Lab:
         plan = LabPlan.of_hosts(name, stored["hosts"])
         lab = cls(plan, labs / name)
         lab.switch.process = _handle_from_json(stored["switch"])
+        lab.self_joining = set(stored.get("self_joining", ()))
         lab.registry = _handle_from_json(stored["registry"])
         for host in lab.hosts.values():
             host.init = _handle_from_json(stored["hosts"].get(host.name))
@@ -95,7 +99,7 @@ class Lab:
 
     @staticmethod
     def names(labs: Path = LABS) -> list[str]:
-        return sorted(path.parent.name for path in labs.glob("*/lab.json"))
+        return [directory.name for directory in lab_directories(labs)]
 
     def save(self) -> None:
         self.refresh()
@@ -105,6 +109,7 @@ class Lab:
             "switch": _handle_to_json(self.switch.process),
             "registry": _handle_to_json(self.registry),
             "hosts": {host.name: _handle_to_json(host.init) for host in self.hosts.values()},
+            "self_joining": sorted(self.self_joining & self.hosts.keys()),
         }
         self.directory.mkdir(parents=True, exist_ok=True)
         atomic_write(self.directory / "lab.json", json.dumps(stored, indent=1), sync=Sync.NONE)
@@ -137,6 +142,7 @@ class Lab:
         if not self.switch.is_running:
             for host in self.hosts.values():
                 host.kill()
+            self._stop_network()
             self.switch.start()
             self.save()
         if self.registry is None or not self.registry.is_running:
@@ -178,45 +184,57 @@ class Lab:
                 for host in stopped:
                     host.init = _handle_from_json(stored.get(host.name))
 
-    def form_cluster(self, report: Report = lambda _: None, *, address_pool: str = "") -> None:
-        """Boot every host; initialise the cluster on the first and join the others. Safe to repeat."""
+    def boot_hosts(self, report: Report = lambda _: None) -> None:
+        """Boot the hosts that are down, and report each one's name."""
         for host in self.hosts.values():
             if not host.is_running:
                 self.boot(host.name)
-        first, *others = self.hosts.values()
+                report(host.name)
         self.wait_for_supervisors()
-        if self._cluster_id(first) is None:
-            init = ["pyswarm", "init", "--advertise-addr", first.address]
-            init += ["--default-addr-pool", address_pool] if address_pool else []
-            report(f"{first.name}: {' '.join(init)}")
-            first.run(*init, timeout_seconds=_COMMAND_SECONDS)
-        # After a power cut, the manager is ready some seconds later than pyswarmd.
-        self._wait_for_nodes([])
-        joining = [host for host in others if self._cluster_id(host) is None]
-        if joining:
-            tokens = {
-                is_manager: self.manager_command("join-token", "-q", role).strip()
-                for is_manager, role in ((True, "manager"), (False, "worker"))
-            }
-            # Managers join one at a time, because Raft allows only one membership change at once.
-            for host in (h for h in joining if h.plan.is_manager):
-                self._join(host, tokens[True], first, report)
-            with ThreadPoolExecutor(max_workers=4) as pool:
-                workers = [h for h in joining if not h.plan.is_manager]
-                list(pool.map(lambda h: self._join(h, tokens[False], first, report), workers))
-        self._wait_for_nodes(self.hosts)
 
-    def _join(self, host: LabHost, token: str, first: LabHost, report: Report) -> None:
-        report(f"{host.name}: pyswarm join --token {token[:14]}… {first.address}:{API_PORT}")
-        remote = f"{first.address}:{API_PORT}"
-        join = ["pyswarm", "join", "--token", token, "--advertise-addr", host.address, remote]
+    def form_cluster(self, report: Report = lambda _: None, *, address_pool: str = "") -> None:
+        """Boot every host; initialise the cluster on the first and join the others. Safe to repeat."""
+        self.boot_hosts()
+        self.join_hosts(report, address_pool=address_pool)
+
+    def join_hosts(self, report: Report, *, address_pool: str = "") -> None:
+        """Bring the running hosts into one cluster, and report the name of each that was outside."""
+        hosts = [host for host in self.hosts.values() if host.name not in self.self_joining]
+        has_manager = any(host.membership is not None for host in self._managers())
+        if hosts and hosts[0].membership is None and not has_manager:
+            init = ["pyswarm", "init", "--advertise-addr", hosts[0].address]
+            init += ["--default-addr-pool", address_pool] if address_pool else []
+            hosts[0].run(*init, timeout_seconds=_COMMAND_SECONDS)
+            report(hosts[0].name)
+        # After a power cut, the manager is ready some seconds later than pyswarmd.
+        self.wait_for_nodes([])
+
+        joining = [host for host in hosts if host.membership is None]
+        with ThreadPoolExecutor(max_workers=4) as pool:
+            workers = pool.map(partial(self.join, report=report), [h for h in joining if not h.plan.is_manager])
+            # Managers join one at a time, because Raft allows only one membership change at once.
+            for host in joining:
+                if host.plan.is_manager:
+                    self.join(host, report)
+            list(workers)
+        self.wait_for_nodes([host.name for host in hosts])
+
+    def join(self, host: LabHost, report: Report) -> None:
+        arguments = self.join_arguments(is_manager=host.plan.is_manager)
+        join = ["pyswarm", "join", "--advertise-addr", host.address, *arguments]
         host.run(*join, timeout_seconds=_COMMAND_SECONDS)
+        report(host.name)
+
+    def join_arguments(self, *, is_manager: bool) -> list[str]:
+        """Return the token and the manager's address, for `pyswarm join` in that role."""
+        manager, token = self._ask_managers(("join-token", "-q", "manager" if is_manager else "worker"))
+        return ["--token", token.strip(), f"{manager.address}:{API_PORT}"]
 
     def wait_for_supervisors(self) -> None:
         for host in self.hosts.values():
-            wait_for_start(partial(_supervisor_problem, host), [host.require_running().pid])
+            host.wait_for_supervisor()
 
-    def _wait_for_nodes(self, names: Collection[str]) -> None:
+    def wait_for_nodes(self, names: Collection[str]) -> None:
         """Wait until a manager answers, and reports these nodes as ready."""
 
         def find_problem() -> str:
@@ -228,25 +246,36 @@ class Lab:
             late = [self.hosts[name] for name in names if name not in ready]
             return "\n".join(f"node {host.name} is not ready. See the logs in {host.logs}." for host in late)
 
-        wait_for_start(find_problem, [host.require_running().pid for host in self.hosts.values()])
-
-    def _cluster_id(self, host: LabHost) -> str | None:
-        stored = host.state / "var/lib/pyswarm/node.json"
-        return json.loads(stored.read_text())["cluster_id"] if stored.exists() else None
+        wait_for_start(find_problem, [host.init.pid for host in self.hosts.values() if host.init is not None])
 
     # -- queries
 
     def manager_command(self, *arguments: str, timeout_seconds: float = _COMMAND_SECONDS) -> str:
         """Run `pyswarm …` on the first running manager that answers and return its output."""
+        return self._ask_managers(arguments, timeout_seconds)[1]
+
+    def answering_manager(self) -> LabHost:
+        return self._ask_managers(("node", "ls", "--quiet"))[0]
+
+    def _ask_managers(self, arguments: Sequence[str], timeout_seconds: float = _COMMAND_SECONDS) -> tuple[LabHost, str]:
         failure: Exception | None = None
-        for host in self.hosts.values():
-            if host.plan.is_manager and host.is_running:
+        for host in self._managers():
+            if host.is_running:
                 try:
-                    return host.run("pyswarm", *arguments, timeout_seconds=timeout_seconds).stdout
+                    return host, host.run("pyswarm", *arguments, timeout_seconds=timeout_seconds).stdout
                 except CommandFailed as error:
                     # Report the first manager's error: the others may not even be members yet.
                     failure = failure or error
-        raise failure or RuntimeError("no manager of the lab is running")
+        start = lab_command("up", self.directory)
+        raise failure or RuntimeError(f"no manager of the lab is running; `{start}` starts them")
+
+    def _managers(self) -> Iterator[LabHost]:
+        """Yield the hosts that the lab makes managers, and then those that the user has made managers."""
+        planned = [h for h in self.hosts.values() if h.plan.is_manager and h.name not in self.self_joining]
+        yield from planned
+        for host in self.hosts.values():
+            if host not in planned and (membership := host.membership) is not None and membership.is_manager:
+                yield host
 
     def nodes(self) -> list[dict[str, Any]]:
         """Return `node ls` as records with Docker's keys."""
@@ -266,6 +295,30 @@ class Lab:
 
     # -- down
 
+    def stop(self, warn: Report) -> None:
+        """Shut all hosts down at once, and stop the network. The disks stay."""
+
+        def shut_down(host: LabHost) -> None:
+            if not host.is_running:
+                host.kill()  # removes its cgroups
+                return
+            try:
+                host.shut_down()
+            except (CommandFailed, subprocess.TimeoutExpired) as error:
+                warn(f"host {host.name} was powered off before its containers had stopped: {error}")
+
+        with _locked(self.directory), ThreadPoolExecutor(max_workers=len(self.hosts)) as pool:
+            self.refresh()
+            list(pool.map(shut_down, self.hosts.values()))
+            self._stop_network()
+            self.save()
+
+    def _stop_network(self) -> None:
+        if self.registry is not None:
+            self.registry.kill()
+            self.registry = None
+        self.switch.stop()
+
     def down(self) -> None:
         """Stop every host and remove everything that the lab created on this machine."""
         self.directory.mkdir(parents=True, exist_ok=True)
@@ -277,9 +330,7 @@ class Lab:
         with ThreadPoolExecutor(max_workers=8) as pool:
             list(pool.map(lambda host: host.kill(), self.hosts.values()))
         self._fork_server.close()
-        if self.registry is not None:
-            self.registry.kill()
-        self.switch.stop()
+        self._stop_network()
         shutil.rmtree(self.directory)
         with suppress(OSError):  # other labs may still use the directory
             self.directory.parent.rmdir()
@@ -300,14 +351,6 @@ def running_lab(name: str, *, managers: int, workers: int, labs: Path = LABS) ->
 def records(text: str) -> list[dict[str, Any]]:
     """Parse the output of `--format json`: one object per line."""
     return [json.loads(line) for line in text.splitlines() if line.strip()]
-
-
-def _supervisor_problem(host: LabHost) -> str:
-    if host.run("pyswarm", "info", check=False, timeout_seconds=_COMMAND_SECONDS).returncode == 0:
-        return ""
-    log = host.logs / "pyswarmd.log"
-    last_lines = log.read_text(errors="replace").splitlines()[-3:]
-    return "\n  ".join([f"pyswarmd on {host.name} does not answer. See {log}", *last_lines])
 
 
 @contextmanager

@@ -1,99 +1,175 @@
-"""The steps of `pyswarm lab up` and `pyswarm lab down`, and what they tell the user."""
+"""The steps of `pyswarm lab up`, `stop` and `down`, and what they tell the user."""
 
 import os
 import shlex
 import shutil
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import click
 
-from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.contexts.labs import LABS, lab_command, uplink_status
-from pyswarm.common.sudo import sudo_command
+from pyswarm.cli.contexts.labs import lab_command, uplink_status
 from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.deploy.lab import demo
-from pyswarm.deploy.lab.lab import Lab
+from pyswarm.deploy.lab.lab import Lab, Report
+from pyswarm.deploy.lab.machine import BOOT_UMASK
 from pyswarm.deploy.lab.preflight import check_machine
+from pyswarm.deploy.lab.rootless import rootless_uid
+from pyswarm.deploy.lab.steps import step, warnings_at_end
 from pyswarm.deploy.lab.topology import ADDRESS_POOL
 from pyswarm.deploy.lab.uplink import control
+from pyswarm.deploy.lab.uplink.context import ContextState
 from pyswarm.deploy.lab.uplink.owner import callers_environment
 from pyswarm.deploy.lab.uplink.record import UplinkRecord
+from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.version import VERSION
 
 
-def bring_up(name: str, *, managers: int | None, workers: int | None, bare: bool, uplink: bool | None) -> None:
+def bring_up(directory: Path, *, managers: int | None, workers: int | None, bare: bool, uplink: bool | None) -> None:
     """For each None, an existing lab stays as it is."""
     started = time.monotonic()
-    check_machine(LABS)
-    os.umask(0o022)  # the lab's owner must reach its uplink's socket, and containers their files
-    if managers is None and workers is None and name in Lab.names():
-        lab = Lab.load(name)
-    else:
-        lab = Lab.create(name, managers=3 if managers is None else managers, workers=2 if workers is None else workers)
-    for host in lab.hosts.values():
-        host.can_reboot = True
-    if uplink:
-        control.configure(lab, callers_environment(), _warn)
-    elif uplink is not None:
-        control.seal(lab, _warn)
-    control.start_network(lab)
-    lab.form_cluster(click.echo, address_pool=ADDRESS_POOL)
-    demo.prepare_routes(lab, click.echo)
-    record = lab.uplink_files.load()
-    # Once there are services, the example could take the name or the port of one, or undo the user's changes.
-    has_example = not (bare or lab.manager_command("service", "ls", "--quiet").strip())
-    if has_example:
-        demo.show(lab, click.echo, port=demo.PORT if record is None else demo.PORT_WITH_UPLINK)
-    command = sudo_command("lab").removeprefix("" if "SUDO_UID" in os.environ else "sudo ")
-    click.echo(f"\nlab {name} is up ({time.monotonic() - started:.0f} s). Next steps:")
-    click.echo(demo.next_steps(lab, command, has_example=has_example))
-    if record is None:
-        click.echo(f"\nOpen the dashboard:\n  {command} dashboard{demo.name_option(lab)}")
-        click.echo("\nThe lab is sealed: it reaches no outside registry, and this machine reaches none of its ports.")
-        click.echo(f"To connect it:\n  {command} up{demo.name_option(lab)} --uplink")
-    else:
-        _offer_context(lab, record)
-        _report_uplink(lab, has_example=has_example)
+    check_machine(directory)
+    os.umask(BOOT_UMASK)
+    lab = _load_or_create(directory, managers=managers, workers=workers)
+
+    with warnings_at_end() as warn:
+        _start_cluster(lab, uplink=uplink, warn=warn)
+        record = lab.uplink_files.load()
+
+        # Once there are services, the example could take the name or the port of one, or undo the user's changes.
+        has_example = not (bare or lab.manager_command("service", "ls", "--quiet").strip())
+        with ThreadPoolExecutor(max_workers=2) as pool:
+            routes = pool.submit(demo.prepare_routes, lab, warn)
+            context = None if record is None else pool.submit(_ensure_context, lab, record)
+            if has_example:
+                with step("Deploying the example"):
+                    demo.deploy_example(lab, demo.PORT if record is None else demo.PORT_WITH_UPLINK)
+            routes.result()
+        _warn_of_outdated_hosts(lab, warn)
+
+        click.echo(f"\nlab {lab.plan.name} is up ({time.monotonic() - started:.0f} s).")
+        if context is None:
+            _explain_sealed_lab(lab)
+        else:
+            _report_uplink(lab, has_example=has_example, warn=warn)
+            _explain_context(lab, context.result(), warn)
+        click.echo("`pyswarm lab --help` shows how to break, stop and remove it.")
+
+
+def stop_lab(lab: Lab) -> None:
+    with warnings_at_end() as warn, step("Shutting the hosts down"):
+        control.stop(lab)
+        lab.stop(warn)
+    click.echo(f"lab {lab.plan.name} is stopped, and keeps its data. `{lab_command('up', lab.directory)}` starts it.")
 
 
 def take_down(lab: Lab) -> None:
-    control.disconnect(lab, _warn)
-    lab.down()
+    with warnings_at_end() as warn:
+        control.disconnect(lab, warn)
+        lab.down()
 
 
-def _offer_context(lab: Lab, record: UplinkRecord) -> None:
-    user = record.owner.name
+def _load_or_create(directory: Path, *, managers: int | None, workers: int | None) -> Lab:
+    name, labs = directory.name, directory.parent
+    if managers is None and workers is None and name in Lab.names(labs):
+        return Lab.load(name, labs=labs)
+
+    if rootless_uid() is not None:
+        labs.mkdir(parents=True, exist_ok=True, mode=0o700)
+    managers, workers = 3 if managers is None else managers, 2 if workers is None else workers
+    return Lab.create(name, managers=managers, workers=workers, labs=labs)
+
+
+def _start_cluster(lab: Lab, *, uplink: bool | None, warn: Report) -> None:
+    for host in lab.hosts.values():
+        host.can_reboot = True
+
+    with step("Starting the network"):
+        if uplink:
+            control.configure(lab, callers_environment(), warn)
+        elif uplink is not None:
+            control.seal(lab, warn)
+        control.start_network(lab)
+
+    with ThreadPoolExecutor(max_workers=1) as pool:
+        pushes = pool.submit(demo.push_missing_images, lab)
+        with step("Booting the hosts") as report:
+            lab.boot_hosts(report)
+        with step("Forming the cluster") as report:
+            lab.join_hosts(report, address_pool=ADDRESS_POOL)
+            pushes.result()
+
+
+def _ensure_context(lab: Lab, record: UplinkRecord) -> ContextState:
     try:
-        context = control.ensure_context(lab, record)
+        return control.ensure_context(lab, record)
     except OSError as error:
         raise RuntimeError(
-            f"the lab runs, but user {user} got no context for it: {error}\n"
+            f"the lab runs, but user {record.owner.name} got no context for it: {error}\n"
             f"Let that user run {sys.executable} and write to their configuration folder, "
             f"and run `{lab_command('up', lab.directory)}`."
         ) from error
-    is_current = context.current == context.name
-    pyswarm = "pyswarm" if is_current else f"pyswarm --context {context.name}"
-    click.echo(f"\nUser {user} has the context {context.name}. To deploy a project, run in its folder:")
-    programs = Path(sys.executable).parent
-    on_path = shutil.which("pyswarm", path=callers_environment().get("PATH"))
-    # make has put the programs on its own PATH only.
-    if "MAKELEVEL" in os.environ or on_path is None:
-        click.echo(f"  export PATH={shlex.quote(str(programs))}:$PATH")
-    click.echo(f"  {pyswarm} up\n  {pyswarm} dashboard")
-    if not is_current:
-        target = f"the context {context.current}" if context.current else "this machine's own node"
-        _warn(f"without --context, commands still act on {target}\n`pyswarm context use {context.name}` changes that.")
 
 
-def _report_uplink(lab: Lab, *, has_example: bool) -> None:
+def _warn_of_outdated_hosts(lab: Lab, warn: Report) -> None:
+    """Hosts keep the code that they booted with, whatever `git pull` or an upgrade has installed since."""
+    outdated = [
+        node["Hostname"]
+        for node in lab.nodes()
+        if node["Status"] == "Ready" and (node["EngineVersion"] != VERSION or "RestartRequired" in node["Conditions"])
+    ]
+    if outdated:
+        restart = f"{lab_command('stop', lab.directory)} && {lab_command('up', lab.directory)}"
+        warn(
+            f"these hosts still run the pyswarm that was installed when they booted: {', '.join(sorted(outdated))}\n"
+            f"To upgrade them with their data, run `{restart}`."
+        )
+
+
+def _explain_sealed_lab(lab: Lab) -> None:
+    click.echo("It is sealed: it reaches no outside registry, and this machine reaches none of its ports.\n")
+    _echo_commands(
+        (lab_command("exec", lab.directory, next(iter(lab.hosts)), "bash"), "work on a host"),
+        (lab_command("dashboard", lab.directory), "see the cluster in a browser"),
+        (lab_command("up", lab.directory, "--uplink"), "connect the lab"),
+    )
+
+
+def _report_uplink(lab: Lab, *, has_example: bool, warn: Report) -> None:
     status = uplink_status(lab.directory, update_ports=True)
     if has_example and f"{demo.PORT_WITH_UPLINK}/tcp" in status.open_ports:
-        click.echo(f"\nThe example is at http://{LOOPBACK}:{demo.PORT_WITH_UPLINK}")
+        click.echo(f"The example is at http://{LOOPBACK}:{demo.PORT_WITH_UPLINK}")
     elif status.open_ports:
-        click.echo(f"\nPorts on {LOOPBACK}: {', '.join(status.open_ports)}")
-    echo_warnings(filter(None, (*status.port_warnings(status.closed_ports), status.outage)))
+        click.echo(f"Ports on {LOOPBACK}: {', '.join(status.open_ports)}")
+
+    for warning in filter(None, (*status.port_warnings(status.closed_ports), status.outage)):
+        warn(warning)
 
 
-def _warn(text: str) -> None:
-    echo_warnings([text])
+def _explain_context(lab: Lab, context: ContextState, warn: Report) -> None:
+    commands = []
+    # make has put the programs on its own PATH only.
+    if "MAKELEVEL" in os.environ or shutil.which("pyswarm", path=callers_environment().get("PATH")) is None:
+        commands.append((f"export PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH", ""))
+
+    is_current = context.current == context.name
+    pyswarm = "pyswarm" if is_current else f"pyswarm --context {context.name}"
+    docker_socket = NodePaths(next(iter(lab.hosts.values())).state).docker_socket
+    commands.append((f"{pyswarm} up", "deploy the compose.yaml in this folder"))
+    commands.append((f"{pyswarm} dashboard", "see the cluster in a browser"))
+    commands.append((f"export DOCKER_HOST={shlex.quote(f'unix://{docker_socket}')}", "for docker"))
+    click.echo()
+    _echo_commands(*commands)
+
+    if not is_current:
+        target = f"the context {context.current}" if context.current else "this machine's own node"
+        warn(f"without --context, commands still act on {target}\n`pyswarm context use {context.name}` changes that.")
+
+
+def _echo_commands(*commands: tuple[str, str]) -> None:
+    """Print commands with their purposes, which are comments, so that a whole line can be pasted."""
+    for command, purpose in commands:
+        click.echo(f"  {command:<19}  # {purpose}" if purpose else f"  {command}")
+    click.echo()

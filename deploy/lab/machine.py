@@ -8,23 +8,38 @@ import sys
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import IO
+from typing import IO, NamedTuple
 
 from pyswarm.cli.contexts.labs import lab_command
+from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
 from pyswarm.common.interpreter import python_command
 from pyswarm.common.node.offline import OFFLINE_VARIABLE
 from pyswarm.deploy.lab import init
-from pyswarm.deploy.lab.cgroups import remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree
+from pyswarm.deploy.lab.cgroups import remove_cgroup_tree, set_lab_cpu_weight, thaw_cgroup_tree, with_host_cgroups
 from pyswarm.deploy.lab.fork_server import ForkServer
+from pyswarm.deploy.lab.host_config import merge_config
 from pyswarm.deploy.lab.process import ProcessHandle, killed_on_failure, only_child, start_daemon
+from pyswarm.deploy.lab.startup_wait import wait_for_start
 from pyswarm.deploy.lab.switch import Lease, Switch
 from pyswarm.deploy.lab.topology import PREFIX_LENGTH, REBOOT_CONFIG, HostPlan, LabPlan, cgroup_parent, config_toml
 from pyswarm.deploy.lab.uplink import machine_settings
 from pyswarm.deploy.lab.uplink.record import UplinkFiles, machines_file
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+BOOT_UMASK = 0o022
+"""For a command that boots hosts: the lab's owner must reach its sockets, and containers their files."""
 _THAW_AFTER_SECONDS = 1.0
 """By then every process of the host has received SIGKILL, so a thawed container cannot resume."""
+_SHUTDOWN_SECONDS = 60
+"""How long the containers of a host that shuts down may take to stop."""
+
+
+class Membership(NamedTuple):
+    """What a host has stored about its place in a cluster."""
+
+    cluster_id: str
+    node_id: str
+    is_manager: bool
 
 
 @dataclass
@@ -75,6 +90,15 @@ class LabHost:
         return Path(f"/proc/{self.init.pid}/root") / inside.relative_to("/")
 
     @property
+    def membership(self) -> Membership | None:
+        """None for a host that is in no cluster."""
+        try:
+            stored = json.loads((self.state / "var/lib/pyswarm/node.json").read_text())
+        except FileNotFoundError:
+            return None
+        return Membership(stored["cluster_id"], stored["node_id"], stored["role"] == "manager")
+
+    @property
     def lease(self) -> Lease:
         try:
             return Lease(**json.loads((self.state / "lease.json").read_text()))
@@ -96,21 +120,22 @@ class LabHost:
     def power_on(self) -> None:
         """Boot a host that is down, with the files that its disk has."""
         set_lab_cpu_weight()
+        command = [
+            "unshare", "--fork", "--pid", "--mount", "--net", "--uts", "--ipc", "--mount-proc",
+            "--propagation", "shared", "--kill-child",  # shared within the host, as under systemd
+            *python_command(init.__file__), self.lease.hostname, str(self.state), str(self.state / "etc/hosts"),
+            *([str(self.uplink_files.etc)] if self.uplink_files.load() else []),
+        ]  # fmt: skip
         process = start_daemon(
-            [
-                "unshare", "--fork", "--pid", "--mount", "--net", "--uts", "--ipc", "--mount-proc",
-                "--propagation", "shared", "--kill-child",  # shared within the host, as under systemd
-                *python_command(init.__file__), self.lease.hostname, str(self.state), str(self.state / "etc/hosts"),
-                *([str(self.uplink_files.etc)] if self.uplink_files.load() else []),
-            ],
+            with_host_cgroups(command, description=f"Host {self.name} of pyswarm's lab {self.lab.name}"),
             stdout=subprocess.PIPE,
             stderr=(self.logs / "init.log").open("ab"),
             env=self.environment(),
-        )  # fmt: skip
+        )
         assert process.stdout is not None
         with killed_on_failure(process):
             if process.stdout.readline() != b"ready\n":
-                raise RuntimeError(f"host {self.name} did not start; see {self.logs / 'init.log'}")
+                raise RuntimeError(f"host {self.name} did not start. {self.log_excerpt('init.log')}")
             if self.can_reboot:
                 self._start_reboot_watcher(process.stdout)
             process.stdout.close()
@@ -121,6 +146,16 @@ class LabHost:
             # Otherwise a host without a network would be reported as running.
             self.kill()
             raise
+
+    def wait_for_supervisor(self) -> None:
+        """Wait until pyswarmd answers. Raises TimeoutError."""
+
+        def find_problem() -> str:
+            if self.run("pyswarm", "info", check=False, timeout_seconds=2 * STARTUP_SECONDS_MAX).returncode == 0:
+                return ""
+            return f"pyswarmd on {self.name} does not answer. {self.log_excerpt('pyswarmd.log')}"
+
+        wait_for_start(find_problem, [self.require_running().pid])
 
     def _start_reboot_watcher(self, init_output: IO[bytes]) -> None:
         """Start a shell that runs `reboot.py` if init requests a reboot, and otherwise exits with the host."""
@@ -139,7 +174,26 @@ class LabHost:
         if uplink := self.uplink_files.load():
             config += uplink.config
             self._link_registry_certificates()
-        (self.state / "etc/pyswarm/config.toml").write_text(config + self.extra_config)
+        self._write_config(config)
+
+    def _write_config(self, wanted: str) -> None:
+        """Write the lab's settings to config.toml. A copy of them tells the user's edits apart at the next boot."""
+        file, copy = self.state / "etc/pyswarm/config.toml", self.state / "lab-config.toml"
+        current = os.fsdecode(file.read_bytes()) if file.exists() else ""
+        previous = copy.read_text() if copy.exists() else wanted
+
+        if current in ("", previous):
+            text = wanted = wanted + self.extra_config
+        else:
+            text = merge_config(current, previous=previous, wanted=wanted)
+        if text != current:
+            file.write_bytes(os.fsencode(text))
+        copy.write_text(wanted)
+
+    def log_excerpt(self, name: str) -> str:
+        """Return the path of a log, and its last lines."""
+        log = self.logs / name
+        return "\n  ".join([f"See {log}", *log.read_text(errors="replace").splitlines()[-3:]])
 
     def write_hosts_file(self) -> None:
         machines_entries = machines_file("hosts") if self.uplink_files.load() else ""
@@ -151,6 +205,14 @@ class LabHost:
         if not os.path.lexists(link):
             link.parent.mkdir(exist_ok=True)
             link.symlink_to("/etc/docker/certs.d")
+
+    def shut_down(self) -> None:
+        """Stop the containers gracefully, and power off. Raises CommandFailed if that cut any of them short."""
+        runtime = python_command("-m", "pyswarm.agent_runtime.main", "--root", self.state)
+        try:
+            self.run(*runtime, "--end-containers", str(_SHUTDOWN_SECONDS), timeout_seconds=2 * _SHUTDOWN_SECONDS)
+        finally:
+            self.kill()
 
     def kill(self) -> None:
         """Simulate a power cut: SIGKILL every process of the host at once. Its disk stays."""

@@ -12,6 +12,7 @@ from pyswarm.cli.doctor.machine_findings import UNSUPPORTED_FILE_SYSTEMS, cgroup
 from pyswarm.cli.doctor.probe_machine import probe_machine
 from pyswarm.common.values.system_packages import install_advice
 from pyswarm.deploy.lab.cgroups import hierarchies
+from pyswarm.deploy.lab.rootless import rootless_uid
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.paths import NodePaths
 
@@ -25,13 +26,20 @@ _TRIALS: Final = {
     "a VXLAN link": ("ip", "link", "add", "trial", "type", "vxlan", "id", "1", "dstport", "4789"),
 }
 """Arguments of `unshare --net`. They find what a seccomp filter or a security module forbids, too."""
+_DIRECTORY_BYTES_MAX: Final = 107 - len("/hosts/w200/run/pyswarm/pyswarmd.sock")
+"""The kernel allows 107 bytes for a socket's path."""
 _USE_FULL_MACHINE: Final = "Use a machine or a virtual machine. A container must be started with --privileged."
 
 
-def check_machine(labs: Path) -> None:
-    """Raise FailedPrecondition for the first thing that is missing for a lab in the folder `labs`."""
-    if problem := next(_problems(labs), None):
+def check_machine(lab_directory: Path) -> None:
+    """Raise FailedPrecondition for the first thing that is missing for a lab in this folder."""
+    if problem := next(_problems(lab_directory.parent), None):
         raise FailedPrecondition(f"this machine cannot run a lab: {problem[0]}", remedy=problem[1])
+    if len(bytes(lab_directory)) > _DIRECTORY_BYTES_MAX:
+        raise FailedPrecondition(
+            f"the path {lab_directory} is too long for the lab's sockets: the limit is {_DIRECTORY_BYTES_MAX} bytes",
+            remedy="Set XDG_DATA_HOME to a folder of yours with a shorter path, or choose a shorter --name.",
+        )
 
 
 def missing_requirement() -> str | None:
@@ -57,9 +65,11 @@ def _problems(labs: Path | None) -> Iterator[tuple[str, str]]:
         trial = subprocess.run(["unshare", "--net", *arguments], capture_output=True, text=True, check=False)
         if trial.returncode != 0:
             yield f"the kernel refuses to create {subject} ({' '.join(trial.stderr.split())})", _USE_FULL_MACHINE
-    if not any(os.access(hierarchy, os.W_OK) for hierarchy in hierarchies()):
+    if rootless_uid() is None and not any(os.access(hierarchy, os.W_OK) for hierarchy in hierarchies()):
         yield "the cgroups are read-only", _USE_FULL_MACHINE
     for disk in machine.disks if labs else ():
         if disk.kind in UNSUPPORTED_FILE_SYSTEMS:
             remedy = f"Mount a disk with ext4, xfs or btrfs at {labs}; in a container, a volume."
+            if rootless_uid() is not None:
+                remedy = "Set XDG_DATA_HOME to a folder of yours on a local disk with ext4, xfs or btrfs."
             yield f"{labs} is on {disk.kind}, where containers cannot write", remedy

@@ -53,6 +53,15 @@ class LabPlan:
         ordered = sorted((host[0], int(host[1:])) for host in hosts)
         return cls(name, tuple(HostPlan(f"{k}{n}", f"10.77.{1 if k == 'm' else 2}.{n}", k == "m") for k, n in ordered))
 
+    def free_host_name(self, *, is_manager: bool) -> str:
+        """Return the first unused name. Raises ValueError if the lab has as many such hosts as it may."""
+        role, letter, most = ("managers", "m", MANAGERS_MAX) if is_manager else ("workers", "w", WORKERS_MAX)
+        used = {host.name for host in self.hosts}
+        for number in range(1, most + 1):
+            if f"{letter}{number}" not in used:
+                return f"{letter}{number}"
+        raise ValueError(f"a lab can have at most {most} {role}; remove one first")
+
     def hosts_file(self) -> str:
         """Return the /etc/hosts that every host of the lab sees."""
         lines = ["127.0.0.1 localhost", f"{GATEWAY} registry"]

@@ -49,7 +49,7 @@ def apply_as(owner: Owner, request: ContextRequest) -> ContextState:
         env=owner.environment,
         user=owner.uid,
         group=owner.gid,
-        extra_groups=os.getgrouplist(owner.name, owner.gid),
+        extra_groups=None if owner.uid == os.getuid() else os.getgrouplist(owner.name, owner.gid),
     )
     if result.returncode != 0:
         raise OSError(result.stderr.decode(errors="replace").strip().rpartition("\n")[2])

@@ -119,6 +119,12 @@ def seal(lab: Lab, warn: Report) -> None:
         shutil.rmtree(lab.uplink_files.directory)
 
 
+def stop(lab: Lab) -> None:
+    """Stop the daemon of a lab that is about to stop. The context stays."""
+    if (record := lab.uplink_files.load()) is not None:
+        _stop_daemon(record)
+
+
 def disconnect(lab: Lab, warn: Report) -> None:
     """Stop the daemon, and remove the context."""
     if (record := lab.uplink_files.load()) is None:

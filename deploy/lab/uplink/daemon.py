@@ -26,13 +26,13 @@ from pyswarm.common.node.offline import offline_reason
 from pyswarm.common.timeouts import repair_timeouts
 from pyswarm.common.values.resolv_conf import parse_nameservers
 from pyswarm.deploy.lab.lab import API_PORT, Lab, LabNotFound
+from pyswarm.deploy.lab.uplink.lab_network import run_in_network
 from pyswarm.deploy.lab.uplink.outbound import outbound_network
 from pyswarm.deploy.lab.uplink.ports import Port, Target, published_ports
 from pyswarm.deploy.lab.uplink.record import UplinkRecord, machines_file
 from pyswarm.deploy.lab.uplink.relay import PortRelay
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.states import PublishMode
-from pyswarm.worker.kernel import namespaces
 
 log = get_logger(__name__)
 
@@ -121,7 +121,7 @@ class PortForwarder:
         origin = host.init if host and target.loopback_address else self._lab.switch.process
         if host is None or origin is None or not host.is_running:
             raise OSError(errno.EHOSTDOWN, f"host {target.host} is down")
-        upstream = namespaces.visit(origin.network_namespace, lambda: socket.socket(type=kind | socket.SOCK_NONBLOCK))
+        upstream = run_in_network(origin, lambda: socket.socket(type=kind | socket.SOCK_NONBLOCK))
         with ExitStack() as on_failure:
             on_failure.enter_context(upstream)
             address = (target.loopback_address or host.address, target.port)

@@ -11,7 +11,8 @@ from typing import Final
 
 from pyswarm.deploy.lab.process import ProcessHandle, start_daemon
 from pyswarm.deploy.lab.topology import GATEWAY, LAB_RANGE
-from pyswarm.worker.kernel import namespaces, nft
+from pyswarm.deploy.lab.uplink.lab_network import run_in_network
+from pyswarm.worker.kernel import nft
 
 _TAP: Final = "uplink"
 _SUBNET: Final = "10.78.0.0/24"
@@ -58,7 +59,7 @@ def missing_for_outbound() -> str:
 @contextmanager
 def outbound_network(switch: ProcessHandle) -> Iterator["subprocess.Popen[bytes]"]:
     """Yield slirp4netns once it is ready or has failed. It exits with the block, or with this process."""
-    namespaces.visit(switch.network_namespace, _become_router)
+    run_in_network(switch, _become_router)
     command = [
         "slirp4netns", "--configure", f"--cidr={_SUBNET}", "--disable-host-loopback", "--enable-sandbox",
         "--enable-seccomp", "--exit-fd=0",

@@ -7,14 +7,18 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from pyswarm.deploy.lab.rootless import rootless_uid
 from pyswarm.deploy.lab.uplink.record import Owner
 
 
 def calling_user(environment: Mapping[str, str]) -> Owner:
-    """`environment` is that of `callers_environment`."""
+    """`environment` is that of `callers_environment`. Without root, the ids are those in the lab's user namespace."""
+    variables = {name: environment[name] for name in ("XDG_CONFIG_HOME", "PYSWARM_CONFIG") if name in environment}
+    if (uid := rootless_uid()) is not None:
+        return Owner(pwd.getpwuid(uid).pw_name, os.getuid(), os.getgid(), {"HOME": os.environ["HOME"], **variables})
+
     uid = int(os.environ.get("SUDO_UID", os.getuid()))
     account = pwd.getpwuid(uid)
-    variables = {name: environment[name] for name in ("XDG_CONFIG_HOME", "PYSWARM_CONFIG") if name in environment}
     home = os.environ.get("HOME", account.pw_dir) if uid == os.getuid() else account.pw_dir
     return Owner(account.pw_name, uid, account.pw_gid, {"HOME": home, **variables})
 

@@ -33,11 +33,18 @@ class Claims:
     def cover(self, name: str) -> bool:
         """Whether the name contains one of the pids, in decimal or as in a lab's name, or one of the folders."""
         for pid in self.pids:
+            if name == f"pyswarm-lab-{user_id_of(pid)}":
+                return True
             if re.search(rf"-{pid}(?![0-9a-z_])|^pyswarm-lab/[a-z]{{1,4}}{pid:x}(n\d+)?$", name):
                 return True
         stem = name.partition(".")[0]  # without the suffix of a node's sibling cgroups
         # Not the whole path: once its mount namespace is gone, a loop device names its file from the mount point on.
         return any(f"/{folder.name}/" in name or stem.endswith(f"-{folder.name}") for folder in self.folders)
+
+
+def user_id_of(pid: int) -> int:
+    """Return the id of the temporary user whose labs a test process runs. Their cgroups are named after it."""
+    return 100_000_000 + pid
 
 
 def run_id_of(first_pid: int) -> int:
