@@ -174,14 +174,15 @@ def _place_group_with_addresses(
         yield from _place_with_pool_addresses(tasks, networks, group, refusals)
         return
 
-    by_pool_networks: defaultdict[tuple[NetworkReference, ...], list[Task]] = defaultdict(list)
+    by_own_network_ids: defaultdict[frozenset[str], list[Task]] = defaultdict(list)
     for task in tasks:
         own = task.identity.addresses if task.identity is not None else {}
         if reason := address_wait(group.snapshot, task):
             yield task, "", reason
         else:
-            by_pool_networks[tuple(network for network in networks if network.network_id not in own)].append(task)
-    for pool_networks, members in by_pool_networks.items():
+            by_own_network_ids[frozenset(own)].append(task)
+    for own_ids, members in by_own_network_ids.items():
+        pool_networks = [network for network in networks if network.network_id not in own_ids]
         yield from _place_with_pool_addresses(members, pool_networks, group, refusals)
 
 

@@ -4,6 +4,7 @@ import pytest
 from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, exclusive, mounting
 from msgspec.structs import replace
 
+from pyswarm.common.rules.agent_features import ROUTES
 from pyswarm.common.rules.persistence import replica_hostname
 from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
@@ -11,6 +12,8 @@ from pyswarm.manager.core.operations.services import stop_or_start_service
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.networks import NetworkReference, Subnet, virtual_address_key
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
+from pyswarm.proto.model.routes import Route
+from pyswarm.proto.model.spec import EndpointSpec
 from pyswarm.proto.model.states import Availability, Persistence, TaskState
 
 FIXED = "172.29.5.10"
@@ -236,3 +239,16 @@ def test_a_node_that_returns_with_the_old_task_does_not_take_the_route_back(worl
 )
 def test_the_host_name_is_valid_whatever_the_service_is_called(service, hostname):
     assert replica_hostname(service, 12) == hostname
+
+
+def test_a_replica_with_a_route_gets_an_address_on_the_proxys_network_besides_its_own(world):
+    for node in list(world.snapshot.nodes()):
+        description = replace(node.description, features=(*node.description.features, ROUTES))
+        world.apply([Update(replace(node, description=description))])
+    world.run(replace(project(LOCAL), endpoint_spec=EndpointSpec(routes=(Route("db.test", "", 8000),))))
+    ((hostname, (own, _)),) = identities(world)
+
+    update(world)
+    world.settle()
+    ((new_hostname, (new_own, _)),) = identities(world)
+    assert (new_hostname, new_own) == (hostname, own)
