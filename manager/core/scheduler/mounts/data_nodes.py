@@ -4,6 +4,7 @@ A task that went elsewhere would find an empty or stale volume. So it waits if t
 service has the volume policy `empty`. destination.py finds the nodes.
 """
 
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.core.scheduler.filters import READY, is_ready, refusal
 from pyswarm.manager.core.scheduler.group import PlacementGroup, PlacementResult
 from pyswarm.manager.core.scheduler.mounts.destination import (
@@ -14,6 +15,7 @@ from pyswarm.manager.core.scheduler.mounts.destination import (
     move_command,
 )
 from pyswarm.manager.core.scheduler.node_info import NodeInfo, Rank
+from pyswarm.manager.core.tasks.conditions import severity_of
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.prefetch import pulled_node_id
 from pyswarm.manager.core.tasks.rooms import holds_resources
@@ -21,11 +23,12 @@ from pyswarm.manager.core.volumes.locations import (
     waits_for_data,
 )
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.data_locations import StorageKind
-from pyswarm.proto.model.objects import Node, Task
+from pyswarm.proto.model.objects import Node, Revision, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import reservations_of
-from pyswarm.proto.model.states import Availability, TaskState
+from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
 STILL_STOPPING = "is still stopping the previous task"
 
@@ -66,7 +69,9 @@ def place_with_data(task: Task, destination: Destination, group: PlacementGroup)
     ):
         return task, "", ReasonCode.DATA_NODE.of(node=name, data=f"its volumes: {refused}")
     data = f"its volumes and {reasons[0]}"
-    if reasons[0] != STILL_STOPPING:
+    if first is not None and _may_recover(first.node, revision):
+        data += f"; it starts once the node has recovered (see `pyswarm why {node_name(first.node)}`)"
+    elif reasons[0] != STILL_STOPPING:
         data += f"; {_remedy(snapshot, volume_nodes[0], revision.service_name)}"
     return task, "", ReasonCode.DATA_NODE.of(node=name, data=data)
 
@@ -119,6 +124,14 @@ def unready_state(node: Node) -> str:
     if node.spec.availability is not Availability.ACTIVE:
         return "is drained" if node.spec.availability is Availability.DRAIN else "is paused"
     return f"is {node.status.state.name.lower()}"
+
+
+def _may_recover(node: Node, revision: Revision) -> bool:
+    """Whether the node is reconnecting or has a condition. Both are usual for some seconds after a restart."""
+    if node.spec.availability is not Availability.ACTIVE or is_lost(node):
+        return False
+    has_condition = severity_of(node, revision.task_template.networks) > Severity.DEGRADED
+    return has_condition or node.status.state is not NodeState.READY
 
 
 def _remedy(snapshot: Snapshot, volume_node: VolumeNode, service_name: str) -> str:

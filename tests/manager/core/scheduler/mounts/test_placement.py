@@ -14,10 +14,11 @@ from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.conditions import NETWORK_UNAVAILABLE, NodeCondition
 from pyswarm.proto.model.data_locations import DataLocation
-from pyswarm.proto.model.objects import Move, Service, Task
+from pyswarm.proto.model.objects import Move, NodeStatus, Service, Task
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, VolumeSpec
-from pyswarm.proto.model.states import Availability, MountType, TaskState, VolumePolicy
+from pyswarm.proto.model.states import Availability, MountType, NodeState, TaskState, VolumePolicy
 
 DATA = Mount(MountType.VOLUME, source="db-data", target="/data")
 
@@ -90,6 +91,23 @@ def test_a_task_waits_for_the_node_that_has_its_data(
     come_back(world, first.node_id)
     world.settle()
     assert [task.node_id for task in world.running("db")] == [first.node_id]
+
+
+@pytest.mark.parametrize(
+    "status",
+    [NodeStatus(NodeState.UNKNOWN), NodeStatus(NodeState.READY, conditions=(NodeCondition(NETWORK_UNAVAILABLE),))],
+    ids=["reconnecting", "condition"],
+)
+def test_no_move_is_suggested_while_the_node_may_recover_by_itself(status: NodeStatus):
+    world = World(nodes=3)
+    world.create(with_data())
+    world.settle()
+    (first,) = world.running("db")
+    world.kill(first.node_id)
+    world.settle()
+    world.apply([Update(replace(world.snapshot.node(first.node_id), status=status))])
+    world.settle()
+    assert waits(world).endswith(f"; it starts once the node has recovered (see `pyswarm why {first.node_id}`)")
 
 
 def test_other_tasks_do_not_take_the_capacity_of_one_that_returns_to_its_data():
