@@ -10,6 +10,7 @@ from collections.abc import Collection, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.mount_claims import data_mounts
 from pyswarm.common.rules.platforms import admits_platform, has_same_images, reusable_platforms, with_platforms
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.common.specs.loopback_ports import check_keeps_loopback_ports
@@ -299,6 +300,9 @@ def _plan_deploy(
         changes += removed
         view = view.with_changes(removed, version=snapshot.version + 1)
         outcome.append(StackChange(service.id, service.spec.name, "removed"))
+    removals = record_removals(snapshot, _without_reused_data(to_remove, specs))
+    changes += removals
+    view = view.with_changes(removals, version=snapshot.version + 1)
     for payload_step in payloads:
         changes += payload_step.changes
         view = view.with_changes(payload_step.changes, version=snapshot.version + 1)
@@ -331,6 +335,18 @@ def _plan_deploy(
         changes.append(resource.change)
         outcome.append(StackChange(resource.id, resource.name, resource.action, resource.kind))
     return changes, outcome, view
+
+
+def _without_reused_data(removed: Collection[Service], specs: Sequence[ServiceSpec]) -> list[Service]:
+    """A renamed database must not wait for its dependents: its successor is about to write the same volume."""
+
+    def sources(spec: ServiceSpec) -> set[str]:
+        return {source for source, _, _ in data_mounts(spec.task_template)}
+
+    if not removed:
+        return []
+    in_use = {source for spec in specs for source in sources(spec)}
+    return [service for service in removed if in_use.isdisjoint(sources(service.spec))]
 
 
 def _port_releasers_first(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[ServiceSpec]:

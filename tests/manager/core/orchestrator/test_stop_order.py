@@ -12,7 +12,7 @@ from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
 from pyswarm.manager.core.dispatcher.reports import withdrawal_reports
 from pyswarm.manager.core.operations.services import remove_service
-from pyswarm.manager.core.operations.stacks import remove_stack
+from pyswarm.manager.core.operations.stacks import apply_stack, remove_stack
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Network, Node, Revision
@@ -40,6 +40,11 @@ class SlowWorld(World):
 
     def remove_stack(self):
         self.apply(remove_stack(self.snapshot, "shop")[0].changes)
+        return self.clock.now()
+
+    def prune(self, *specs):
+        plan, _ = apply_stack(self.snapshot, "shop", specs, prune=True, new_id=self.new_id, hooks=())
+        self.apply(plan.changes)
         return self.clock.now()
 
     def pass_seconds(self, seconds):
@@ -103,6 +108,22 @@ def test_services_that_are_removed_one_by_one_stop_in_order(names):
         world.pass_seconds(0.5)
     world.pass_seconds(15)
     assert_stopped_in_order(world, "web", "worker", "db")
+
+
+def test_pruned_services_stop_in_order():
+    world = SlowWorld()
+    world.deploy(*chain(), member("other"))
+    world.prune(member("other"))
+    world.pass_seconds(15)
+    assert_stopped_in_order(world, "web", "worker", "db")
+
+
+def test_a_pruned_service_stops_at_once_if_a_deployed_one_writes_its_volume():
+    world = SlowWorld()
+    world.deploy(member("db", mounts=(LOCAL,)), member("worker", "db"))
+    pruned_at = world.prune(member("renamed", mounts=(replace(LOCAL, target="/elsewhere"),)))
+    world.pass_seconds(1)
+    assert world.signalled == {"db": pruned_at, "worker": pruned_at}
 
 
 def test_the_order_holds_across_a_service_without_tasks():
