@@ -14,13 +14,22 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.convergence import Convergence, Observation, ServiceProgress, Verdict, is_stopping, slot_name
+from pyswarm.cli.progress.convergence import (
+    UNPLACED_SECONDS_MAX,
+    Convergence,
+    Observation,
+    ServiceProgress,
+    Verdict,
+    is_stopping,
+    slot_name,
+)
 from pyswarm.common.rules.restart_tracker import replayed_tracker
 from pyswarm.common.rules.served_ports import is_awaiting_ports
 from pyswarm.common.rules.state_reasons import task_reason, update_reason
 from pyswarm.common.rules.task_waits import (
     PORT_STALL_SECONDS_MIN,
     current_update_config,
+    down_member,
     pulled_bytes,
     stall_limit_seconds,
     unpacking_layer,
@@ -37,6 +46,9 @@ SHOW_AFTER_SECONDS: Final = 2.0
 
 UPDATE_SLACK_SECONDS: Final = 10.0
 """Extra time that lets the managers act on the deadline first, so that the command can follow their rollback."""
+
+DOWN_MEMBER_SECONDS_MAX: Final = UNPLACED_SECONDS_MAX
+"""How long an update may wait for a member that is down, if the command is not repairing that member."""
 
 VOLUME_WAIT_SECONDS_MAX: Final = 3600.0
 """Converting or moving a volume reports no progress, so it is assumed to be progressing for this long."""
@@ -66,6 +78,7 @@ class Clocks(Struct, frozen=True):
     max_done: int = 0
     was_job_busy: bool = False
     surplus: int = 0
+    member_down_since: float | None = None
 
 
 def apply_deadline(
@@ -92,11 +105,15 @@ def apply_deadline(
     if is_any_active and _is_blocked(service):
         return replace(verdict, progress=replace(progress, note=progress.note or service.update_status.message)), None
     clocks = _advance(clocks or Clocks(now), service, progress, slots, now)
-    progress, shown_at = _with_wait_reasons(progress, service, observation, slots, clocks, now)
+    progress, recheck_times = _with_wait_reasons(progress, service, observation, slots, clocks, now)
     due = _due_times(service, progress, slots, clocks)
+    if clocks.member_down_since is not None:
+        if (gives_up_at := clocks.member_down_since + DOWN_MEMBER_SECONDS_MAX) <= now:
+            return Verdict(_blocked_by_down_member(progress, service), verdict.timers), clocks
+        recheck_times.append(gives_up_at)
     if overdue := [name for name, due_at in due.items() if due_at <= now]:
         return Verdict(_timed_out(progress, service, slots, overdue), verdict.timers), clocks
-    wakeups = [at for at in (verdict.recheck_at, *shown_at, *due.values()) if at is not None]
+    wakeups = [at for at in (verdict.recheck_at, *recheck_times, *due.values()) if at is not None]
     return Verdict(progress, verdict.timers, min(wakeups, default=None)), clocks
 
 
@@ -154,7 +171,10 @@ def _advance(
     if progress.done > clocks.max_done or surplus < clocks.surplus:
         progressed_at = now
     max_done = max(clocks.max_done, progress.done)
-    return Clocks(progressed_at, {**clocks.slots, **updated}, max_done, is_job_busy, surplus)
+    member_down_since = None
+    if down_member(service):
+        member_down_since = now if clocks.member_down_since is None else clocks.member_down_since
+    return Clocks(progressed_at, {**clocks.slots, **updated}, max_done, is_job_busy, surplus, member_down_since)
 
 
 def _surplus(service: Service, progress: ServiceProgress) -> int:
@@ -259,6 +279,11 @@ def _slot_wait_reason(tasks: Sequence[Task], observation: Observation) -> str:
     if stopping and task.state in (TaskState.PENDING, TaskState.READY):
         return f"waiting for the previous task to stop: {wait_reason(stopping[-1])}"
     return task.status.err if waits_for_volume_operation(task) else wait_reason(task)
+
+
+def _blocked_by_down_member(progress: ServiceProgress, service: Service) -> ServiceProgress:
+    remedy = f"Run the command again once {down_member(service)} is up."
+    return replace(progress, outcome=Convergence.FAILED, note=service.update_status.message, remedy=remedy)
 
 
 def _timed_out(

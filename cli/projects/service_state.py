@@ -1,12 +1,15 @@
 """Classify a deployed service before `up` changes it, and decide whether a failure is undone (pure)."""
 
-from collections.abc import Collection, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.convergence import Convergence, Goal, Observation, Timers, evaluate, exit_counts
 from pyswarm.cli.progress.watch import Watch, crash_seconds, is_checked, is_listening, watched_until
+from pyswarm.cli.projects.selection import reachable
+from pyswarm.common.rules.member_groups import member_groups
 from pyswarm.common.rules.restart_tracker import STABLE_SECONDS, earlier_of, is_periodic, tracker_of
 from pyswarm.common.rules.served_ports import runs_as_worker
 from pyswarm.common.rules.slot_health import is_ready, stable_at
@@ -98,6 +101,27 @@ def should_undo(failed: ServiceState | None, *, is_changed: bool, is_recorded: b
         return True
     # Going back does not help a service that did not work before, and would block a fix of the other services.
     return is_recorded and (failed is None or (failed.is_working and is_changed))
+
+
+def repair_round(
+    specs: Sequence[ServiceSpec], *, awaited: Collection[str], undoable: Collection[str]
+) -> frozenset[str]:
+    """Return the `awaited` members of each group that has both working and broken ones, and their working dependents.
+
+    The working members wait for the broken ones, so followed by themselves they could only time out.
+    """
+    members: set[str] = set()
+    for group in member_groups(specs):
+        names = {spec.name for spec in group if spec.name in awaited}
+        working = {name for name in names if name in undoable}
+        if working and working != names:
+            members |= names
+
+    dependents: defaultdict[str, list[str]] = defaultdict(list)
+    for spec in (spec for spec in specs if spec.name in undoable):
+        for dependency in spec.depends_on:
+            dependents[dependency.service].append(spec.name)
+    return reachable(members, lambda name: dependents[name])
 
 
 def were_rolled_back(

@@ -89,6 +89,19 @@ def is_retrying(service: Service) -> bool:
     return update_reason(service.update_status).code == ReasonCode.UPDATE_RETRYING
 
 
+def blocked_reason(cause: str, *, down_member: str = "") -> StateReason:
+    """Return the reason of a blocked update. `down_member` is an optional argument, which older clients ignore."""
+    reason = ReasonCode.UPDATE_BLOCKED.of(cause=cause)
+    return StateReason(reason.code, {**reason.args, "down_member": down_member}) if down_member else reason
+
+
+def down_member(service: Service) -> str:
+    """Return the member that must be repaired or started before the service's update can go on, or ""."""
+    if not service.update_status.state.is_in_progress:
+        return ""
+    return update_reason(service.update_status).args.get("down_member", "")
+
+
 def update_wait_reason(service: Service, tasks: Sequence[Task]) -> str:
     """Return what a rolling update is waiting for besides its new tasks, or ""."""
     if not service.update_status.state.is_in_progress:

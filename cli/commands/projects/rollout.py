@@ -31,7 +31,7 @@ from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.images import build_images, with_images
 from pyswarm.cli.projects.selection import with_dependencies
-from pyswarm.cli.projects.service_state import THOROUGH, ServiceState, should_undo, were_rolled_back
+from pyswarm.cli.projects.service_state import THOROUGH, ServiceState, repair_round, should_undo, were_rolled_back
 from pyswarm.cli.projects.steps import awaited_steps, stages_of
 from pyswarm.cli.records import StackChange, StackDeploy
 from pyswarm.cli.settings import Settings
@@ -209,9 +209,7 @@ class Rollout:
         ends_at = self._watch_ends_at(stages_left)
         goals = [self._limited(goal, ends_at if goal.name in needed else -math.inf) for goal in self._goals.values()]
         self._warnings.clear()
-        # A service that was already broken must not end the wait for those that may need undoing.
-        failure = await self._wait_in_turn(stage, [goal for goal in goals if goal.name in self._undoable])
-        failure = failure or await self._wait_in_turn(stage, [g for g in goals if g.name not in self._undoable])
+        failure = await self._wait_in_rounds(stage, goals)
         if failure is None and not stages_left:
             # The deploy may have broken a service that it has not changed, or one may have failed meanwhile.
             states = (await read_stack(self._client, self._stack)).states
@@ -226,6 +224,22 @@ class Rollout:
         if (before := self._plan.deployed.states.get(failure.goal.name)) is not None and not before.is_working:
             failure = _without_rollback_advice(failure)  # the previous version did not work either
         return await self._failed(failure, "The services stay as they are now:")
+
+    async def _wait_in_rounds(self, stage: StackDeploy, goals: Sequence[Goal]) -> Failure | None:
+        """A service that was already broken must not end the wait for those that may need undoing."""
+        together = repair_round(self._plan.deploy.services, awaited=self._goals, undoable=self._undoable)
+        apart = [goal for goal in goals if goal.name not in together]
+        return (
+            await self._wait_in_turn(stage, [goal for goal in apart if goal.name in self._undoable])
+            or await self._wait_together(stage, [goal for goal in goals if goal.name in together])
+            or await self._wait_in_turn(stage, [goal for goal in apart if goal.name not in self._undoable])
+        )
+
+    async def _wait_together(self, stage: StackDeploy, goals: Sequence[Goal]) -> Failure | None:
+        others = [goal for goal in goals if goal.name not in self._looping]
+        looping = [goal for goal in goals if goal.name in self._looping]
+        retried = await self._retry_now(stage, looping) if looping else []
+        return await self._wait([*others, *retried], self._deadline)
 
     async def _wait_in_turn(self, stage: StackDeploy, goals: Sequence[Goal]) -> Failure | None:
         """Crash loops come last, since the other services may be what they lack."""

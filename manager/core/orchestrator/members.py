@@ -93,6 +93,11 @@ class MemberGate:
             return f"member {self._earlier_update.spec.name} is updated first"
         return "" if self._admit(slot) else "its replicas are members, and are replaced one at a time"
 
+    def down_blocker_name(self, slot: int) -> str:
+        """Return the service of a member that needs a repair before this slot's task may stop, or ""."""
+        blocker = self.blocker(slot)
+        return blocker.service.spec.name if blocker is not None and blocker.is_down else ""
+
     def admits_move(self, slot: int, *, volume_activity: str | None = None) -> bool:
         """Whether the slot's task may stop now, in order to start on another node.
 

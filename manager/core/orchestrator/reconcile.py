@@ -23,6 +23,7 @@ from pyswarm.common.rules.slot_health import PAUSED_UPDATES
 from pyswarm.common.rules.slot_history import SlotKey, slot_key
 from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.rules.task_ends import is_node_fault, was_evicted, was_interrupted, was_stopped_with_service
+from pyswarm.common.rules.task_waits import blocked_reason
 from pyswarm.common.specs.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.human import plural
 from pyswarm.manager.core.allocator.virtual_ips import with_retained_virtual_ips
@@ -632,14 +633,17 @@ class _Pass:
             member_failure=self.members.failed_update(),
         )
         reasons = [waiting[slot.key] for slot in step.replace if slot.key in waiting]
+        down_member = ""
         if self.members.group:
             member_waits = self._member_waits(step, waiting)
-            waiting |= member_waits
+            if member_waits and not reasons:
+                down_member = self.members.down_blocker_name(next(iter(member_waits)))
+            waiting.update(member_waits.items())
             reasons += member_waits.values()
         status = step.service.update_status
         if status.state.is_in_progress:
             if reasons:
-                status = with_reason(status, ReasonCode.UPDATE_BLOCKED.of(cause=reasons[0]))
+                status = with_reason(status, blocked_reason(reasons[0], down_member=down_member))
             elif update_reason(status).code == ReasonCode.UPDATE_BLOCKED:
                 status = with_reason(status, in_progress(status.state))
         if status.reason is not None:
@@ -647,7 +651,7 @@ class _Pass:
         ready = tuple(slot for slot in step.replace if slot.key not in waiting)
         return replace(step, service=replace(step.service, update_status=status), replace=ready)
 
-    def _member_waits(self, step: UpdateStep, waiting: Container[SlotKey]) -> dict[SlotKey, str]:
+    def _member_waits(self, step: UpdateStep, waiting: Container[SlotKey]) -> dict[int, str]:
         """Return why slots must wait for other members: before their prefetch, and again before the stop after it."""
         pulled = [task.slot for task, _ in self.prefetches.stops_for_update(step.service, self._slots())]
         chosen = [slot.newest.slot for slot in step.replace if slot.key not in waiting]

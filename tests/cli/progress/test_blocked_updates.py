@@ -10,9 +10,11 @@ from lib.specs.builders import a_node, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.api import connect
+from pyswarm.cli.progress import deadline
 from pyswarm.cli.progress.convergence import Goal
 from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.common.rules.task_waits import blocked_reason
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Hold, Service, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode
@@ -77,3 +79,22 @@ async def test_services_that_all_wait_do_not_keep_each_other_from_the_deadline(c
     cluster.add(prepared)
     error, _ = await failure_of(cluster)
     assert error == f"service a made no progress for 0.1 s (the progress deadline): {BLOCKED}"
+
+
+def add_waiting_for_down_member(cluster: FakeControl, name: str) -> None:
+    """It has the default deadline, which is longer than the test may take."""
+    add_blocked(cluster, name)
+    service, reason = cluster.services[name], blocked_reason("member other is down", down_member="other")
+    status = replace(service.update_status, message=str(reason), reason=reason)
+    cluster.add(replace(service, spec=replace(service.spec, update_config=UpdateConfig()), update_status=status))
+
+
+async def test_a_member_that_nothing_repairs_ends_the_wait_before_the_deadline(
+    cluster: FakeControl, monkeypatch: pytest.MonkeyPatch
+):
+    monkeypatch.setattr(deadline, "DOWN_MEMBER_SECONDS_MAX", 0.1)
+    add_waiting_for_down_member(cluster, "waiting")
+    add_active(cluster, TaskState.RUNNING)
+    error, output = await failure_of(cluster)
+    assert error == "waiting to replace a running task: member other is down"
+    assert "Service active converged" in output

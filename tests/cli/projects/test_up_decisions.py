@@ -14,7 +14,7 @@ from pyswarm.cli.commands.projects.seeds import filled_volumes, without_seeds_of
 from pyswarm.cli.progress.convergence import Observation
 from pyswarm.cli.projects.mounts import MountKind, MountRow
 from pyswarm.cli.projects.selection import named_services, with_dependencies
-from pyswarm.cli.projects.service_state import should_undo, state_of
+from pyswarm.cli.projects.service_state import repair_round, should_undo, state_of
 from pyswarm.cli.projects.summary import ServiceSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.summary_output import summary_text
 from pyswarm.cli.projects.takeover import MACHINE_LABEL, check_takeover, with_machine_constraint
@@ -273,3 +273,16 @@ async def test_each_volume_records_only_the_choices_for_its_own_files(monkeypatc
         "shop_site": {"prefer_local": [b"mine"], "prefer_cluster": [b"theirs"]},
         "shop_other": {"prefer_local": [b"other"], "prefer_cluster": []},
     }
+
+
+@pytest.mark.parametrize(
+    ("broken", "expected"),
+    [("shop_two", {"shop_one", "shop_two", "shop_app"}), ("shop_alone", set())],
+    ids=["member", "no member"],
+)
+def test_members_and_their_dependents_are_followed_together_with_a_member_under_repair(broken, expected):
+    members = [replace(a_service_spec(name, replicas=1), member_group="db") for name in ("shop_one", "shop_two")]
+    app = a_service_spec("shop_app", depends_on=(Dependency("shop_one"),))
+    specs = [*members, app, a_service_spec("shop_alone"), a_service_spec("shop_web")]
+    names = {spec.name for spec in specs}
+    assert repair_round(specs, awaited=names, undoable=names - {broken}) == expected

@@ -8,7 +8,7 @@ from lib.worlds.volume_world import BIND, LOCAL, OperationWorld, VolumeWorld, mo
 from msgspec.structs import replace
 
 from pyswarm.common.rules.slot_health import is_ready
-from pyswarm.common.rules.task_waits import update_wait_reason
+from pyswarm.common.rules.task_waits import down_member, update_wait_reason
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.api.explain.preview import forecast
 from pyswarm.manager.core.leader.dirty import DirtySet
@@ -157,6 +157,20 @@ def test_a_member_that_goes_down_during_the_pull_holds_back_the_stop():
     world.run_for(100)
     assert images(world) == ["etcd:1"] * 2
     assert "member shop_c is down" in wait_reason(world, "shop_a")
+
+
+def test_a_blocked_update_names_a_member_only_while_that_needs_a_repair():
+    world = started(services())
+    lost = node_of(world, "shop_c")
+    world.kill(lost)
+    deploy(world, services("etcd:2")[:2])
+    world.settle()
+    assert down_member(world.service("shop_a")) == "shop_c"
+
+    world.boot(lost)
+    world.run_for(2)
+    assert "member shop_c" in wait_reason(world, "shop_a")
+    assert down_member(world.service("shop_a")) == ""
 
 
 def test_an_update_waits_for_a_member_that_is_down_and_continues_when_it_is_back():
