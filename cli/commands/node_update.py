@@ -25,11 +25,13 @@ from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, DURATION, ROLE
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.node_loss import cost_warnings, demotion_note
+from pyswarm.cli.view.services.moved_files import moved_files_notice
 from pyswarm.common.node.addresses import machine_addresses
 from pyswarm.common.node.advertising import advertise_options
 from pyswarm.common.node.data_path_options import data_path_address
 from pyswarm.common.node.manager_ports import split_port_flags
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
+from pyswarm.proto.model.node_loss import NodeLossReport
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import NodeSpec
 from pyswarm.proto.model.states import Availability, NodeState, Role
@@ -239,11 +241,22 @@ async def _update_spec(client: ControlClient, name: str, change: Callable[[NodeS
         if spec != current.spec:
             # Ask first: a demoted manager soon stops answering.
             report = await predict_cost(client, change_request({current.id: spec}))
+            files_notice = await _files_notice(client, current, report)
             await client.update_node(current, spec)
             echo_warnings(cost_warnings(report))
+            if files_notice:
+                echo_stderr(files_notice)
             is_demotion = current.spec.role is Role.MANAGER and spec.role is Role.WORKER
             if is_demotion and (note := demotion_note(report.losses[0].quorum)):
                 echo_stderr(note)
         return current
 
     return await update_with_retry(lambda: client.node(name), write)
+
+
+async def _files_notice(client: ControlClient, node: Node, report: NodeLossReport) -> str:
+    moving_ids = {service.service_id for service in report.losses[0].services if service.destinations}
+    if not moving_ids:
+        return ""
+    listing = await client.tasks(node_ids=[node.id])
+    return moved_files_notice(listing, (task for task in listing.tasks if task.service_id in moving_ids))

@@ -1,18 +1,23 @@
 """Follow an operation on volumes to its end, across changes of leader and restarts of the manager."""
 
 import asyncio
+import math
 from collections.abc import Callable
 from typing import Final
 
 from pyswarm.cli.client.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.settings import Settings
-from pyswarm.cli.view.volumes.operations import describe_operation, phase_line
+from pyswarm.cli.view.volumes.operations import describe_operation, member_wait_lines, phase_line
+from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.errors import NotFound, NotLeader, Unavailable
-from pyswarm.proto.model.volumes import VolumeOperation
+from pyswarm.proto.model.volumes import OperationKind, OperationPhase, VolumeOperation
 
 POLL_SECONDS: Final = 0.2
+
+STOP_REQUEST_SECONDS: Final = 3.0
+"""By this time, the managers have asked a move's tasks to stop, unless those wait for other members."""
 
 
 class OperationFollower:
@@ -25,6 +30,7 @@ class OperationFollower:
         self._show = show
         self._last_line = ""
         self._retry = ReconnectPolicy()
+        self._explain_at = math.inf
 
     async def run(self) -> VolumeOperation:
         """Return the finished operation. Raises Unavailable if no leader answers for a minute."""
@@ -56,7 +62,17 @@ class OperationFollower:
             if (line := phase_line(self.operation, self.node_names)) != self._last_line:
                 self._last_line = line
                 self._show(line)
+                self._explain_at = SYSTEM_CLOCK.monotonic() + STOP_REQUEST_SECONDS
+            if SYSTEM_CLOCK.monotonic() >= self._explain_at:
+                await self._explain_wait(client)
+                self._explain_at = math.inf
             await asyncio.sleep(POLL_SECONDS)
             self.operation = await client.operation(self.operation.id)
             self._retry.reset()
         return self.operation
+
+    async def _explain_wait(self, client: VolumesClient) -> None:
+        if self.operation.kind is OperationKind.MOVE and self.operation.phase is OperationPhase.STOPPING:
+            listing = await client.control.tasks(node_ids=[self.operation.source_node_id])
+            for line in member_wait_lines(self.operation, listing):
+                self._show(line)

@@ -7,8 +7,10 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.following import continues_in_background, run_and_follow
+from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.commands.task_waits import wait_until_moved
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.services.moved_files import moved_files_notice
 
 
 @click.command(
@@ -31,9 +33,15 @@ def rebalance(settings: Settings, dry_run: bool, detach: bool, quiet: bool, name
                 click.echo(f"{planned.name}: {planned.from_node} -> {planned.to_node}")
             if not moves:
                 click.echo("Nothing to move: the tasks are spread evenly.")
-            elif not dry_run and not detach:
+                return
+
+            task_ids = [planned.task_id for planned in moves]
+            listing = await client.tasks(ids=task_ids)
+            if notice := moved_files_notice(listing, listing.tasks):
+                echo_stderr(notice)
+            if not dry_run and not detach:
                 notify = (lambda _: None) if quiet else click.echo
                 with continues_in_background():
-                    await wait_until_moved(client, [planned.task_id for planned in moves], notify=notify)
+                    await wait_until_moved(client, task_ids, notify=notify)
 
     run_and_follow(move(), status_command="pyswarm service ls")

@@ -4,10 +4,12 @@ import click
 
 from pyswarm.cli.client.volumes import VolumesClient
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.commands.volumes.operations import call, detach_option, follow, node_option, run_operation
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.cli.view.services.moved_files import moved_files_notice
 from pyswarm.cli.view.volumes.managed_volumes import select_operation
-from pyswarm.cli.view.volumes.operations import describe_operation
+from pyswarm.cli.view.volumes.operations import describe_operation, running_users
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.volumes import OperationPhase, VolumeOperation
 
@@ -33,7 +35,15 @@ from pyswarm.proto.model.volumes import OperationPhase, VolumeOperation
 def move(settings: Settings, to_node: str | None, node: str, detach: bool, name: str) -> None:
     if to_node == "":  # an unset shell variable must not leave the choice to the managers
         raise InvalidArgument("--to is empty", remedy="Give a node from `pyswarm node ls`.")
-    run_operation(settings, lambda client: client.move(name, node=node, to_node=to_node or ""), detach=detach)
+
+    async def start(client: VolumesClient) -> VolumeOperation:
+        operation = await client.move(name, node=node, to_node=to_node or "")
+        listing = await client.control.tasks(node_ids=[operation.source_node_id])
+        if notice := moved_files_notice(listing, running_users(operation, listing)):
+            echo_stderr(notice)
+        return operation
+
+    run_operation(settings, start, detach=detach)
 
 
 @click.command(cls=Command, help="Cancel the operation in progress on a volume. The data stays where it was.")

@@ -3,12 +3,17 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.table import SHORT_ID
 from pyswarm.cli.view.volumes.managed_volumes import HistoryEntry, RestorePlan, VolumeReport, select_history_entry
+from pyswarm.common.rules.member_groups import member_key
+from pyswarm.common.rules.mount_claims import slot_values
+from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.common.values.human import ago, human_duration, size
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.model.objects import Node, Task
+from pyswarm.proto.model.spec import mounts_of
+from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.volumes import (
     CopyState,
     ManagedVolume,
@@ -67,6 +72,29 @@ def phase_line(operation: VolumeOperation, node_names: Mapping[str, str]) -> str
         target=operation.target,
     )
     return f"{_volume_names(operation)}: {text}"
+
+
+def running_users(operation: VolumeOperation, listing: TaskList) -> Iterator[Task]:
+    """Yield the running tasks that mount one of the operation's volumes."""
+    names = {volume.name for volume in operation.volumes}
+    for task in listing.tasks:
+        if task.state is TaskState.RUNNING and (revision := listing.revisions.get(task.revision_id)) is not None:
+            values = slot_values(revision.service_name, task.slot)
+            if any(expand_placeholders(mount.source, values) in names for mount in mounts_of(revision.task_template)):
+                yield task
+
+
+def member_wait_lines(operation: VolumeOperation, listing: TaskList) -> list[str]:
+    """Explain a move whose tasks have not been asked to stop: the managers wait only for the other members."""
+    services = (listing.services.get(task.service_id) for task in running_users(operation, listing) if task.is_live)
+    name = next((service.spec.name for service in services if service is not None and member_key(service.spec)), "")
+    if not name:
+        return []
+    return [
+        f"{name} stops only when the other members of its group are up. `pyswarm why {name}` names the missing one.",
+        f"To give up, run `pyswarm volume cancel {operation.volumes[0].name}`. "
+        "To go on at the risk of the quorum, stop the service with `pyswarm compose stop`.",
+    ]
 
 
 def result_lines(operation: VolumeOperation, node_names: Mapping[str, str]) -> list[str]:

@@ -10,8 +10,9 @@ from unittest.mock import AsyncMock
 import pytest
 from lib.fakes.control import FakeControl, serving
 from lib.managers.user_cluster import user_cluster
-from lib.specs.builders import a_node, a_service
+from lib.specs.builders import a_node, a_revision, a_service, a_task
 from lib.volumes.backup_samples import SHOP_DATA
+from lib.worlds.volume_world import LOCAL, mounting
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, ServiceRow
@@ -23,7 +24,7 @@ from pyswarm.manager.store.changes import Create
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, SwarmError
 from pyswarm.proto.model.health import ServiceHealth
-from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.model.states import NodeState, Persistence, TaskState
 from pyswarm.proto.model.volumes import (
     Backup,
     BackupPolicy,
@@ -120,9 +121,15 @@ class ScriptedVolumes(volumes_pb2_grpc.VolumesServicer):
 
 
 @pytest.fixture
-def volumes(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedVolumes]:
+def node_control() -> FakeControl:
+    """`volumes` serves it. The fixture `control` would take the socket for itself."""
+    return FakeControl()
+
+
+@pytest.fixture
+def volumes(pyswarm: Any, node_control: FakeControl, monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedVolumes]:
     monkeypatch.setattr(volume_operation, "POLL_SECONDS", 0.0)
-    scripted, control = ScriptedVolumes(), FakeControl()
+    scripted, control = ScriptedVolumes(), node_control
     control.add(a_node("w1"), a_node("id-w2"), a_node("silent", state=NodeState.UNKNOWN))
     with serving(
         pyswarm.paths.manager_socket,
@@ -145,6 +152,27 @@ def test_a_move_is_followed_through_an_election_and_names_the_retained_copy(pysw
     assert (result.status, result.out) == (0, "Moved shop_data (3MB) to w2.\n")
     assert result.err.count("shop_data: copying from") == 1
     assert "pyswarm volume discard shop_data 7c1e7c1e7c1e\n" in result.err
+
+
+@pytest.mark.parametrize("desired", [TaskState.RUNNING, TaskState.SHUTDOWN], ids=["waiting", "stopping"])
+def test_the_move_of_a_member_says_what_it_discards_and_what_it_waits_for(
+    pyswarm: Any,
+    node_control: FakeControl,
+    volumes: ScriptedVolumes,
+    monkeypatch: pytest.MonkeyPatch,
+    desired: TaskState,
+):
+    monkeypatch.setattr(volume_operation, "STOP_REQUEST_SECONDS", 0)
+    for name, source in (("shop_db", "shop_data"), ("shop_other", "shop_logs")):
+        spec = replace(mounting(replace(LOCAL, source=source), name=name), persistence=Persistence.PERSISTENT)
+        service = a_service(name, spec=spec)
+        task = a_task(name, service=service, node="w1", state=TaskState.RUNNING, desired=desired)
+        node_control.add(service, a_revision(service), replace(task, keeps_files=True))
+    volumes.script = [Phase.STOPPING, Phase.STOPPING]
+
+    error = pyswarm.run("volume", "move", "shop_data", "--to", "w2").err
+    assert "lose their files outside volumes: shop_db\n" in error
+    assert error.count("`pyswarm why shop_db` names") == (desired is TaskState.RUNNING)
 
 
 @pytest.mark.parametrize(("node_id", "text"), [("gone", "no longer part of the cluster"), ("off", "returns with the")])

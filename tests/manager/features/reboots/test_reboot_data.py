@@ -22,7 +22,7 @@ from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.networks import FloatingStatus
 from pyswarm.proto.model.reboots import REBOOT_TIMEOUT_SECONDS, RebootPhase, RebootState
 from pyswarm.proto.model.spec import Mount, ServiceSpec
-from pyswarm.proto.model.states import Availability, MountType
+from pyswarm.proto.model.states import Availability, MountType, Persistence
 from pyswarm.proto.model.volumes import OperationKind, VolumeOperation
 from pyswarm.proto.v1.volume_jobs_pb2 import ArbitrationRequest
 
@@ -209,3 +209,12 @@ def test_the_dry_run_names_single_replicas_missing_capacity_and_the_api():
     assert single.startswith("service single is interrupted")
     assert api.startswith("the API is down")
     assert dry_run(world, "n2") == []
+
+
+def test_the_dry_run_names_the_persistent_replicas_that_move():
+    world, home = world_with(replace(database(), persistence=Persistence.PERSISTENT))
+    assert "service db moves, and loses its files outside volumes" in dry_run(world, home)
+
+    for spec in (database(), replace(database(LOCAL), persistence=Persistence.PERSISTENT)):
+        world, home = world_with(spec)
+        assert not any("files" in line for line in dry_run(world, home))
