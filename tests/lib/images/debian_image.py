@@ -89,7 +89,8 @@ def _build(recipe: ImageRecipe) -> Image:
     excluded = (*_DOCUMENTATION, *recipe.exclude)
     paths = {path for path in listed if os.path.isfile(path) and not any(fnmatch(path, each) for each in excluded)}
     paths.update(recipe.paths)
-    paths.update(shared_libraries(filter(_is_elf, paths)))
+    # With a relative RPATH, ldd spells one library in several ways, and dockerd refuses a layer that has a file twice.
+    paths.update(map(os.path.normpath, shared_libraries(filter(_is_elf, paths))))
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w", format=tarfile.PAX_FORMAT) as tar:
         entries = {entry.name: (entry, content) for entry, content in _entries(recipe, paths)}
