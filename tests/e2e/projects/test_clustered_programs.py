@@ -4,14 +4,13 @@ With `-s`, the test prints the longest time without an acknowledged write in eac
 """
 
 import json
-import re
 import time
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from lib.applications.clustered_programs import PROGRAMS, Program
+from lib.applications.clustered_programs import MEMBERS, PROGRAMS, Program, rows_in
 from lib.images.debian_image import debian_image, push_to_lab
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import Developer, project_lab
@@ -19,7 +18,6 @@ from lib.projects.project_lab import Developer, project_lab
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(1200)]
 
 FILES = Path(__file__).with_name("clustered")
-MEMBERS = ("one", "two", "three")
 RECOVERY_SECONDS = 180
 
 # The log is in a volume, and rows are numbered by the clock, so that the client may restart.
@@ -86,10 +84,8 @@ class ClusteredProject:
         self.wait_for_writes()
 
     def stored(self) -> set[int]:
-        script = f"for member in {' '.join(MEMBERS)}; do {self._program.read} || exit; done"
         (client,) = self.cluster.running(f"{self.developer.name}_client")
-        output = self.cluster.pyswarm("exec", client.id, "sh", "-c", script, on="m1")
-        return set(map(int, re.findall(r"row-(\d+)", output)))
+        return rows_in(self.cluster.pyswarm("exec", client.id, "sh", "-c", self._program.read_from_all, on="m1"))
 
 
 def change_variable(project: ClusteredProject) -> None:

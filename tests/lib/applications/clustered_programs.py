@@ -3,6 +3,7 @@
 The members are the services `one`, `two` and `three`. A command may use `$member`, and `write` also `$row`.
 """
 
+import re
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from lib.harness.declared_programs import declare_group, installed_with
 from lib.images.debian_image import ImageRecipe
 from lib.util.conda_forge import install_packages
 
+MEMBERS = ("one", "two", "three")
 MONGODB_PREFIX = Path(__file__).parents[3] / "build/mongodb"
 
 
@@ -23,6 +25,14 @@ class Program:
     read: str
     """Prints each row as `row-NUMBER`."""
     initialize: str = "true"
+
+    @property
+    def read_from_all(self) -> str:
+        return f"for member in {' '.join(MEMBERS)}; do {self.read} || exit; done"
+
+
+def rows_in(output: str) -> set[int]:
+    return set(map(int, re.findall(r"row-(\d+)", output)))
 
 
 def _rabbitmq_recipe() -> ImageRecipe:
