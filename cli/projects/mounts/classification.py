@@ -6,16 +6,13 @@ Whatever a service may write is a volume, so a wrong guess about a file costs on
 
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
-from itertools import accumulate, groupby
+from itertools import accumulate
 from typing import NamedTuple
 
 from pyswarm.cli.projects.mounts import file_names as names
 from pyswarm.cli.projects.mounts.contents import Entry, FileType, Source, is_content
 from pyswarm.cli.projects.mounts.declarations import DeclaredMount
 from pyswarm.cli.projects.mounts.model import MountKind
-
-_DIRECTORY = FileType.DIRECTORY
-"""For a loop over all files: looking up an enum's member is slow before Python 3.12."""
 
 
 class Decision(NamedTuple):
@@ -114,7 +111,7 @@ def divide(source: Source, mounts: Sequence[DeclaredMount]) -> Division:
             division.omitted.append(entry)
         elif entry.unreadable and not names.is_project_file(entry.path):
             division.data.append(entry)  # a container that ran here under Compose has left it
-        elif entry.type is FileType.FILE and names.is_log_or_account(entry.path):
+        elif names.is_log_or_account(entry.path) and entry.type is FileType.FILE:
             division.data.append(entry)
         else:
             division.sent.append(entry)
@@ -138,19 +135,16 @@ def _with_parents(path: str) -> tuple[str, ...]:
 
 def _storage_directories(source: Source) -> Iterator[str]:
     """Yield the directories that are named like storage, and hold nothing that the project's author maintains."""
-    by_directory: dict[str, list[Entry]] = {}
-    for parent, siblings in groupby(
-        source.entries, lambda e: e.path if e.type is _DIRECTORY else e.path.rpartition("/")[0]
-    ):
-        entries = list(siblings)
+    candidates: dict[str, list[Entry]] = {}
+    for parent, entries in source.by_directory.items():
         for directory in _with_parents(parent)[:3]:
             name = names.name_of(directory)
             if name in names.DEPENDENCY_DIRECTORIES or name in names.BUILD_OUTPUTS:
                 break
             if names.is_storage_directory(name):
-                by_directory.setdefault(directory, []).extend(entries)
-    has_programs = bool(by_directory) and any(names.is_program(entry.path) for entry in source.entries)
-    for directory, entries in by_directory.items():
+                candidates.setdefault(directory, []).extend(entries)
+    has_programs = bool(candidates) and any(names.is_program(entry.path) for entry in source.entries)
+    for directory, entries in candidates.items():
         files = [e for e in entries if is_content(e) and not e.is_ignored and not names.is_readme(e.path)]
         is_maintained = any(entry.is_tracked or names.is_program(entry.path) for entry in files)
         # Without git, src/data is more likely a part of the program than ./data is.

@@ -1,8 +1,10 @@
 """What the local sources of a project's mounts contain: the snapshot that `sources.py` takes."""
 
 import os
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
+from functools import cached_property
 from pathlib import Path
 
 from msgspec import Struct
@@ -26,6 +28,10 @@ class FileType(Enum):
     """A socket, named pipe or device."""
 
 
+_DIRECTORY = FileType.DIRECTORY
+"""For a loop over all files: looking up an enum's member is slow before Python 3.12."""
+
+
 class Entry(Struct, frozen=True, kw_only=True, gc=False):
     """Something in a source, at the relative `path`. A source that is a file has one entry, with the path "".
 
@@ -45,7 +51,7 @@ class Entry(Struct, frozen=True, kw_only=True, gc=False):
     unreadable: str = ""
 
 
-class Source(Struct, frozen=True, kw_only=True):
+class Source(Struct, frozen=True, kw_only=True, dict=True):
     """`path` is as `ProjectPaths.normalize` returns it, and `location` is the real path, as the disk spells it.
 
     `expected_data` are directories that do not exist in it, but that its own `.gitignore` foresees. `digest` covers the
@@ -67,12 +73,20 @@ class Source(Struct, frozen=True, kw_only=True):
     mode: int = 0
     statuses: Mapping[str, os.stat_result] = {}
 
-    @property
-    def content(self) -> list[Entry]:
+    @cached_property
+    def content(self) -> Sequence[Entry]:
         """The entries other than empty directories, sockets, `.gitkeep` and the like."""
         return [entry for entry in self.entries if is_content(entry)]
 
-    @property
+    @cached_property
+    def by_directory(self) -> Mapping[str, Sequence[Entry]]:
+        """The entries by the path of their directory. The entry of a directory is under its own path."""
+        groups = defaultdict(list)
+        for entry in self.entries:
+            groups[entry.path if entry.type is _DIRECTORY else entry.path.rpartition("/")[0]].append(entry)
+        return dict(groups)
+
+    @cached_property
     def is_source_tree(self) -> bool:
         return self.path == "." or any(entry.path in names.MANIFESTS for entry in self.entries)
 

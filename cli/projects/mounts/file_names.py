@@ -103,7 +103,7 @@ def is_journal(path: str) -> bool:
 
 
 def is_log_or_account(path: str) -> bool:
-    return extension_of(path) == "log" or name_of(path) == "acme.json"
+    return path.lower().endswith(".log") or name_of(path) == "acme.json"
 
 
 def is_certificate(path: str) -> bool:

@@ -149,7 +149,8 @@ def _read_optional(path: Path) -> bytes:
 
 
 def _read_rules(directory: Path, name: str, folding: NameFolding) -> tuple[IgnoreRule, ...]:
-    content = _read_optional(directory / name)
+    if not (content := _read_optional(directory / name)):
+        return ()
     # PowerShell's `>` writes UTF-16. Git finds no rules in that, but the files that it names must not be uploaded.
     text = content.decode("utf-16", "replace") if encoding_of(content) == "utf-16" else os.fsdecode(content)
     lines = folding.fold(text).removeprefix("\ufeff").splitlines()

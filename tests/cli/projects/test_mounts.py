@@ -2,10 +2,13 @@
 
 import json
 import os
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
+from lib.complexity.growth import GROWTH_MAX, growth
 from lib.projects.project_mounts import Folder, Planned
 from msgspec.structs import replace
 
@@ -476,3 +479,13 @@ def test_seed_images_are_told_from_the_other_images_by_name(folder: Folder):
     assert is_seed_image("shop", f"{planned.build('web:/data').name}:latest")
     assert not is_seed_image("shop", f"{planned.build('web:/www').name}:latest")
     assert not is_seed_image("shop", "shop_seed-db:latest")
+
+
+@pytest.mark.parametrize("mount", ["./site:/www", "./site:/www:ro"])
+def test_planning_grows_in_proportion_to_the_ignored_files(folder: Folder, mount: str) -> None:
+    def planning(size: int) -> Callable[[], Planned]:
+        folder.write({".gitignore": "*.map"} | {f"site/{number}.map": "x" for number in range(size)})
+        return partial(folder.plan, web=[mount])
+
+    folder.plan(web=[mount])  # the first call also fills caches
+    assert growth(planning, sizes=(100, 1000)) <= GROWTH_MAX
