@@ -118,10 +118,10 @@ class Folder:
     def write_state(self, state: MergeState) -> None:
         atomic_write(self.directory / MERGE_STATE, msgspec.msgpack.encode(state), sync=Sync.FULL)
 
-    def preview(self, top: bytes, manifest: Manifest) -> Preview:
-        """Return what a new deploy would do now."""
+    def preview(self, top: bytes, manifest: Manifest, state: MergeState) -> Preview:
+        """Return what a new deploy would do now. `state` is the stored one."""
         with directory_descriptor(self.directory / DATA) as root:
-            state = self._settled_state(root)
+            state = _settled(state, root)
             new = plan.updated_files(state, top, manifest, float("inf"))
             merge = _plan(root, top, state, new)
             lost = {path: version for path, version in merge.lost.items() if not version.is_directory}
@@ -136,7 +136,7 @@ class Folder:
         self, image: int, manifest: Manifest, top: bytes, deploy: Deploy, *, author: tuple[int, int], keeper: Keeper
     ) -> MergePlan:
         with directory_descriptor(self.directory / DATA) as root, ExitStack() as cleanup:
-            state = self._settled_state(root)
+            state = _settled(self.read_state(), root)
             undone = undo.undone_files(state, top, manifest, deploy)
             rewound = undo.rewound(state, undone)
             new = plan.updated_files(rewound, top, manifest, deploy.since) if deploy.image else rewound.files
@@ -174,7 +174,7 @@ class Folder:
         `view`. Return False, and change nothing, if another container has changed one of them in the volume.
         """
         with directory_descriptor(self.directory / DATA) as root:
-            state = self._settled_state(root)
+            state = _settled(self.read_state(), root)
             old, new = state.files, dict(state.files)
             for path in paths:
                 target, written = _moved(path, view_top, top), files.observe(view, path)
@@ -193,10 +193,6 @@ class Folder:
                 merge = _Merge(root, top, state, new, observe, changes)
                 self._apply(merge, versions, lambda path: _Source(view, _moved(path, top, view_top)), keeper)
             return not changes.conflicts
-
-    def _settled_state(self, root: int) -> MergeState:
-        state = self.read_state()
-        return plan.settled(state, partial(files.observe, root)) if state.pending else state
 
     def _apply(
         self,
@@ -229,6 +225,10 @@ class Folder:
                 files.set_style(root, path, versions[path])
             parents = {path.rpartition(b"/")[0] for path in (*versions, *changes.removals)}
             sync_paths(root, [path for path in parents if _is_directory(root, path)])
+
+
+def _settled(state: MergeState, root: int) -> MergeState:
+    return plan.settled(state, partial(files.observe, root)) if state.pending else state
 
 
 def _plan(root: int, top: bytes, state: MergeState, wanted: Files) -> _Merge:

@@ -172,7 +172,7 @@ class FolderMerger:
             folder.write_state(state)
         if query.manifest:
             top, manifest = os.fsencode(query.subpath), decode_manifest(query.manifest)
-            conflicts, deleted, replaced = folder.preview(top, manifest)
+            conflicts, deleted, replaced = folder.preview(top, manifest, state)
             status.is_rollback = bool(undone_files(state, top, manifest, Deploy(query.image, float("inf"))))
             status.conflicts.extend(pb.FolderConflict(path=path, winner=_WINNERS[c]) for path, c in conflicts.items())
             status.deleted[:], status.replaced[:], status.keeps_all = deleted, replaced, True

@@ -34,7 +34,8 @@ def test_all_that_a_deploy_replaces_or_deletes_is_announced_and_kept_without_an_
     deployed(volume, {".env": "production", "app": "1", "old/page": "1", "key": "1", "same": "1", "x": "1"})
     tree = {".env": "laptop", "app": "2", "key": "2", "same": "1", "x/a": "1"}
     image = volume.build(tree, untracked=[".env", "key"])
-    assert volume.folder.preview(b"", image.manifest) == ({}, [b"old/page", b"x"], [b".env", b"key"])
+    preview = volume.folder.preview(b"", image.manifest, volume.folder.read_state())
+    assert preview == ({}, [b"old/page", b"x"], [b".env", b"key"])
     volume.merge(image)
     assert volume.kept == {
         ".env": (KeptReason.REPLACED, "production"),
