@@ -4,6 +4,7 @@
 #     deploy/install-prerequisites.sh
 #     deploy/install-prerequisites.sh [GROUP...] [PACKAGE...]     install these groups and packages instead
 #     deploy/install-prerequisites.sh --list ...                  print their names without installing
+#     deploy/install-prerequisites.sh --missing ...               print only those that are not installed
 #
 # The groups are --node, --lab, --tutorial, --tests, --long-tests and --projects. No group includes another.
 #
@@ -132,9 +133,11 @@ resolve() {
 if [ $# -eq 0 ]; then packages=("${node[@]}"); else packages=(); fi
 optional=()
 only_list=false
+only_missing=false
 for word in "$@"; do
   case "$word" in
     --list) only_list=true ;;
+    --missing) only_missing=true ;;
     --node) packages+=("${node[@]}") ;;
     --lab) packages+=("${lab[@]}") ;;
     --tutorial) optional+=("${tutorial[@]}") ;;
@@ -168,6 +171,10 @@ is_available() { [[ $(LC_ALL=C apt-cache policy "$1") =~ Candidate:\ [0-9] ]]; }
 
 missing=()
 for package in "${packages[@]}"; do is_present "$package" || missing+=("$package"); done
+if $only_missing; then
+  [ ${#missing[@]} -eq 0 ] || printf '%s\n' "${missing[@]}"
+  exit 0
+fi
 
 if [ "${PREREQUISITES:-}" = optional ] && [ "$(id -u)" -ne 0 ]; then
   for python in "${PYTHON:-/usr/bin/python3}" python3 python3.1{3,2,1}; do
@@ -210,7 +217,10 @@ refuse() {
   exit 1
 }
 
-apt-get update -qq || echo "Some of apt's sources failed. Continuing with the package lists that it has." >&2
+./step.sh "Updating apt's package lists" apt-get update -qq || {
+  [ $? -ne 130 ] || exit 130 # Ctrl-C
+  echo "Some of apt's sources failed. Continuing with the package lists that it has." >&2
+}
 available=()
 unavailable=()
 to_unpack=()
@@ -280,7 +290,10 @@ finish() {
 trap finish EXIT
 
 # apt downloads as the user _apt.
-download() { (install -d -o _apt "$1" && cd "$1" && apt-get download -qq "${@:2}"); }
+download() {
+  install -d -o _apt "$1"
+  ./step.sh "Downloading Debian packages" env --chdir "$1" apt-get download -qq "${@:2}"
+}
 
 umask 022
 chmod 755 "$archives"
@@ -306,7 +319,6 @@ mkdir -p "$archives/install"
 
 # An interrupted apt leaves packages unconfigured, and its next run would start their services. So it gets a session of
 # its own, which the terminal does not signal. bash runs a trap only after the current command.
-echo "Installing. Ctrl-C takes effect when apt has finished." >&2
 trap 'exit 130' INT HUP
-setsid --wait "${apt_install[@]}" --no-remove -o Dir::Cache::archives="$archives/install" -o Dpkg::Options::=--force-confold \
-  "${available[@]}" < /dev/null &> "$archives/log" || { tail -n 30 "$archives/log" >&2; exit 1; }
+./step.sh "Installing Debian packages (Ctrl-C takes effect afterwards)" setsid --wait "${apt_install[@]}" --no-remove \
+  -o Dir::Cache::archives="$archives/install" -o Dpkg::Options::=--force-confold "${available[@]}" < /dev/null || exit 1
