@@ -2,6 +2,7 @@
 
 import glob
 import os
+import sys
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final
@@ -68,12 +69,12 @@ def uplink_status(lab_directory: Path, *, update_ports: bool) -> UplinkStatus:
         raise Unavailable(f"the lab's uplink does not answer: {error}", remedy=f"`{restart}` restarts it.") from error
 
 
-def user_labs() -> Path:
-    """Return the folder of the labs that this user runs without root."""
+def user_labs(user: str = "") -> Path:
+    """Return the folder of the labs that a user, by default this one, runs without root."""
     data_home = Path(os.environ.get("XDG_DATA_HOME", ""))
     # The XDG specification says to ignore an empty or relative value.
     if not data_home.is_absolute():
-        data_home = Path(os.path.expanduser("~/.local/share"))
+        data_home = Path(os.path.expanduser(f"~{user}/.local/share"))
     return (data_home / "pyswarm-lab").resolve()
 
 
@@ -85,7 +86,8 @@ def is_rootless(lab_directory: Path) -> bool:
 def lab_command(verb: str, lab_directory: Path, *arguments: str) -> str:
     """Return a `pyswarm lab` command as the user must type it."""
     name = () if lab_directory.name == DEFAULT_LAB else ("--name", lab_directory.name)
-    spell = own_command if is_rootless(lab_directory) else sudo_command
+    is_root_login = sys.platform == "linux" and os.geteuid() == 0 and "SUDO_UID" not in os.environ
+    spell = own_command if is_rootless(lab_directory) or is_root_login else sudo_command
     return spell("lab", verb, *name, *arguments)
 
 

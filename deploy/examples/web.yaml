@@ -24,4 +24,5 @@ services:
       update_config:
         parallelism: 2
         delay: 1s
+        monitor: 1s
         order: stop-first

@@ -12,7 +12,7 @@ import click
 
 from pyswarm.cli.command_classes import without_separator
 from pyswarm.cli.commands.dashboard import dashboard_options
-from pyswarm.cli.contexts.labs import DEFAULT_LAB, LABS
+from pyswarm.cli.contexts.labs import DEFAULT_LAB, LABS, user_labs
 from pyswarm.cli.contexts.store import lab_contexts
 from pyswarm.cli.lazy_group import Heading, ListedGroup
 from pyswarm.common.platforms import require_linux
@@ -55,6 +55,8 @@ def _load(name: str) -> Lab:
     names = Lab.names(own_labs())
     if name not in names and os.geteuid() != 0 and name in Lab.names(LABS):
         raise LabNotFound(f"lab {name} was started as root\nRun `{sudo_command(*sys.argv[1:])}`.")
+    if name not in names and _is_own_lab_of_sudo_user(name):
+        raise LabNotFound(f"lab {name} was started without root\nRun the command without sudo.")
     if name not in names and names:
         raise LabNotFound(f"no such lab: {name}\nChoose one with --name: {', '.join(names)}.")
     return Lab.load(name, labs=own_labs())
@@ -69,11 +71,17 @@ def _enter(name: str) -> Lab:
 
 
 def _exists(name: str) -> bool:
-    """Whether the caller has this lab, or has started it with sudo. Root's lab may also be another user's."""
+    """Whether the caller has this lab, with root or without. Root's lab may also be another user's."""
     if name in Lab.names(own_labs()):
         return True
-    has_context = os.geteuid() != 0 and any(context.lab_directory == LABS / name for context in lab_contexts())
-    return has_context and name in Lab.names(LABS)
+    if os.geteuid() == 0:
+        return _is_own_lab_of_sudo_user(name)
+    return name in Lab.names(LABS) and any(context.lab_directory == LABS / name for context in lab_contexts())
+
+
+def _is_own_lab_of_sudo_user(name: str) -> bool:
+    user = os.environ.get("SUDO_USER")
+    return user is not None and name in Lab.names(user_labs(user))
 
 
 lab = ListedGroup(

@@ -129,7 +129,7 @@ def _warn_of_outdated_hosts(lab: Lab, warn: Report) -> None:
 
 
 def _explain_sealed_lab(lab: Lab) -> None:
-    click.echo("It is sealed: it reaches no outside registry, and this machine reaches none of its ports.\n")
+    click.echo("It is sealed: it reaches no outside registry, and this machine reaches none of its ports.")
     _echo_commands(
         (lab_command("exec", lab.directory, next(iter(lab.hosts)), "bash"), "work on a host"),
         (lab_command("dashboard", lab.directory), "see the cluster in a browser"),
@@ -149,19 +149,14 @@ def _report_uplink(lab: Lab, *, has_example: bool, warn: Report) -> None:
 
 
 def _explain_context(lab: Lab, context: ContextState, warn: Report) -> None:
-    commands = []
-    # make has put the programs on its own PATH only.
-    if "MAKELEVEL" in os.environ or shutil.which("pyswarm", path=callers_environment().get("PATH")) is None:
-        commands.append((f"export PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH", ""))
-
     is_current = context.current == context.name
     pyswarm = "pyswarm" if is_current else f"pyswarm --context {context.name}"
     docker_socket = NodePaths(next(iter(lab.hosts.values())).state).docker_socket
-    commands.append((f"{pyswarm} up", "deploy the compose.yaml in this folder"))
-    commands.append((f"{pyswarm} dashboard", "see the cluster in a browser"))
-    commands.append((f"export DOCKER_HOST={shlex.quote(f'unix://{docker_socket}')}", "for docker"))
-    click.echo()
-    _echo_commands(*commands)
+    _echo_commands(
+        (f"{pyswarm} up", "deploy the project in the current folder"),
+        (f"{pyswarm} dashboard", "see the cluster in a browser"),
+        (f"export DOCKER_HOST={shlex.quote(f'unix://{docker_socket}')}", "for docker and docker compose"),
+    )
 
     if not is_current:
         target = f"the context {context.current}" if context.current else "this machine's own node"
@@ -170,6 +165,11 @@ def _explain_context(lab: Lab, context: ContextState, warn: Report) -> None:
 
 def _echo_commands(*commands: tuple[str, str]) -> None:
     """Print commands with their purposes, which are comments, so that a whole line can be pasted."""
+    # make has put the programs on its own PATH only.
+    if "MAKELEVEL" in os.environ or shutil.which("pyswarm", path=callers_environment().get("PATH")) is None:
+        commands = ((f"export PATH={shlex.quote(str(Path(sys.executable).parent))}:$PATH", "for pyswarm"), *commands)
+
+    click.echo("\nNext:")
     for command, purpose in commands:
-        click.echo(f"  {command:<19}  # {purpose}" if purpose else f"  {command}")
+        click.echo(f"  {command:<24}  # {purpose}")
     click.echo()

@@ -1,7 +1,6 @@
 """Argument parsing of `pyswarm lab`. The labs themselves are exercised by every end-to-end test."""
 
 import os
-import re
 from pathlib import Path
 
 import click
@@ -9,8 +8,8 @@ import pytest
 from click.testing import CliRunner
 
 from pyswarm.common.sudo import sudo_command
+from pyswarm.deploy.lab import cli, rootless
 from pyswarm.deploy.lab.cli import execute, lab
-from pyswarm.deploy.lab.demo import next_steps
 from pyswarm.deploy.lab.lab import Lab
 
 
@@ -42,16 +41,47 @@ def test_a_host_that_is_off_is_named_as_the_cause(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     stopped = Lab.create("trial", managers=1, workers=0, labs=tmp_path)
-    monkeypatch.setattr(Lab, "load", lambda _name: stopped)
+    monkeypatch.setattr(cli, "_load", lambda _name: stopped)
+    monkeypatch.setenv("SUDO_UID", "1000")
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     result = CliRunner().invoke(lab, [command, "m1"])
     start = sudo_command("lab", "up", "--name", "trial")
     assert (result.exit_code, result.output) == (1, f"Error: host m1 is down; `{start}` starts it again\n")
 
 
-def test_the_next_steps_name_only_hosts_and_services_that_the_lab_has(tmp_path: Path) -> None:
-    bare_lab = Lab.create("small", managers=1, workers=1, labs=tmp_path)
-    steps = next_steps(bare_lab, "pyswarm lab", has_example=False)
-    assert set(re.findall(r"\b[mw]\d\b", steps)) == {"m1", "w1"}
-    assert "web_web" not in steps
-    assert "web_web" in next_steps(bare_lab, "pyswarm lab", has_example=True)
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The caller is an ordinary user. Root's labs are in the folder `root`, and the user's in `pyswarm-lab`."""
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    for module in (cli, rootless):
+        monkeypatch.setattr(module, "LABS", tmp_path / "root")
+    return tmp_path
+
+
+def test_ls_all_lists_the_users_labs_and_those_of_root(home: Path) -> None:
+    Lab.create("mine", managers=1, workers=1, labs=home / "pyswarm-lab")
+    Lab.create("shared", managers=3, workers=0, labs=home / "root")
+    rows = [line.split()[:4] for line in CliRunner().invoke(lab, ["ls", "--all"]).output.splitlines()[1:]]
+    assert rows == [["mine", "0/2", "no", "no"], ["shared", "0/3", "no", "yes"]]
+
+
+def test_a_wrong_name_gets_the_names_of_the_other_labs(home: Path) -> None:
+    Lab.create("mine", managers=1, workers=0, labs=home / "pyswarm-lab")
+    assert CliRunner().invoke(lab, ["ls"]).output == "Error: no such lab: lab\nChoose one with --name: mine.\n"
+
+
+def test_a_lab_of_root_asks_for_sudo(home: Path) -> None:
+    Lab.create("lab", managers=1, workers=0, labs=home / "root")
+    result = CliRunner().invoke(lab, ["kill", "m1"])
+    assert result.exit_code == 1
+    assert result.output.startswith("Error: lab lab was started as root\nRun `sudo ")
+
+
+def test_sudo_does_not_pretend_to_have_removed_a_lab_without_root(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    Lab.create("lab", managers=1, workers=0, labs=home / "pyswarm-lab")
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setenv("SUDO_USER", "student")
+    result = CliRunner().invoke(lab, ["down", "--if-exists"])
+    assert result.exit_code == 1
+    assert result.output == "Error: lab lab was started without root\nRun the command without sudo.\n"

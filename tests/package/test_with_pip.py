@@ -56,8 +56,8 @@ def test_what_pip_installs_runs_a_lab(
     assert list(tmp_path.glob("lib/*/site-packages/pyswarm/deploy/systemd/pyswarmd.service"))
     try:
         shown = run(pyswarm, "lab", "up", *name, "--managers", "1", "--workers", "1")
-        assert "fetched from outside the cluster" in shown
-        assert shown.count(version) == 2
+        assert "Deploying the example ... done" in shown
+        assert run(pyswarm, "lab", "exec", *name, "m1", "pyswarm", "node", "ls").count(version) == 2
     finally:
         run(pyswarm, "lab", "down", *name, "--if-exists")
     run(*install, *OF_EXTRAS)

@@ -72,7 +72,7 @@ def test_the_package_passes_the_workflows_smoke_test_and_runs_a_lab(system: Syst
         machine.check(f"{CLONE}/tests/platforms/smoke_test.sh")
         machine.shell(f"{CLONE}/deploy/install-prerequisites.sh --lab", seconds=APT_SECONDS)
         output = machine.check("pyswarm", "lab", "up", seconds=900)
-        assert "fetched from outside the cluster" in output
+        assert "Deploying the example ... done" in output
         assert "  pyswarm lab dashboard" in output
 
 

@@ -63,6 +63,16 @@ class Student:
         assert "Traceback" not in done.stdout
         return done.stdout
 
+    def wait_until(self, script: str) -> None:
+        """Repeat a script until it succeeds, for up to a minute."""
+        self.type(f"until {script}; do test $SECONDS -lt 60; sleep 0.2; done")
+
+    def processes(self) -> list[str]:
+        """Return the command lines of the user's processes, once those that are exiting have gone."""
+        pgrep = f"pgrep --list-full --runstates DRST --uid {self.user.uid}"
+        script = f"while {pgrep} > /dev/null && test $SECONDS -lt 5; do sleep 0.1; done; {pgrep}"
+        return subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=False).stdout.splitlines()
+
 
 @contextmanager
 def new_student() -> Iterator[Student]:
