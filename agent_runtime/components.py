@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, limits_of
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo, RootlessLimits, limits_of
 from pyswarm.agent_runtime.container.adoption import Adoption
 from pyswarm.agent_runtime.container.apparmor import AppArmorProfiles
 from pyswarm.agent_runtime.container.containers import Containers
@@ -52,6 +52,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.apparmor import HostAppArmor
 from pyswarm.common.node.data_root import prepare_data_root
+from pyswarm.common.node.id_map import last_mapped_id
 from pyswarm.common.node.lock_file import try_lock
 from pyswarm.common.node.required_volumes import RequiredVolumes
 from pyswarm.common.node_config.schema import NodeSettings
@@ -294,4 +295,13 @@ def _host_info(cgroups: Cgroups, paths: NodePaths, view: CgroupView | None, sett
         hostname=socket.gethostname,
         dns=DnsDefaults(settings.dns, settings.dns_search, settings.dns_opts),
         ulimits=settings.default_ulimits,
+        rootless=_rootless_limits(),
     )
+
+
+def _rootless_limits() -> RootlessLimits | None:
+    if (last_id := last_mapped_id()) is None:
+        return None
+    # Python reports RLIM_INFINITY as -1, and a spec has it as the largest unsigned number.
+    hard_rlimits = {name: resource.getrlimit(number)[1] % 2**64 for name, number in n.RLIMIT_NUMBERS.items()}
+    return RootlessLimits(last_id, hard_rlimits)

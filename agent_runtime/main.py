@@ -64,7 +64,7 @@ def main() -> None:
         if "CAP_SYS_ADMIN" not in own_capabilities("CapEff"):
             raise FailedPrecondition(
                 "the runtime daemon needs root: it creates overlay mounts and cgroups",
-                remedy="Run it as root; for rootless containers, use `pyswarm-oci`.",
+                remedy="Run it as root. Without root, use `pyswarm lab up` or `pyswarm-oci`.",
             )
         config = load_startup_settings(paths, component="runtime")
         images = partial(_open_images, paths, config)

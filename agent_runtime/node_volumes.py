@@ -19,6 +19,7 @@ from pyswarm.agent_runtime.volume.plugins import Plugins, is_plugin_installed
 from pyswarm.agent_runtime.volume.volumes import Volume, Volumes, read_volume
 from pyswarm.common.log import get_logger
 from pyswarm.common.problems import raise_if_any
+from pyswarm.common.rules.rootless import needs_root, volume_requirement
 from pyswarm.common.specs.cluster_volumes import CLUSTER
 from pyswarm.common.specs.volume_options import volume_problems
 from pyswarm.common.values.container_name import CONTAINER_LABEL, TASK_LABEL
@@ -78,6 +79,8 @@ class NodeVolumes:
         if request.anonymous:
             request.name, request.labels[ANONYMOUS_LABEL] = os.urandom(32).hex(), ""
         raise_if_any(f"volume {request.name}", volume_problems(request.driver, request.options))
+        if self._host.rootless is not None and (subject := volume_requirement(request.driver, request.options)):
+            raise needs_root(subject)
         origin = origin_of(request)
         with disk_errors(f"create volume {request.name}", self._volumes.root):
             volume = await asyncio.to_thread(self._volumes.create, request.name, request.labels, origin)

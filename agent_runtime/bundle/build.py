@@ -12,6 +12,7 @@ import msgspec
 
 from pyswarm.agent_runtime.bundle import defaults
 from pyswarm.agent_runtime.bundle.confinement import apply_confinement
+from pyswarm.agent_runtime.bundle.rootless import within_limits
 from pyswarm.agent_runtime.bundle.runtime_spec import (
     Capabilities,
     CpuLimit,
@@ -103,7 +104,10 @@ def build(container_id: str, config: pb.ContainerConfig, image: Mapping[str, Any
     may_mount_dev = config.confinement.privileged and not config.init
     extra = _mounts(container_id, mounts_of(config, image), host, config, may_mount_dev=may_mount_dev)
     spec = msgspec.structs.replace(spec, mounts=(*spec.mounts, *_init_mount(config, host), *extra))
-    return _with_ulimits(spec, (*host.ulimits, *config.ulimits))
+    spec = _with_ulimits(spec, (*host.ulimits, *config.ulimits))
+    if host.rootless is not None:
+        spec = within_limits(spec, host.rootless, min_oom_score_adj=host.oom_score_adj)
+    return spec
 
 
 def _domainname(name: str) -> str:

@@ -20,7 +20,8 @@ CGROUP_V2_MOUNT = Mount("/sys/fs/cgroup", "cgroup2", "cgroup", ("ro", "nosuid", 
 
 MASKED_PATHS, READONLY_PATHS = confinement.MASKED_PATHS, confinement.READONLY_PATHS
 
-SYSCTL = {"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": "0 2147483647"}
+PING_GROUP_RANGE = "net.ipv4.ping_group_range"
+SYSCTL = {"net.ipv4.ip_unprivileged_port_start": "0", PING_GROUP_RANGE: "0 2147483647"}
 """Let non-root processes listen on ports such as 80 and send pings, inside their own network namespace."""
 
 CREATE_SOURCE, NON_RECURSIVE_RO = "x-make-source", "x-top-only"

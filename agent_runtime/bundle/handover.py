@@ -44,12 +44,19 @@ class Handover:
 
 
 def daemon_handover(
-    spec: Spec, *, cgroup_files: int, has_stdin: bool, files: Sequence[str] = (), ids: IdRange = NODE_IDS
+    spec: Spec,
+    *,
+    cgroup_files: int,
+    has_stdin: bool,
+    files: Sequence[str] = (),
+    ids: IdRange = NODE_IDS,
+    binds_devices: bool = False,
 ) -> Handover:
     """Return the daemon's descriptors. The spawner finds the first three by position, and keeps the output open."""
     names = ["rootfs", "stdout", "stderr", *_common_names(spec, cgroup_files)]
     names += [f"mounts[{index}]" for index, mount in enumerate(spec.mounts) if is_mounted_by_daemon(spec, mount)]
     names += [f"file {path}" for path in files]
+    names += [f"device {device.path}" for device in devices(spec)] if binds_devices else ()
     names += ["stdin"] if has_stdin else ()
     names += ["user namespace"] if ids.first else ()
     names += ["namespace pid" for ns in spec.linux.namespaces if ns.type == "pid" and ns.path]

@@ -23,6 +23,15 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
 
+class RootlessLimits(msgspec.Struct, frozen=True):
+    """What the daemons of a rootless node, and so its containers, cannot exceed."""
+
+    last_id: int
+    """The highest user and group ID."""
+    hard_rlimits: Mapping[str, int]
+    """By name, such as `RLIMIT_NOFILE`."""
+
+
 class HostInfo(msgspec.Struct, frozen=True):
     """Facts about this host that a container's spec depends on.
 
@@ -53,6 +62,8 @@ class HostInfo(msgspec.Struct, frozen=True):
     """`default-ulimits` of config.toml."""
     secrets: str = ""
     """The directory in which the agent keeps its tasks' secrets and configs."""
+    rootless: RootlessLimits | None = None
+    """None unless the daemons are root only in a user namespace."""
 
 
 def argv_of(config: pb.ContainerConfig, image: Mapping[str, Any]) -> tuple[str, ...]:

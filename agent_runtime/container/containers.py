@@ -135,6 +135,7 @@ class Containers:
                 await self._remove_locked(entry, Request.REMOVE, erase_later=True, with_volumes=True)
 
     async def _create(self, container_id: str, config: pb.ContainerConfig) -> Entry:
+        self.preparer.check_root(config)
         merged = with_default_log_driver(config, self.default_log_driver)
         is_config_modified = merged is not config or config.restartable or config.keeps_volumes or config.volumes_from
         await self.seeder.seed(config.mounts)

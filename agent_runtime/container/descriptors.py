@@ -42,6 +42,14 @@ def hardened_mount(calls: SyscallBatch, source: str, *, is_writable: bool, id_ma
     return tree
 
 
+def device_mount(calls: SyscallBatch, source: str) -> int:
+    """Create a detached, private mount of one of the node's devices."""
+    tree = calls.call("open_tree", n.AT_FDCWD, os.fsencode(source), n.OPEN_TREE_CLONE | n.OPEN_TREE_CLOEXEC)
+    attributes = mounts.attribute_block(propagation=n.MS_PRIVATE)
+    calls.call("mount_setattr", tree, b"", n.AT_EMPTY_PATH, attributes, len(attributes))
+    return tree
+
+
 def file_to_write(calls: SyscallBatch, path: str) -> int:
     return calls.call("openat", n.AT_FDCWD, path.encode(), os.O_WRONLY | os.O_CLOEXEC)
 

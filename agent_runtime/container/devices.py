@@ -9,13 +9,14 @@ import os
 import posixpath
 import stat
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from pathlib import Path
 
 from pyswarm.agent_runtime.bundle.runtime_spec import Mount
 from pyswarm.agent_runtime.bundle.spec_linux import Device
 from pyswarm.common.node.device_files import offered_devices
+from pyswarm.common.rules.rootless import needs_root
 from pyswarm.common.specs import cdi
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.confinement import Confinement
@@ -39,9 +40,14 @@ class DeviceSet:
     groups: list[int] = field(default_factory=list)
     links: dict[str, str] = field(default_factory=dict)
     libraries: list[str] = field(default_factory=list)
+    named: set[str] = field(default_factory=set)
+    """Those of `nodes` that the container has asked for, rather than got through privileged mode."""
+    sources: dict[str, str] = field(default_factory=dict)
+    """The node's path for each of `nodes`. Only `for_rootless_node` sets these."""
 
     def add(self, node: Device, permissions: str) -> None:
         self.nodes[node.path] = node
+        self.named.add(node.path)
         if node.type != "p" and permissions != "none":
             self.rules.append(f"{'b' if node.type == 'b' else 'c'} {node.major}:{node.minor} {permissions or 'rwm'}")
 
@@ -61,6 +67,29 @@ def find(confinement: Confinement, root: Path) -> DeviceSet:
     for edits in dict.fromkeys((*(dev.shared for dev in devices), *(dev.edits for dev in devices))):
         _apply_cdi_edits(edits, device_set)
     return device_set
+
+
+def for_rootless_node(device_set: DeviceSet) -> DeviceSet:
+    """Return the devices with the paths to mount them from, since a rootless node cannot create device nodes.
+
+    Privileged mode gives only the devices that the node's user may open. Raises FailedPrecondition if a container
+    names another one.
+    """
+    usable = {_identity(node): node.path for node in _devices_below("/dev", "/dev") if _may_open(node.path)}
+    for path in device_set.named:
+        if _identity(device_set.nodes[path]) not in usable:
+            raise needs_root(f"the device {path}")
+
+    nodes = {path: node for path, node in device_set.nodes.items() if _identity(node) in usable}
+    return replace(device_set, nodes=nodes, sources={path: usable[_identity(node)] for path, node in nodes.items()})
+
+
+def _identity(node: Device) -> tuple[str, int, int]:
+    return node.type, node.major, node.minor
+
+
+def _may_open(path: str) -> bool:
+    return os.access(path, os.R_OK) or os.access(path, os.W_OK)
 
 
 def _devices_at(source: str, target: str) -> list[Device]:

@@ -45,9 +45,13 @@ from pyswarm.agent_runtime.protection.container_caps import ContainerCaps
 from pyswarm.agent_runtime.volume.declared import mounts_of
 from pyswarm.agent_runtime.volume.origin import has_cluster_driver
 from pyswarm.agent_runtime.volume.volumes import Volumes
+from pyswarm.common.node.id_map import last_mapped_id
+from pyswarm.common.rules.rootless import check_ids, needs_root, root_requirements
+from pyswarm.common.specs.runtime_config import spec_from_config
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.confinement import OF_CONTAINER
 from pyswarm.proto.model.networks import HOST
+from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
 
@@ -129,6 +133,13 @@ class Preparer:
         if config.user_namespace:
             self.user_namespaces.check(config)
         return build.build(container_id, config, image, self.host)
+
+    def check_root(self, config: pb.ContainerConfig) -> None:
+        """Raise FailedPrecondition if the container needs root, and this node is rootless."""
+        if self.host.rootless is None:
+            return
+        if subject := next(root_requirements(TaskSpec(container_spec=spec_from_config(config))), ""):
+            raise needs_root(subject)
 
     def check_volumes(self, config: pb.ContainerConfig) -> None:
         """Raise FailedPrecondition if a volume is sealed, or has moved away. Call with the container's lock held."""
@@ -213,7 +224,14 @@ class Preparer:
 
         cgroup_files = self.cgroups.attach_files(record.id)
         has_stdin = record.config.open_stdin and not spec.process.terminal
-        handover = daemon_handover(spec, cgroup_files=len(cgroup_files), has_stdin=has_stdin, files=generated, ids=ids)
+        handover = daemon_handover(
+            spec,
+            cgroup_files=len(cgroup_files),
+            has_stdin=has_stdin,
+            files=generated,
+            ids=ids,
+            binds_devices=self.host.rootless is not None,
+        )
         opened_by_name = {"rootfs": rootfs, "user namespace": namespace.descriptor} | (
             {} if devices is None else self.privileges.open_shared(spec, close_later)
         )
@@ -279,6 +297,7 @@ class Preparer:
             pending["stdin"] = opening.fifo(calls, leading[1], STDIN, owner)
         pending |= self._etc_mounts(calls, record, spec, leading[1], generated, namespace)
         pending |= self._cgroup_mounts(calls, record, daemon_mounts, opened_by_name)
+        pending |= _device_mounts(calls, handover, devices)
         results = calls.make()
         leading_fds = [close_later(results[index]) for index in leading]
         opened_by_name |= {name: close_later(results[index]) for name, index in pending.items()}
@@ -298,7 +317,9 @@ class Preparer:
             raise _runs_as_root_error(record.config)
         if devices is not None:
             spec = self.privileges.add_devices(spec, devices, rootfs)
-        check_user(spec.process.user, record.ids)
+        user = spec.process.user
+        check_user(user, record.ids)
+        check_ids("the container", user.uid, user.gid, *user.additional_gids, last_id=last_mapped_id())
         if "etc" in upper_names or record.id in self.build_step_extras or layers[-1] == self.init_layers.without_etc:
             rootfs_files.write_files(rootfs, "/etc", _ETC_MOUNT_POINTS, etc_files.LINKS)
         requested = spec.mounts
@@ -459,6 +480,13 @@ def _with_runtime_variables(spec: Spec, config: pb.ContainerConfig, extra_env: S
 def _daemon_mounts(spec: Spec, handover: Handover) -> dict[str, Mount]:
     """Return the mounts that the daemon creates, by their `Handover` names."""
     return {name: mount for at, mount in enumerate(spec.mounts) if (name := f"mounts[{at}]") in handover.names}
+
+
+def _device_mounts(calls: SyscallBatch, handover: Handover, devices: DeviceSet | None) -> dict[str, int]:
+    """Create mounts of the node's devices, for a rootless node, which cannot create device nodes."""
+    sources = {} if devices is None else devices.sources
+    paths = {name: name.removeprefix("device ") for name in handover.all_of("device")}
+    return {name: opening.device_mount(calls, sources.get(path, path)) for name, path in paths.items()}
 
 
 def memory_file(calls: SyscallBatch, content: bytes) -> int:

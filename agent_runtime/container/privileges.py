@@ -79,6 +79,8 @@ class PrivilegeSetup:
         """Create a container's cgroup, and return the devices that it may use. Raises SwarmError, OSError."""
         settings, tuning = from_message(config.confinement, Confinement), from_message(config.tuning, Tuning)
         devices, limits = node_devices.find(settings, Path(self.host.root)), limits_of(config.limits)
+        if self.host.rootless is not None and devices.nodes:
+            devices = node_devices.for_rootless_node(devices)
         if settings.privileged or devices.rules or tuned.needs_separate_cgroup(tuning):
             parent = custom.parent_for(self.cgroups, tuning.cgroup_parent)
             rules = None if settings.privileged else devices.rules

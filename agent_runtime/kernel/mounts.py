@@ -14,6 +14,7 @@ from pathlib import Path
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.overlay_attributes import USES_USER_XATTR
 from pyswarm.agent_runtime.kernel.process import kernel_version
 from pyswarm.agent_runtime.kernel.syscalls import mount, openat2, suppress_errno, syscall, unmount
 from pyswarm.common.procfs import read_mountinfo
@@ -24,6 +25,8 @@ _DISABLED_OVERLAY_FEATURES = ((b"redirect_dir", "off"), (b"metacopy", "off"), (b
 cannot be used as a layer.
 """
 _METACOPY_FEATURES = ((b"redirect_dir", "on"), (b"metacopy", "on"), (b"index", "off"))
+_USER_XATTR_FEATURES = ((b"userxattr", ""), (b"index", "off"))
+"""`userxattr` turns redirects and metacopy off, and the kernel rejects even `redirect_dir=off` beside it."""
 
 
 def overlay(
@@ -42,7 +45,8 @@ def overlay(
     volatile: neither unmounting nor syncing it flushes anything. Such an `upper` may be mounted again if the host has
     not gone down since, or if its content does not matter.
 
-    With `metacopy`, `chown` and `chmod` copy no file's content, and directories of `lower` can be renamed.
+    With `metacopy`, `chown` and `chmod` copy no file's content, and directories of `lower` can be renamed. A
+    rootless node cannot have that.
 
     Kernels before 6.5 cannot take many layers through fsconfig. There the overlay is briefly mounted at the directory
     `at` and cloned from it. Raises OSError.
@@ -60,14 +64,24 @@ def _overlay_detached(
     _clear_volatile_mark(calls, work)
     context = calls.call("fsopen", b"overlay\0", n.FSOPEN_CLOEXEC)
     settings = [*((b"lowerdir+", layer) for layer in reversed(lower)), (b"upperdir", upper), (b"workdir", work)]
-    for key, value in (*settings, *(_METACOPY_FEATURES if metacopy else _DISABLED_OVERLAY_FEATURES)):
-        calls.call("fsconfig", context, n.FSCONFIG_SET_STRING, key, os.fsencode(value), 0)
+    for key, value in (*settings, *_overlay_features(metacopy=metacopy)):
+        if value:
+            calls.call("fsconfig", context, n.FSCONFIG_SET_STRING, key, os.fsencode(value), 0)
+        else:
+            calls.call("fsconfig", context, n.FSCONFIG_SET_FLAG, key, 0, 0)
     if not durable:
         calls.call("fsconfig", context, n.FSCONFIG_SET_FLAG, b"volatile", 0, 0)
     calls.call("fsconfig", context, n.FSCONFIG_CMD_CREATE, 0, 0, 0)
     mount = calls.call("fsmount", context, n.FSMOUNT_CLOEXEC, 0)
     calls.close(context)
     return calls.make()[mount]
+
+
+def _overlay_features(*, metacopy: bool) -> tuple[tuple[bytes, str], ...]:
+    """Return an overlay's options and their values. A flag has an empty value."""
+    if USES_USER_XATTR:
+        return _USER_XATTR_FEATURES
+    return _METACOPY_FEATURES if metacopy else _DISABLED_OVERLAY_FEATURES
 
 
 def _clear_volatile_mark(calls: SyscallBatch, work: Path | str) -> None:
@@ -117,8 +131,8 @@ def _overlay_legacy(
         at.mkdir(exist_ok=True)
         names = [f"/proc/self/fd/{descriptor}" for descriptor in descriptors]
         options = f"lowerdir={':'.join(names[:-2])},upperdir={names[-2]},workdir={names[-1]}"
-        features = _METACOPY_FEATURES if metacopy else _DISABLED_OVERLAY_FEATURES
-        options += "".join(f",{key.decode()}={value}" for key, value in features)
+        for key, value in _overlay_features(metacopy=metacopy):
+            options += f",{key.decode()}={value}" if value else f",{key.decode()}"
         mount("overlay", at, "overlay", 0, options if durable else f"{options},volatile")
     finally:
         for descriptor in descriptors:

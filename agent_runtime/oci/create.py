@@ -29,7 +29,7 @@ from pyswarm.agent_runtime.bundle.validate import InvalidConfig, grantable, reje
 from pyswarm.agent_runtime.bundle.validate_linux import validate_linux
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.mounts import kernel_mounts_outside
-from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace, own_capabilities
+from pyswarm.agent_runtime.kernel.own_capabilities import own_capabilities
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links, read_file
 from pyswarm.agent_runtime.oci import abandoned, hooks, scope, seccomp_listener, terminal
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
@@ -41,6 +41,7 @@ from pyswarm.agent_runtime.oci.rootless import without_user_namespace
 from pyswarm.agent_runtime.oci.state import Container, StateRoot
 from pyswarm.agent_runtime.oci.status import CREATED, CREATING, STOPPED, oci_state, owner
 from pyswarm.common.node.apparmor import HostAppArmor
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 
 _MAX_CONFIG_BYTES = 16 * 1024 * 1024

@@ -23,9 +23,9 @@ from pyswarm.agent_runtime.kernel import mounts
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.copying import copy_directory
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
-from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
 from pyswarm.agent_runtime.kernel.syscalls import syscall, unshare
 from pyswarm.agent_runtime.oci.cgroup import ContainerCgroup
+from pyswarm.common.node.id_map import in_user_namespace
 
 _ROOT_ATTRIBUTE_OPTIONS = ("mode=", "uid=", "gid=")
 """Options that set the attributes of the tmpfs's root directory, which are then not copied from the rootfs."""

@@ -7,6 +7,7 @@ import shutil
 from pathlib import Path
 from typing import NamedTuple
 
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.common.values.system_packages import install_advice
 from pyswarm.proto.model.confinement import DEFAULT_APPARMOR_PROFILE, UNCONFINED
 
@@ -28,6 +29,9 @@ class HostAppArmor:
         self._profiles = root / "sys/kernel/security/apparmor/profiles"
 
     def is_enabled(self) -> bool:
+        """Whether containers can have profiles here. A rootless node can neither list nor load any."""
+        if in_user_namespace():
+            return False
         try:
             return (self._root / "sys/module/apparmor/parameters/enabled").read_bytes().startswith(b"Y")
         except OSError:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from pyswarm.common.node.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity
 from pyswarm.common.node.device_files import offered_devices
 from pyswarm.common.node.drbd_support import sync_volume_refusal
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.rules.agent_features import (
@@ -34,6 +35,7 @@ from pyswarm.common.rules.agent_features import (
     VOLUME_JOBS,
 )
 from pyswarm.common.rules.mount_claims import EXCLUSIVE_MOUNTS
+from pyswarm.common.rules.rootless import ROOTLESS
 from pyswarm.common.specs.cdi import distinct_gpus
 from pyswarm.proto.model.confinement import GPU, Allowance
 from pyswarm.proto.model.networks import DataPath
@@ -71,8 +73,11 @@ def describe_node(
 ) -> NodeDescription:
     """Return the node's description. `resources` is the whole machine; `allocatable` excludes the reserve."""
     capacity = replace(machine_capacity(), generic=declared.generic)
-    optional = [CLUSTER_VOLUMES] if supports_btrfs() else []
-    if CLUSTER_VOLUMES in optional:
+    optional = []
+    if in_user_namespace():
+        optional.append(ROOTLESS)
+    elif supports_btrfs():
+        optional.append(CLUSTER_VOLUMES)
         refusal = sync_volume_refusal() if data_path is not None and data_path.public_key else "it cannot use WireGuard"
         optional += [NO_SYNC_VOLUMES + refusal] if refusal else [SYNC_VOLUMES, RETAINED_STANDBYS]
     if publishes_ipv6:

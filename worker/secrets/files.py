@@ -27,6 +27,8 @@ from urllib.parse import quote
 
 from pyswarm.common.atomic_file import Sync, atomic_write, open_atomic
 from pyswarm.common.log import get_logger
+from pyswarm.common.node.id_map import last_mapped_id
+from pyswarm.common.rules.rootless import check_ids
 from pyswarm.common.specs.in_place_directories import dynamic_directory, in_place_directories
 from pyswarm.common.specs.variable_expansion import check_variable_value
 from pyswarm.proto.errors import SwarmError, Unavailable
@@ -227,6 +229,7 @@ def _replace_file(path: Path, content: bytes, reference: Reference) -> bool:
 
 
 def _write_atomically(path: Path, content: bytes, reference: Reference, directory: Path) -> None:
+    check_ids(f"the file {path.name}", int(reference.file.uid), int(reference.file.gid), last_id=last_mapped_id())
     # The directory is root's, unless the runtime has given it to the root of a user namespace because the kernel cannot
     # map the IDs of a tmpfs.
     first_id = directory.stat().st_uid & ~(USER_NAMESPACE_IDS - 1)

@@ -28,6 +28,8 @@ from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links, read_file
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.common.dockerfile.flags import changed_mode
+from pyswarm.common.node.id_map import last_mapped_id
+from pyswarm.common.rules.rootless import check_ids
 from pyswarm.proto.errors import FailedPrecondition
 
 _CHUNK_BYTES = 1 << 26
@@ -39,11 +41,12 @@ Owner = tuple[int, int]
 def owner_of(root: int, text: str) -> Owner | None:
     """Resolve `user[:group]` in a root file system. A numeric user without a group gets the group of the same number.
 
-    Raises InvalidArgument.
+    Raises InvalidArgument, and FailedPrecondition for an ID that a rootless node lacks.
     """
     if not text:
         return None
     user = users.resolve(text, read_file(root, "/etc/passwd"), read_file(root, "/etc/group")).user
+    check_ids(f"--chown={text}", user.uid, user.gid, last_id=last_mapped_id())
     name, _, group = text.partition(":")
     return user.uid, user.uid if name.isdecimal() and not group else user.gid
 

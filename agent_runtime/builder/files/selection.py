@@ -15,13 +15,15 @@ from typing import NamedTuple
 from pyswarm.agent_runtime.builder.files.trees import IN_ROOT, children
 from pyswarm.agent_runtime.image.layers.pack_layer import is_kept_attribute
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.overlay_attributes import OVERLAY_PREFIX, USES_USER_XATTR
 from pyswarm.agent_runtime.kernel.rootfs_files import follow_links
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.common.dockerfile.image_config import clean_path
 from pyswarm.common.dockerfile.patterns import Patterns, has_wildcard, matches, walk
 from pyswarm.proto.errors import NotFound
 
-_DIGEST_XATTR = "trusted.pyswarm.digest"
+_DIGEST_XATTR = f"{OVERLAY_PREFIX}pyswarm.digest" if USES_USER_XATTR else "trusted.pyswarm.digest"
+"""A name that no build context or build step can set, and that is never copied into a layer."""
 _MISSING_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 

@@ -33,6 +33,8 @@ from pyswarm.agent_runtime.kernel.process import ProcessId, open_pidfd
 from pyswarm.agent_runtime.kernel.program import Program
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.common.entropy import Entropy
+from pyswarm.common.node.id_map import last_mapped_id
+from pyswarm.common.rules.rootless import check_ids
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -166,7 +168,10 @@ class ExecLauncher:
 
     def _user(self, user_spec: str, groups: Sequence[str], root: int) -> users.ResolvedUser:
         passwd, group = (rootfs_files.read_file(root, path) for path in ("/etc/passwd", "/etc/group"))
-        return users.resolve(user_spec, passwd, group, groups)
+        resolved = users.resolve(user_spec, passwd, group, groups)
+        user = resolved.user
+        check_ids("the command", user.uid, user.gid, *user.additional_gids, last_id=last_mapped_id())
+        return resolved
 
 
 def _check(config: pb.ExecConfig) -> None:

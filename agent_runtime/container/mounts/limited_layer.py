@@ -27,6 +27,7 @@ from pyswarm.agent_runtime.kernel import loop_device, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.short_programs import run_program
 from pyswarm.agent_runtime.kernel.trees import remove_tree
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.common.rules.layer_usage import describe_layer
 from pyswarm.common.stored_paths import path_exists
 from pyswarm.common.values.system_packages import install_advice
@@ -59,7 +60,7 @@ _MOUNT_OPTIONS: Final = "discard,noinit_itable,errors=remount-ro"
 
 def missing_support() -> str:
     """Return what this node lacks for limited layers; "" if nothing."""
-    if not path_exists(Path("/dev/loop-control")):
+    if in_user_namespace() or not path_exists(Path("/dev/loop-control")):
         return "loop devices"
     return "" if _mkfs_program() else "mkfs.ext4"
 

@@ -26,6 +26,7 @@ from pyswarm.agent_runtime.container.spawner import protocol
 from pyswarm.agent_runtime.kernel import executor, process, syscalls
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.program_format import FAILURE, READY
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.common.procfs import machine_identity
 
 _OUTPUT_SLOTS = slice(1, 3)
@@ -109,6 +110,10 @@ def _enter_empty_root(scratch: str) -> None:
     for name in ("proc", "rootfs", "empty"):
         os.mkdir(name, 0o755)
     syscalls.mount("proc", "proc", "proc", n.MS_NOSUID | n.MS_NODEV | n.MS_NOEXEC)
+    if in_user_namespace():
+        # There the kernel lets a container mount sysfs only if its mount namespace already shows all of one.
+        os.mkdir("sys", 0o755)
+        syscalls.mount("sysfs", "sys", "sysfs", n.MS_NOSUID | n.MS_NODEV | n.MS_NOEXEC)
     syscalls.pivot_root(".", ".")
     syscalls.unmount(".")
     os.chdir("/")

@@ -34,8 +34,11 @@ from pyswarm.agent_runtime.image.layers.tar_reader import TeeReader, entries, op
 from pyswarm.agent_runtime.image.layers.tar_split_writer import RecipeWriter
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.overlay_attributes import OVERLAY_PREFIX
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.agent_runtime.kernel.user_namespace import NODE_IDS, IdRange
+from pyswarm.common.node.id_map import in_user_namespace, last_mapped_id
+from pyswarm.common.rules.rootless import check_ids
 from pyswarm.common.tar_stream import TarReader, data_extents
 
 WHITEOUT = ".wh."
@@ -80,7 +83,8 @@ def extract(
     may be in use, according to the `copying` options. `recorder` receives the whole stream and the position of each
     file in it. Files that later entries overwrite are moved to `replaced`.
 
-    Raises BadLayer, and OSError when the disk fails. What was written so far is left in place.
+    Raises BadLayer, FailedPrecondition for an owner that a rootless node lacks, and OSError when the disk fails. What
+    was written so far is left in place.
     """
     prefix = into.split("/") if into else []
     try:
@@ -126,6 +130,10 @@ class _Writer:
             with suppress(FileNotFoundError, BadLayer):
                 _set_time(self._directory, list(path), self._times[path])
 
+    def _check_owner(self, entry: tarfile.TarInfo) -> None:
+        if (last_id := last_mapped_id()) is not None:
+            check_ids(f"the file {entry.name}", entry.uid, entry.gid, last_id=last_id)
+
     def _write_directory(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
         make_directory(location.parent, location.name)
         with opened_directory(location.parent, location.name) as directory:
@@ -143,6 +151,9 @@ class _Writer:
         if entry.issym():
             os.symlink(entry.linkname, name, dir_fd=parent)
         elif entry.ischr() or entry.isblk():
+            is_overlay_whiteout = entry.ischr() and not entry.devmajor and not entry.devminor
+            if in_user_namespace() and not is_overlay_whiteout:
+                return  # the kernel lets only real root create devices; rootless Docker skips them too
             kind = stat.S_IFCHR if entry.ischr() else stat.S_IFBLK
             os.mknod(name, kind | 0o600, os.makedev(entry.devmajor, entry.devminor), dir_fd=parent)
         elif entry.isfifo():
@@ -194,6 +205,7 @@ class _LayerWriter(_Writer):
         """Where the current entry begins in the archive."""
 
     def take(self, entry: tarfile.TarInfo) -> None:
+        self._check_owner(entry)
         self._write(entry)
         self._entry_position = self._tar.next_header_offset
 
@@ -291,6 +303,7 @@ class _FileWriter(_Writer):
         location = self._directories.locate(parts)
         ids = self._copying.ids
         entry.uid, entry.gid = map(ids.to_node, self._copying.owner or (entry.uid, entry.gid))
+        self._check_owner(entry)
         if attribute := entry.pax_headers.get(_PAX_CAPABILITY):
             converted = ids.capability_to_node(attribute.encode("utf-8", "surrogateescape"))
             entry.pax_headers = {**entry.pax_headers, _PAX_CAPABILITY: converted.decode("utf-8", "surrogateescape")}
@@ -350,7 +363,7 @@ def _set_attributes(entry: tarfile.TarInfo, file: int | str) -> None:
     for key, value in entry.pax_headers.items():
         attribute = key.removeprefix(_PAX_XATTR)
         # An image must not control the overlay driver other than through whiteouts.
-        if attribute == key or attribute.startswith("trusted.overlay."):
+        if attribute == key or attribute.startswith(OVERLAY_PREFIX):
             continue
         try:
             data = value.encode("utf-8", "surrogateescape")

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.overlay_attributes import OPAQUE_MARK
 
 NEW_FILE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 _TIMESPEC = struct.Struct("ll")
@@ -90,7 +91,7 @@ def is_whiteout(parent: int, name: str) -> bool:
 
 def set_opaque(directory: int) -> None:
     """Mark a directory as hiding everything lower layers have in it."""
-    os.setxattr(directory, "trusted.overlay.opaque", b"y")
+    os.setxattr(directory, OPAQUE_MARK, b"y")
 
 
 def clear(parent: int, name: str) -> bool:

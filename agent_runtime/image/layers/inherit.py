@@ -13,11 +13,11 @@ from typing import NamedTuple
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
+from pyswarm.agent_runtime.kernel.overlay_attributes import OPAQUE_MARK, OVERLAY_PREFIX
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 
 _BENEATH = n.RESOLVE_BENEATH | n.RESOLVE_NO_SYMLINKS
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_OPAQUE = "trusted.overlay.opaque"
 
 Path = tuple[str, ...]
 
@@ -101,7 +101,7 @@ class _Stack:
                 break  # a whiteout, symlink or file hides the lower layers
             with closing_descriptor(directory):
                 visible.append(layer)
-                if _OPAQUE in os.listxattr(directory):
+                if OPAQUE_MARK in os.listxattr(directory):
                     break
         return visible
 
@@ -111,7 +111,7 @@ _NO_DIRECTORY = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 def _is_opaque(layer: int, path: Path) -> bool:
     with suppress(FileNotFoundError, NotADirectoryError), closing_descriptor(_open(layer, path)) as directory:
-        return _OPAQUE in os.listxattr(directory)
+        return OPAQUE_MARK in os.listxattr(directory)
     return False
 
 
@@ -122,8 +122,6 @@ def _open(layer: int, path: Path) -> int:
 def _read_metadata(directory: int) -> _Metadata:
     status = os.fstat(directory)
     attributes = {
-        name: os.getxattr(directory, name)
-        for name in os.listxattr(directory)
-        if not name.startswith("trusted.overlay.")
+        name: os.getxattr(directory, name) for name in os.listxattr(directory) if not name.startswith(OVERLAY_PREFIX)
     }
     return _Metadata(status.st_uid, status.st_gid, stat.S_IMODE(status.st_mode), attributes)

@@ -12,9 +12,10 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from pyswarm.agent_runtime.image.layers.extract import OPAQUE, WHITEOUT
-from pyswarm.agent_runtime.image.layers.overlay_diff import OPAQUE_MARK, Change, ChangeKind
+from pyswarm.agent_runtime.image.layers.overlay_diff import Change, ChangeKind
 from pyswarm.agent_runtime.image.layers.pack_files import tar_entry
 from pyswarm.agent_runtime.kernel import numbers as n
+from pyswarm.agent_runtime.kernel.overlay_attributes import OPAQUE_MARK, OVERLAY_PREFIX
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.proto.errors import FailedPrecondition
 
@@ -33,6 +34,8 @@ class TarChunk(NamedTuple):
 
 
 def is_kept_attribute(name: str) -> bool:
+    if name.startswith(OVERLAY_PREFIX):
+        return False
     return name.startswith("user.") or name == "security.capability"
 
 
@@ -153,5 +156,6 @@ def _remove_ignored(upper: int, changes: Sequence[Change]) -> None:
 
 def _drop_attributes(file: int | str, names: Sequence[str], *, is_opaque: bool) -> None:
     for name in names:
-        if name.startswith(("trusted.", "system.posix_acl_")) and not (is_opaque and name == OPAQUE_MARK):
+        is_needed = is_opaque and name == OPAQUE_MARK
+        if name.startswith(("trusted.", OVERLAY_PREFIX, "system.posix_acl_")) and not is_needed:
             os.removexattr(file, name)

@@ -15,6 +15,8 @@ V2_CONTROLLERS = ("memory", "cpu", "pids")
 V2_STATS_CONTROLLERS = ("io",)
 """Enabled where they exist, only for their counters; they limit nothing."""
 REQUIRED = ("cpu", "memory", "pids")
+_TOP_FILES = {"cgroup": "tasks", "cgroup2": "cgroup.controllers"}
+"""A file that only this kind of file system has."""
 
 
 @dataclass(frozen=True)
@@ -90,6 +92,7 @@ def detect(v1_controllers: Iterable[str] = V1_CONTROLLERS) -> Layout:
 
 
 def _is_hidden(line: str) -> bool:
-    """Return whether a mount of cgroup v2 cannot be reached: another mount covers it."""
+    """Return whether a mount of a cgroup hierarchy cannot be reached: another mount covers it."""
     before, _, after = line.partition(" - ")
-    return after.startswith("cgroup2 ") and not Path(before.split()[4], "cgroup.controllers").exists()
+    kind = after.partition(" ")[0]
+    return kind in _TOP_FILES and not Path(before.split()[4], _TOP_FILES[kind]).exists()

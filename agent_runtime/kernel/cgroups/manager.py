@@ -34,8 +34,8 @@ from pyswarm.agent_runtime.kernel.cgroups.limits import (
     v2_settings,
 )
 from pyswarm.agent_runtime.kernel.cgroups.view import inherit_cpus
-from pyswarm.agent_runtime.kernel.own_capabilities import in_user_namespace
 from pyswarm.agent_runtime.kernel.syscalls import suppress_errno
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.proto.errors import FailedPrecondition
 
 _REMOVE_SECONDS = 5.0

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.unlock_key import UNLOCK_KEY_BYTES
+from pyswarm.common.rules.rootless import USER_NAMESPACE, is_rootless_cluster, needs_root
 from pyswarm.common.validation.specs import validate_cluster_spec
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.servicer import StoreServicer
@@ -47,6 +48,8 @@ class ClusterMethods(StoreServicer):
                 check_floating_address(snapshot, request.floating_address)
             if request.HasField("floating_address"):
                 cluster = replace(cluster, floating_address=request.floating_address, is_floating_address_paused=False)
+            if request.default_user_namespace and is_rootless_cluster(snapshot.nodes()):
+                raise needs_root(USER_NAMESPACE)
             if request.HasField("default_user_namespace"):
                 cluster = replace(cluster, default_user_namespace=request.default_user_namespace)
             return update_cluster(

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.agent_features import SPEC_TEMPLATES, template_features
 from pyswarm.common.rules.platforms import has_same_images
+from pyswarm.common.rules.rootless import is_rootless_cluster, needs_root, root_requirements
 from pyswarm.common.rules.windows import check_windows_settings
 from pyswarm.common.specs.autoscale import manual_scaling_error
 from pyswarm.common.specs.backup_labels import TARGET_LABEL, lacks_target, policy_of
@@ -84,6 +85,7 @@ def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service
     """Return a service of this spec, with its ports and addresses; `created_service` writes it."""
     check_windows_settings(spec)
     _check_format(snapshot, spec)
+    _check_root(snapshot, spec)
     _check_backup_targets(snapshot, spec, None)
     runs_immediately = spec.mode.is_job and spec.schedule is None
     job_status = JobStatus(iteration=1) if runs_immediately else JobStatus()
@@ -194,6 +196,13 @@ def _check_format(snapshot: Snapshot, spec: ServiceSpec) -> None:
             f"service {spec.name} needs features that are not available until all managers are upgraded: "
             f"{', '.join(features)}"
         )
+
+
+def _check_root(snapshot: Snapshot, spec: ServiceSpec) -> None:
+    """Refuse a service that needs root if no node has it, since its tasks would wait for ever."""
+    subject = next(root_requirements(spec.task_template), "")
+    if subject and is_rootless_cluster(snapshot.nodes()):
+        raise needs_root(f"service {spec.name}: {subject}")
 
 
 def _check_backup_targets(snapshot: Snapshot, spec: ServiceSpec, old: Service | None) -> None:
@@ -307,6 +316,7 @@ def changed_service(
     """Return the changes that give a service another spec: a new revision only if its tasks are affected."""
     check_windows_settings(spec)
     _check_format(snapshot, spec)
+    _check_root(snapshot, spec)
     if not rollback:
         _check_backup_targets(snapshot, spec, service)
     ports = allocate_ports(snapshot, spec, service)

@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from functools import cache
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.worker.kernel import namespaces, rtnetlink, sysctls
 from pyswarm.worker.kernel import tc_filters as tc
 from pyswarm.worker.kernel.rtnetlink import EXISTS, Neighbour, Request, Route, RtnetlinkSocket
@@ -35,6 +36,9 @@ _MTU = 1252
 def is_available() -> bool:
     """Whether this machine has IPv6 enabled and can attach the filters. The answer holds until the process exits."""
     if not sysctls.is_ipv6_enabled():
+        return False
+    if in_user_namespace():
+        log.info("ports and routes are not published on IPv6, which needs eBPF and therefore root")
         return False
     try:
         namespaces.run_in_temporary(_attach_to_loopback)

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.rootless import CLUSTER_VOLUME, is_rootless_cluster, needs_root
 from pyswarm.common.specs.cluster_volumes import GROUP_OPTIONS, check_has_backup_target
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.core.ownership.dependents import Dependents
@@ -68,6 +69,8 @@ def create(
     check_volume_name(name)
     if not can_store(snapshot, ManagedVolume.__name__):
         raise NotUpgradedYet("cluster volumes are not available until all managers are upgraded")
+    if is_rootless_cluster(snapshot.nodes()):
+        raise needs_root(CLUSTER_VOLUME)
     check_options_storable(snapshot, options)
     volume = new_cluster_volume(name, options, labels, now, new_id)
     if (existing := find_cluster_volume(snapshot, name)) is not None:
