@@ -50,8 +50,10 @@ def _link_to_manager(lab: Lab, link: Path) -> bool:
     except LabNotFound:
         return False
     for host in hosts:
-        if host.is_running and accepts_connections(host.manager_socket):
+        if host.is_running:
+            # Tried through the link, because the path itself may be too long for a socket's address.
             link.unlink(missing_ok=True)
             link.symlink_to(host.manager_socket)
-            return True
+            if accepts_connections(link):
+                return True
     return False
