@@ -22,7 +22,7 @@ _BENCHMARK_PARTS = {"consensus_api", "consensus_member", "operations_client", "p
 _OTHER_FEATURES = {
     "services", "networks", "secrets", "jobs", "images", "exec", "users", "root rotation", "autolock", "failover",
     "projects", "manifests", "migration", "synchronous standby", "floating address", "dashboard", "upgrade",
-    "Docker Engine workers", "doctor",
+    "Docker Engine workers", "doctor", "a lab without root",
 }  # fmt: skip
 """Those that are not a folder of manager/features."""
 

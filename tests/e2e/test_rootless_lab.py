@@ -8,7 +8,7 @@ from lib.labs.student import Student, new_student
 
 from pyswarm.deploy.lab.cgroups import cgroup_paths
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.journey("a lab without root"), pytest.mark.timeout(300)]
 
 LABS = ".local/share/pyswarm-lab"
 EXAMPLE = "busybox wget -qO- http://127.0.0.1:8077/"
@@ -55,7 +55,7 @@ def test_a_stopped_lab_keeps_its_data_and_an_edited_configuration(student: Stude
     )
     log = f"{LABS}/lab/hosts/m1/var/lib/pyswarm/runtime/volumes/kept/_data/log"
     student.wait_until(f"test -s {log}")
-    student.type(f"echo 'reserve-pids = 777' >> {LABS}/lab/hosts/m1/etc/pyswarm/config.toml")
+    student.type(f"echo 'reserve.pids = 777' >> {LABS}/lab/hosts/m1/etc/pyswarm/config.toml")
 
     student.type("pyswarm lab stop")
     assert student.processes() == []
@@ -64,7 +64,7 @@ def test_a_stopped_lab_keeps_its_data_and_an_edited_configuration(student: Stude
 
     assert "Deploying" not in student.type("pyswarm lab up")
     assert nodes(student) == ["m1 Ready", "w1 Ready"]
-    assert "777" in student.type("pyswarm lab exec m1 pyswarm info | grep reserve-pids")
+    assert student.type("""pyswarm lab exec m1 pyswarm info --format '{{index .Settings "reserve.pids"}}'""") == "777\n"
     student.wait_until(f"test $(grep -c started {log}) = 2")
 
 
