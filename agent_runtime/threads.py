@@ -5,6 +5,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypeVar
 
+from pyswarm.common.timeouts import wait_shielded
+
 T = TypeVar("T")
 
 _MAX_LONG_JOBS = 6
@@ -26,7 +28,7 @@ async def run_in(threads: ThreadPoolExecutor | None, work: Callable[[], T]) -> T
     """Like `run_to_completion`, but in the given thread pool."""
     future = asyncio.get_running_loop().run_in_executor(threads, work)
     try:
-        return await asyncio.shield(future)
+        return await wait_shielded(future)
     except asyncio.CancelledError:
         await asyncio.wait([future])
         future.exception()  # the caller has left, so asyncio need not log it

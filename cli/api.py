@@ -32,7 +32,7 @@ from pyswarm.common.clients.image_pinning import ALWAYS, NEVER
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.printable import escape_text
-from pyswarm.common.timeouts import repair_timeouts
+from pyswarm.common.timeouts import repair_timeouts, wait_shielded
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, OutcomeUnknown, SwarmError, Unavailable
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import ServiceSpec
@@ -170,7 +170,7 @@ class Client(control.ControlClient):
     async def _create_job(self, spec: ServiceSpec) -> str:
         creation = asyncio.gather(self.create_service(spec))
         try:
-            (job,) = await asyncio.shield(creation)
+            (job,) = await wait_shielded(creation)
         except asyncio.CancelledError:
             # Cancelling the call would not undo the write, and a removal that is sent now could overtake it.
             await asyncio.wait([creation])

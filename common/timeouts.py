@@ -1,5 +1,6 @@
-"""Patch `asyncio.timeout` to raise TimeoutError on Python 3.11.0 to 3.11.2; Debian 12 ships 3.11.2.
+"""Make timeouts and cancellation behave alike on all versions of Python.
 
+`repair_timeouts` patches `asyncio.timeout` to raise TimeoutError on Python 3.11.0 to 3.11.2; Debian 12 ships 3.11.2.
 Those versions raise CancelledError instead in a task that was ever cancelled and continued (python/cpython#102780).
 That affects every loop that outlives a failed `TaskGroup`, which cancels its own task without uncancelling it: an agent
 whose session broke once would exit silently at its next timeout. Libraries use the same class, so the class itself is
@@ -8,7 +9,9 @@ patched.
 
 import asyncio
 import sys
-from typing import Any
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 _FIXED_IN = (3, 11, 3)
 
@@ -20,6 +23,17 @@ def repair_timeouts() -> None:
     if sys.version_info < _FIXED_IN:
         asyncio.Timeout.__aenter__ = _patched_enter  # type: ignore[method-assign]
         asyncio.Timeout.__aexit__ = _patched_exit  # type: ignore[method-assign,assignment]
+
+
+async def wait_shielded(future: asyncio.Future[T]) -> T:
+    """Return the future's result. If the caller is cancelled, the future goes on, and its owner handles its error.
+
+    From Python 3.14, `asyncio.shield` logs such an error with a traceback, even if it is handled. These errors are
+    normal here: a stream ends, or a thread is told to stop.
+    """
+    if not future.done():
+        await asyncio.wait([future])
+    return future.result()
 
 
 async def _patched_enter(self: Any) -> asyncio.Timeout:

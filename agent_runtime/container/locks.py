@@ -100,7 +100,7 @@ class ContainerLocks:
             if not result.done():
                 result.cancel()  # the daemon is stopping
 
-        # Not `asyncio.shield`, which would cost the caller one more loop iteration.
+        # Not `wait_shielded`, which would cost the caller one more loop iteration.
         task = self._tasks.create_task(run())
         self._operations.add(task)
         task.add_done_callback(on_done)

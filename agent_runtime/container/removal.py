@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.common.log import get_logger
+from pyswarm.common.timeouts import wait_shielded
 
 log = get_logger(__name__)
 
@@ -33,7 +34,7 @@ class BackgroundEraser:
         """Queue a directory to be erased, waiting if the queue is long."""
         self.add_nowait([discarded])
         if self._erase_task is not None and len(self._pending) > MAX_PENDING:
-            await asyncio.shield(self._erase_task)
+            await wait_shielded(self._erase_task)
 
     def add_nowait(self, discarded: Iterable[str]) -> None:
         """Queue directories to be erased, however long the queue is."""

@@ -11,6 +11,7 @@ from typing import Any
 import grpc.aio
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.timeouts import wait_shielded
 from pyswarm.proto.legacy_imports import serve_old_names
 
 
@@ -37,7 +38,7 @@ async def read_to_completion(read: Awaitable[Any]) -> Any:
     """
     reading = asyncio.ensure_future(read)
     try:
-        return await asyncio.shield(reading)
+        return await wait_shielded(reading)
     except asyncio.CancelledError:
         reading.add_done_callback(lambda _: reading.cancelled() or reading.exception())
         raise

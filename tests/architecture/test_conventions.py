@@ -153,6 +153,11 @@ def test_every_task_has_a_parent() -> None:
     assert loose - LOOSE_TASKS == Counter()
 
 
+def test_asyncio_shield_is_not_used() -> None:
+    """`wait_shielded` in `common/timeouts.py` replaces it, and has the reason."""
+    assert [f"{f}:{call.lineno}" for f in MODULES for name, call in calls(f) if name.split(".")[-1] == "shield"] == []
+
+
 def test_tests_do_not_sleep() -> None:
     sleeps = Counter(
         str(f)

@@ -19,6 +19,7 @@ from pyswarm.agent_runtime.container.stopping import ContainerStopper
 from pyswarm.agent_runtime.kernel.process import exit_code
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.log import get_logger
+from pyswarm.common.timeouts import wait_shielded
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -56,7 +57,7 @@ class ProcessCalls:
             execs[config.id] = task = self._tasks.create_task(self._result_of(config))
             self._sessions.add(task)
             task.add_done_callback(self._sessions.discard)
-        tail, end = await asyncio.shield(execs[config.id])
+        tail, end = await wait_shielded(execs[config.id])
         yield pb.ExecOutput(stdout=tail)
         yield pb.ExecOutput(end=end)
 

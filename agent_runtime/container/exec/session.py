@@ -17,6 +17,7 @@ from pyswarm.agent_runtime.container.record import LOST_EXIT_CODE, parse_signal
 from pyswarm.agent_runtime.kernel import terminals
 from pyswarm.agent_runtime.kernel.process import exit_code, send_signal, signal_group
 from pyswarm.common.retry import poll
+from pyswarm.common.timeouts import wait_shielded
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 _MAX_QUEUED_CHUNKS = 16
@@ -66,7 +67,7 @@ class ExecSession:
     async def _wait_for_exit(self) -> int | None:
         try:
             async with asyncio.timeout(self._timeout_seconds):
-                return await asyncio.shield(self._process.ended)
+                return await wait_shielded(self._process.ended)
         except TimeoutError:
             self._timed_out = True
             send_signal(self._process.process, signal.SIGKILL)

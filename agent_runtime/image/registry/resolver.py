@@ -11,6 +11,8 @@ from threading import Thread
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
+from pyswarm.common.timeouts import wait_shielded
+
 TIMEOUT_SECONDS = 12.0
 """The C library retries each DNS server after 5 s, so one lost packet must not cause a timeout."""
 MAX_LOOKUPS = 64
@@ -37,7 +39,7 @@ class ThreadPerNameResolver(AbstractResolver):
             lookup.add_done_callback(lambda _: self._pending.pop(host))
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
-                addresses = await asyncio.shield(lookup)
+                addresses = await wait_shielded(lookup)
         except TimeoutError as error:
             raise socket.gaierror(socket.EAI_AGAIN, f"DNS lookup of {host} timed out") from error
         return [

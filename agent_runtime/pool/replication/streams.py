@@ -25,6 +25,7 @@ from pyswarm.agent_runtime.volume.copies.digest import tree_digest
 from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.common import libc
 from pyswarm.common.stored_paths import path_exists
+from pyswarm.common.timeouts import wait_shielded
 from pyswarm.common.values.system_packages import install_advice
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
@@ -70,7 +71,7 @@ class SnapshotStreams:
             action, cancelled = f"read volume {transfer.volume.name}", threading.Event()
             hashing = asyncio.gather(self._pool.on_disk(action, tree_digest, path, cancelled))
             try:
-                (digest,) = await asyncio.shield(hashing)
+                (digest,) = await wait_shielded(hashing)
             finally:
                 cancelled.set()
                 await asyncio.gather(hashing, return_exceptions=True)

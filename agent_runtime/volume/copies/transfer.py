@@ -6,7 +6,7 @@ The digest also covers the merge state, so a runtime that does not know that fil
 
 import asyncio
 import threading
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.volume.copies import tar
 from pyswarm.agent_runtime.volume.copies.digest import allocated_bytes, tree_digest
 from pyswarm.agent_runtime.volume.copies.store import VolumeCopies, disk_errors
 from pyswarm.agent_runtime.volume.volumes import read_volume
+from pyswarm.common.timeouts import wait_shielded
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import DISK_FULL_REMEDY, FailedPrecondition, InvalidArgument, ResourceExhausted, Unavailable
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
@@ -35,7 +36,7 @@ async def send_directory(directory: Path, name: str, *, copy_id: str = "") -> As
     with disk_errors(f"read volume {name}", data):
         volume = await asyncio.to_thread(read_volume, directory)
         async with _in_thread(allocated_bytes, data) as size_bytes:
-            header = pb.VolumeHeader(name=name, size_bytes=await size_bytes, copy_id=copy_id)
+            header = pb.VolumeHeader(name=name, size_bytes=await size_bytes(), copy_id=copy_id)
         header.labels.update(volume.labels if volume else {})
         yield pb.VolumeChunk(header=header)
         if (state := await asyncio.to_thread(_read_merge_state, directory)) is not None:
@@ -50,7 +51,7 @@ async def send_directory(directory: Path, name: str, *, copy_id: str = "") -> As
                     f"failed to read volume {name}: {error}",
                     remedy=f"Check that the source node has GNU tar, and that no program there writes to {data}.",
                 ) from error
-            yield pb.VolumeChunk(digest=await digest)
+            yield pb.VolumeChunk(digest=await digest())
 
 
 async def receive_copy(copies: VolumeCopies, chunks: AsyncIterator[pb.VolumeChunk]) -> pb.JobVolumeResult:
@@ -64,7 +65,7 @@ async def receive_copy(copies: VolumeCopies, chunks: AsyncIterator[pb.VolumeChun
         async with copies.staging(header.copy_id, required_bytes=header.size_bytes, labels=header.labels) as staging:
             source_digest = await _extract(copies, staging.data, header.name, chunks)
             async with _in_thread(_volume_digest, staging.data.parent) as digest:
-                if await digest != source_digest:
+                if await digest() != source_digest:
                     raise FailedPrecondition(
                         f"the copy of volume {header.name} differs from the original, and was deleted",
                         remedy="Check that nothing writes to the original, and that the destination's file system "
@@ -129,15 +130,19 @@ def _append(path: Path, data: bytes) -> None:
 
 
 @asynccontextmanager
-async def _in_thread(work: Callable[[Path, threading.Event], T], root: Path) -> AsyncIterator[asyncio.Future[T]]:
-    """Run `work` during the block; then cancel it and wait for it. It may take hours, so it has its own thread."""
+async def _in_thread(
+    work: Callable[[Path, threading.Event], T], root: Path
+) -> AsyncIterator[Callable[[], Awaitable[T]]]:
+    """Run `work` during the block; then cancel it and wait for it. It may take hours, so it has its own thread.
+
+    Yields a function that waits for the result.
+    """
     cancelled = threading.Event()
     executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="volume copy")
     running = asyncio.get_running_loop().run_in_executor(executor, work, root, cancelled)
     executor.shutdown(wait=False)
-    result = asyncio.shield(running)
     try:
-        yield result
+        yield partial(wait_shielded, running)
     finally:
         cancelled.set()
-        await asyncio.gather(running, result, return_exceptions=True)
+        await asyncio.gather(running, return_exceptions=True)
