@@ -91,12 +91,13 @@ def shortcut(key: str, url: str) -> h.Node:
     return h.a(href=url, data_shortcut=key, hidden=True)
 
 
-def tabs(request: Request, current: str, names: Sequence[str]) -> h.Node:
+def tabs(request: Request, current: str, names: Sequence[str], *, is_first_default: bool = True) -> h.Node:
+    """The default tab's link is the page's plain URL."""
     keys = {"logs": "l", "why": "w"}
     return h.nav(".tabs", aria_label="Details")[
         [
             h.a(
-                href=Request(request.page, request.name, tab=name if index else "").url,
+                href=Request(request.page, request.name, tab="" if index == 0 and is_first_default else name).url,
                 aria_current="page" if name == current else None,
                 data_shortcut=keys.get(name),
             )[name.title()]

@@ -112,7 +112,7 @@ def _alert_problem(alert: AlertStatus, now: float) -> _Problem:
         case "node":
             url, why_url = node_url(_object_id(alert)), node_url(_object_id(alert), "why")
         case "volume" | "target":
-            url = Request("volumes", query=name if alert.subject_kind == "volume" else "").url
+            url = Request("volumes", tab="managed", query=name if alert.subject_kind == "volume" else "").url
         case "route" | "certificate":
             url = Request("routes", query=name.partition("/")[0]).url
     detail = alert.summary if why_url else f"{alert.summary.rstrip('.')}. {next_step(alert)}"

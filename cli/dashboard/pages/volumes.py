@@ -59,12 +59,15 @@ _STATES: Final[dict[str, tuple[Tone, str]]] = {
 }
 
 
-def needs(_view: ClusterView, request: Request) -> list[Query[Any]]:
-    return [NodeVolumesQuery(request.show == "sizes") if request.tab == "local" else BackupsQuery()]
+def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
+    queries: list[Query[Any]] = [] if request.tab == "local" else [BackupsQuery()]
+    if _current_tab(view, request) == "local":
+        queries.append(NodeVolumesQuery(request.show == "sizes"))
+    return queries
 
 
 def content(view: ClusterView, request: Request) -> Content:
-    if request.tab == "local":
+    if _current_tab(view, request) == "local":
         return _local_content(view, request)
     result = view.result(BackupsQuery())
     tools = [ui.choices(request, {"": "All", "problems": "Problems"}), ui.text_filter(request, "Filter volumes")]
@@ -72,7 +75,7 @@ def content(view: ClusterView, request: Request) -> Content:
     target_table = ui.table(_TARGET_COLUMNS, [_target_row(target, view.now) for target in targets])
     sections = {
         "heading": ui.heading("Volumes", tools=tools),
-        "tabs": ui.tabs(request, "managed", _TABS),
+        "tabs": ui.tabs(request, "managed", _TABS, is_first_default=False),
         "list": ui.card(None, ui.loaded(result, "the volumes", lambda overview: _volumes(view, request, overview))),
         "targets": ui.card("Backup targets", target_table) if targets else None,
         "footnote": h.p(".footnote")[
@@ -87,6 +90,16 @@ def backup_status(state: str, detail: str = "") -> Status:
     return Status(*_STATES.get(state, ("idle", state)), detail)
 
 
+def _current_tab(view: ClusterView, request: Request) -> str:
+    """Unless the URL chooses a tab, show the local volumes when there are no managed ones."""
+    if request.tab in _TABS:
+        return request.tab
+    overview = view.result(BackupsQuery()).value
+    has_no_managed_volumes = overview is not None and not overview.volumes
+    # Only the managed tab has problems, including those of backup targets.
+    return "local" if has_no_managed_volumes and request.show != "problems" else "managed"
+
+
 def _local_content(view: ClusterView, request: Request) -> Content:
     query = NodeVolumesQuery(request.show == "sizes")
     tools = [ui.choices(request, {"": "List", "sizes": "Measure sizes"}), ui.text_filter(request, "Filter volumes")]
@@ -94,7 +107,7 @@ def _local_content(view: ClusterView, request: Request) -> Content:
     note = "Measuring reads every directory of every volume, so it is slow and is repeated only every 10 minutes."
     sections = {
         "heading": ui.heading("Volumes", tools=tools),
-        "tabs": ui.tabs(request, "local", _TABS),
+        "tabs": ui.tabs(request, "local", _TABS, is_first_default=False),
         "list": ui.card(None, body),
         "footnote": h.p(".footnote")[note],
     }

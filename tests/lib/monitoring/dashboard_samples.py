@@ -83,7 +83,7 @@ class SampleCluster(Struct, frozen=True):
         lists = ("overview", "services", "nodes", "routes", "volumes", "events", "audit", "unknown")
         requests = [*map(Request, lists), Request("search", query="w"), Request("search")]
         requests += [Request("resources", tab=tab) for tab in ("", "configs", "networks", "images")]
-        requests += [Request("volumes", tab="local"), Request("config", "c1")]
+        requests += [Request("volumes", tab="managed"), Request("volumes", tab="local"), Request("config", "c1")]
         for page, names, tabs in (
             ("service", [row.service.spec.name for row in self.view.services.values()], "logs events spec why"),
             ("task", [task.id for task in self.tasks], "history why"),

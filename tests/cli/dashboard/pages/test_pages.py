@@ -18,6 +18,7 @@ from msgspec.structs import asdict, replace
 
 from pyswarm.cli.dashboard.pages import Request, needs, node_map, parse_url, render
 from pyswarm.cli.dashboard.records import (
+    BackupsQuery,
     ClusterView,
     LastOutputQuery,
     NodeVolumes,
@@ -217,7 +218,19 @@ def test_backup_problems_are_on_the_volumes_page() -> None:
     assert "shop_data w1 Backed up 9 hours ago offsite 1 (2MB)" in page
     assert "offsite Backup failed 3 days ago access denied" in page
     assert "shop_data" not in show(cluster, "/volumes?show=problems").text
-    assert "No volume has backups" in show(BROKEN, "/volumes").text
+    assert "No volume has backups" in show(BROKEN, "/volumes?tab=managed").text
+
+
+def test_the_volumes_page_opens_with_the_local_volumes_if_none_is_managed() -> None:
+    page = show(BROKEN, "/volumes")
+    assert "shop_data w1 in use local 2GB shop_db" in page.text
+    assert {"/volumes?tab=managed", "/volumes?tab=local"} <= set(page.values("href"))
+    assert "No volume has backups" in show(BROKEN, "/volumes?show=problems").text
+
+
+def test_the_volumes_page_asks_no_node_before_it_shows_the_local_volumes() -> None:
+    loading, managed = BROKEN.view, replace(BROKEN, backups=ALL_VOLUMES).view_for(Request("volumes"))
+    assert needs(loading, Request("volumes")) == needs(managed, Request("volumes")) == [BackupsQuery()]
 
 
 def test_a_route_whose_port_is_not_served_is_a_problem() -> None:
