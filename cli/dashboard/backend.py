@@ -5,15 +5,17 @@ import shlex
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
+from pathlib import Path
 
 from msgspec import Struct
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, connect
+from pyswarm.cli.contexts.labs import STATUS_SOCKET, lab_of
 from pyswarm.cli.dashboard.change_signal import ChangeSignal
 from pyswarm.cli.dashboard.credentials import Credentials
 from pyswarm.cli.dashboard.fetchers import follow
 from pyswarm.cli.dashboard.mirror import Mirror
-from pyswarm.cli.dashboard.records import ClusterView, Viewer
+from pyswarm.cli.dashboard.records import ClusterView, PortAccess, Viewer
 from pyswarm.cli.dashboard.subscriptions import Subscriptions
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
@@ -24,13 +26,14 @@ from pyswarm.proto.v1 import users_pb2
 
 
 class Options(Struct, frozen=True, kw_only=True):
-    """`name` and `command` override the cluster name and the command prefix that are derived from the settings."""
+    """`name`, `command` (the command prefix) and `lab_directory` override what is derived from the settings."""
 
     port: int = 0
     is_read_only: bool = False
     opens_browser: bool = True
     name: str = ""
     command: str = ""
+    lab_directory: Path | None = None
 
 
 class Backend:
@@ -49,6 +52,7 @@ class Backend:
             group, partial(follow, client=client, mirror=self.mirror), self.changed.notify
         )
         self._is_read_only = options.is_read_only
+        self._port_access = port_access(settings, options.lab_directory)
 
     @property
     def viewer(self) -> Viewer:
@@ -70,6 +74,7 @@ class Backend:
             outage_since=mirror.read_at if mirror.outage else 0.0,
             command=self.command,
             has_terminal=self.has_terminal,
+            port_access=self._port_access,
             results=self.subscriptions.results,
         )
 
@@ -94,6 +99,12 @@ async def open_backend(settings: Settings, options: Options) -> AsyncIterator[Ba
             yield backend
         finally:
             mirroring.cancel()
+
+
+def port_access(settings: Settings, lab_directory: Path | None) -> PortAccess:
+    if lab_directory is not None:
+        return "lab" if (lab_directory / STATUS_SOCKET).exists() else "sealed lab"
+    return "lab" if lab_of(settings) else "nodes"  # a lab's context connects through its uplink
 
 
 async def _cluster_name(settings: Settings, client: ControlClient) -> str:

@@ -72,7 +72,7 @@ def follow(query: records.Query[Any], client: ControlClient, mirror: Mirror) -> 
             )
         case records.RoutesQuery():
             return _periodically(
-                _LIST_SECONDS, lambda: RoutesClient(client.channel).routes_if_supported(with_traffic=True)
+                _LIST_SECONDS, lambda: RoutesClient(client.channel).routes_if_supported(with_traffic=query.with_traffic)
             )
         case records.SecretsQuery():
             return _periodically(_LIST_SECONDS, client.secrets)

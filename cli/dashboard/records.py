@@ -5,7 +5,7 @@ else are fetched only while an open page needs a `Query` for them.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Literal, TypeVar
 
 from msgspec import Struct
 
@@ -24,6 +24,9 @@ T = TypeVar("T")
 PAGE_ROWS: Final = 200
 LIST_ENTRIES_MAX: Final = 1000
 """How many events or audit records a query keeps."""
+
+PortAccess = Literal["nodes", "lab", "sealed lab"]
+"""Where the browser reaches published ports: on the nodes, on 127.0.0.1 for a lab, and nowhere for a sealed lab."""
 
 
 class Viewer(Struct, frozen=True):
@@ -186,7 +189,9 @@ class ImagesQuery(Query[tuple[layers_pb2.ClusterImageStatus, ...]], frozen=True)
 
 
 class RoutesQuery(Query[RouteOverview], frozen=True):
-    """The routes with their certificates and traffic."""
+    """The routes with their certificates and the proxy's ports."""
+
+    with_traffic: bool = False
 
 
 class RaftQuery(Query[Mapping[str, Any]], frozen=True):
@@ -241,6 +246,7 @@ class ClusterView(Struct, frozen=True, kw_only=True):
     command: str = "pyswarm"
     """The command prefix for this cluster, such as `pyswarm --context prod`."""
     has_terminal: bool = False
+    port_access: PortAccess = "nodes"
     results: Mapping[Query[Any], Result[Any]] = {}
 
     def result(self, query: Query[T]) -> Result[T]:

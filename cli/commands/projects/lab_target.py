@@ -8,6 +8,7 @@ from pathlib import Path
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.contexts.labs import UplinkStatus, lab_of, uplink_status
 from pyswarm.cli.settings import Settings
+from pyswarm.cli.view.services.ports import is_localhost
 from pyswarm.cli.view.services.routes import RouteReport
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.objects import Service
@@ -36,7 +37,7 @@ def url_warnings(status: UplinkStatus, services: Sequence[Service], routes: Sequ
         remedy="move the routes: `pyswarm proxy update --http-port 8880 --https-port 8443`",
     )
     hosts = {report.route.host for report in routes} - {"", "*"}
-    if names := sorted(host for host in hosts if not f".{host}".endswith(".localhost")):
+    if names := sorted(host for host in hosts if not is_localhost(host)):
         yield (
             f"a browser reaches the lab at {', '.join(names)} only if /etc/hosts maps that to 127.0.0.1\n"
             "Names that end in .localhost need no entry."

@@ -6,6 +6,7 @@ import htpy as h
 
 from pyswarm.cli.dashboard.pages import components as ui
 from pyswarm.cli.dashboard.pages.components import Column, Content
+from pyswarm.cli.dashboard.pages.links import route_link
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.records import ClusterView, Query, RoutesQuery
@@ -23,9 +24,9 @@ from pyswarm.cli.view.services.routes import (
 )
 from pyswarm.common.values.human import ago, human_duration
 from pyswarm.common.values.route_options import format_options
-from pyswarm.common.values.routes import format_address, is_wildcard
-from pyswarm.proto.model.routes import CertificateStatus, Route
+from pyswarm.proto.model.routes import CertificateStatus
 
+_ROUTES: Final = RoutesQuery(with_traffic=True)
 _COLUMNS: Final = (
     Column("Route", "name"),
     Column("Service", "labeled nowrap"),
@@ -48,11 +49,11 @@ _STATES: Final[dict[CertificateState, tuple[Tone, str]]] = {
 
 
 def needs(_view: ClusterView, _request: Request) -> list[Query[Any]]:
-    return [RoutesQuery()]
+    return [_ROUTES]
 
 
 def content(view: ClusterView, request: Request) -> Content:
-    result = view.result(RoutesQuery())
+    result = view.result(_ROUTES)
     tools = [
         ui.choices(request, {"": "All", "problems": "Problems"}),
         ui.stack_filter(view, request),
@@ -83,13 +84,6 @@ def route_status(report: RouteReport, now: float) -> Status:
     return Status(*_STATES[state], detail)
 
 
-def route_link(route: Route, port: int = 0) -> h.Node:
-    if not route.host or is_wildcard(route.host) or route.protocol not in ("https", "http"):
-        return h.span[format_address(route)]
-    url = route_url(route, port)
-    return h.a(".external", href=url, title=url, target="_blank", rel="noopener noreferrer")[format_address(route)]
-
-
 def _routes(view: ClusterView, request: Request, overview: RouteOverview) -> h.Node:
     if not overview.routes:
         hint = f"`{view.command} service update --publish-add HOST:PORT/https SERVICE` serves a service over HTTPS."
@@ -102,7 +96,7 @@ def _routes(view: ClusterView, request: Request, overview: RouteOverview) -> h.N
     ]
     if not reports:
         return ui.no_matches(request, "routes")
-    rows = [_row(report, view.now) for report in ui.page_of(reports, request)]
+    rows = [_row(view, report) for report in ui.page_of(reports, request)]
     return [ui.table(_COLUMNS, rows), ui.pager(request, len(reports))]
 
 
@@ -110,17 +104,18 @@ def _backend_problem(report: RouteReport) -> str:
     return report.port_problem.replace("\n", ". ") or report.outage or ""
 
 
-def _row(report: RouteReport, now: float) -> h.Node:
-    route, status = report.route, route_status(report, now)
+def _row(view: ClusterView, report: RouteReport) -> h.Node:
+    route, status = report.route, route_status(report, view.now)
+    link = route_link(route, report.published_port, view.port_access)
     cells: list[h.Node] = [
-        [route_link(route, report.published_port), h.span(".muted")[" exact"] if route.is_exact_path else None],
+        [link, h.span(".muted")[" exact"] if route.is_exact_path else None],
         [
             h.a(href=service_url(report.service_name))[service_and_port(report.service_name, route.target_port)],
             [" ", ui.badge(Status("bad", "Not serving"))] if _backend_problem(report) else None,
         ],
         *_traffic_cells(report),
         ui.badge(status),
-        _expiry(report.certificate, now),
+        _expiry(report.certificate, view.now),
         certificate_source(report),
         [
             ui.with_code(" ".join(filter(None, (_backend_problem(report), status.detail)))),

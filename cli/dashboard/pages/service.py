@@ -6,7 +6,7 @@ import htpy as h
 
 from pyswarm.cli.dashboard.actions import service_actions
 from pyswarm.cli.dashboard.pages import components as ui
-from pyswarm.cli.dashboard.pages import crashes, figures, services, tasks
+from pyswarm.cli.dashboard.pages import crashes, figures, links, services, tasks
 from pyswarm.cli.dashboard.pages.components import Content
 from pyswarm.cli.dashboard.pages.events import event_list
 from pyswarm.cli.dashboard.pages.spec import spec_panel
@@ -35,7 +35,7 @@ def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
     if row is None:
         return []
     service, tab = row.service, ui.current_tab(request, _TABS)
-    queries: list[Query[Any]] = [RestrictionQuery(service.id)]
+    queries: list[Query[Any]] = [RestrictionQuery(service.id), *links.needs([service])]
     if tab == "why" or service_status(row, view.tasks_of_service(service.id)).is_problem:
         queries.append(WhyQuery(service.id))
     if tab == "tasks":
@@ -107,7 +107,7 @@ def _facts(view: ClusterView, row: ServiceRow) -> h.Node:
             ("Update", services.update_progress(view, row)),
             ("Schedule", h.code[schedule.expression] if schedule else None),
             ("Image", h.span(".mono")[services.image_name(service)]),
-            ("Ports", services.port_links(service, services.web_host(view), limit=8)),
+            ("Ports", links.endpoint_links(view, service, limit=8)),
             ("Deployed", figures.age(deployed_at, view.now)),
         ]
     )

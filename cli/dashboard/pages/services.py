@@ -1,6 +1,5 @@
 """The list of services, grouped by stack, and the cells that a service's own page shares with it."""
 
-import ipaddress
 from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Any, Final
@@ -8,21 +7,18 @@ from typing import Any, Final
 import htpy as h
 
 from pyswarm.cli.dashboard.pages import components as ui
-from pyswarm.cli.dashboard.pages import crashes
+from pyswarm.cli.dashboard.pages import crashes, links
 from pyswarm.cli.dashboard.pages.charts import meter
 from pyswarm.cli.dashboard.pages.components import Column, Content
-from pyswarm.cli.dashboard.pages.routes import route_link
 from pyswarm.cli.dashboard.pages.status import is_updating, service_status
 from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.pages.usage import latest, usage_cells, usage_failure
 from pyswarm.cli.dashboard.records import ClusterView, Query, Usage, UsageQuery
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.view.services.service_rows import job_total, ports_of
+from pyswarm.cli.view.services.service_rows import job_total
 from pyswarm.common.values.human import plural
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.proto.model.objects import Service
-from pyswarm.proto.model.spec import PortConfig
-from pyswarm.proto.model.states import NodeState, PublishMode
 
 _USAGE: Final = UsageQuery(with_services=True)
 _COLUMNS: Final = (
@@ -34,13 +30,12 @@ _COLUMNS: Final = (
     Column("CPU cores", "number"),
     Column("Memory", "number"),
 )
-_WEB_SCHEMES: Final = {80: "http", 3000: "http", 8000: "http", 8080: "http", 443: "https", 8443: "https"}
-"""A spec does not say which ports serve HTTP, so only these well-known container ports are shown as links."""
 
 
 def needs(view: ClusterView, request: Request) -> list[Query[Any]]:
     rows = ui.page_of(_selected_rows(view, request), request)
-    return [_USAGE, *crashes.needs(service_status(row, view.tasks_of_service(row.service.id)) for row in rows)]
+    statuses = (service_status(row, view.tasks_of_service(row.service.id)) for row in rows)
+    return [_USAGE, *crashes.needs(statuses), *links.needs(row.service for row in rows)]
 
 
 def content(view: ClusterView, request: Request) -> Content:
@@ -97,39 +92,6 @@ def update_progress(view: ClusterView, row: ServiceRow) -> h.Node:
     return h.span(".progress")[meter(updated / row.desired, kind="update"), f"{updated:,} of {row.desired:,}"]
 
 
-def port_links(service: Service, host: str, limit: int) -> h.Node:
-    """Return the routes and the published ports. `host` is what `web_host` returns."""
-    ports = [port for port in ports_of(service) if port.published_port]
-    routes = service.spec.endpoint_spec.routes
-    if not (total := len(routes) + len(ports)):
-        return None
-    links = [*map(route_link, routes[:limit]), *(_port_link(port, host) for port in ports[:limit])]
-    return h.span(".ports")[links[:limit], h.span(".muted")[f"+{total - limit}"] if total > limit else None]
-
-
-def web_host(view: ClusterView) -> str:
-    """Return a ready node's address as the host of a URL, or "". The routing mesh serves published ports there."""
-    node = next((node for node in view.nodes.values() if node.status.state is NodeState.READY), None)
-    try:
-        address = ipaddress.ip_address(node.status.addr if node else "")
-    except ValueError:
-        return ""
-    return f"[{address}]" if address.version == 6 else str(address)
-
-
-def _port_link(port: PortConfig, host: str) -> h.Node:
-    text = f"{port.published_port} → {port.target_port}" + ("" if port.protocol == "tcp" else f"/{port.protocol}")
-    if port.host_ip:
-        return h.span(title="Reachable only on the nodes, and with pyswarm service port-forward")[
-            f"{port.host_ip}:{text}"
-        ]
-    scheme = _WEB_SCHEMES.get(port.target_port)
-    if not (scheme and host and port.protocol == "tcp" and port.publish_mode is PublishMode.INGRESS):
-        return h.span[text]
-    url = f"{scheme}://{host}:{port.published_port}/"
-    return h.a(".external", href=url, title=url, target="_blank", rel="noopener noreferrer")[text]
-
-
 def _selected_rows(view: ClusterView, request: Request) -> list[ServiceRow]:
     rows = [row for row in view.services.values() if _is_selected(view, row, request)]
     return sorted(rows, key=lambda row: (not row.service.stack, row.service.stack))
@@ -142,7 +104,6 @@ def _is_selected(view: ClusterView, row: ServiceRow, request: Request) -> bool:
 
 
 def _grouped_rows(view: ClusterView, rows: Sequence[ServiceRow], usage: Usage) -> Iterator[h.Node]:
-    host = web_host(view)
     has_stacks = any(row.service.stack for row in rows)
     for stack, group in groupby(rows, key=lambda row: row.service.stack):
         members = list(group)
@@ -152,10 +113,10 @@ def _grouped_rows(view: ClusterView, rows: Sequence[ServiceRow], usage: Usage) -
                     stack or "Not in a stack"
                 ]
             ]
-        yield from (_row(view, row, usage, host) for row in members)
+        yield from (_row(view, row, usage) for row in members)
 
 
-def _row(view: ClusterView, row: ServiceRow, usage: Usage, host: str) -> h.Node:
+def _row(view: ClusterView, row: ServiceRow, usage: Usage) -> h.Node:
     service, name = row.service, row.service.spec.name
     status = service_status(row, view.tasks_of_service(service.id))
     keys = [ui.shortcut("l", service_url(name, "logs")), ui.shortcut("w", service_url(name, "why"))]
@@ -164,7 +125,7 @@ def _row(view: ClusterView, row: ServiceRow, usage: Usage, host: str) -> h.Node:
         [ui.badge(status), update_progress(view, row), crashes.details(view, status)],
         replicas(row),
         image_name(service),
-        port_links(service, host, limit=2),
+        links.endpoint_links(view, service, limit=2),
         *(usage_cells(usage.services.get(service.id)) if row.running else [None, None]),
     ]
     return ui.table_row(_COLUMNS, service.id, cells)

@@ -30,6 +30,11 @@ def route_url(route: Route, port: int = 0) -> str:
     return f"{route.protocol}://{host}{suffix}{slash}{path}"
 
 
+def is_localhost(host: str) -> bool:
+    """Whether browsers send this name to the loopback without asking DNS (RFC 6761)."""
+    return f".{host}".endswith(".localhost")
+
+
 def route_destination(route: Route) -> str:
     """Return the target port, or the host that the route redirects to."""
     return route.options.redirect or str(route.target_port)
