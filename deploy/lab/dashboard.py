@@ -24,7 +24,14 @@ _CHECK_SECONDS: Final = 0.5
 def serve_dashboard(lab: Lab, *, port: int, is_read_only: bool, opens_browser: bool) -> None:
     """Serve until interrupted. Raises RuntimeError if no manager runs."""
     name, command = lab.plan.name, lab_command("exec", lab.directory, "m1", "pyswarm")
-    options = Options(port=port, is_read_only=is_read_only, opens_browser=opens_browser, name=name, command=command)
+    options = Options(
+        port=port,
+        is_read_only=is_read_only,
+        opens_browser=opens_browser,
+        name=name,
+        command=command,
+        lab_directory=lab.directory,
+    )
     with tempfile.TemporaryDirectory(prefix="pyswarm-lab-") as root:
         paths = NodePaths(Path(root))
         paths.manager_socket.parent.mkdir(parents=True)
