@@ -4,12 +4,14 @@ Every command imports this module, so it only selects a context. `cli/contexts` 
 """
 
 import os
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import click
 
+from pyswarm.common import is_root_in_users_folder
 from pyswarm.proto.paths import NodePaths
 
 DEFAULT_CONTEXT: Final = "default"
@@ -97,3 +99,16 @@ def config_directory() -> Path:
     default = Path(click.get_app_dir("pyswarm"))
     # The XDG specification says to ignore an empty or relative XDG_CONFIG_HOME.
     return default if default.is_absolute() else Path(os.path.expanduser("~/.config/pyswarm"))
+
+
+def give_to_home_owner(path: Path) -> None:
+    """After `sudo -E`, give a new file in a user's HOME, and root's folders above it, to that user. Raises OSError."""
+    home = os.environ.get("HOME", "")
+    if sys.platform == "win32" or not is_root_in_users_folder(home):
+        return
+
+    home_directory, owner = Path(home).resolve(), os.stat(home)
+    path = path.resolve()
+    while home_directory in path.parents and path.lstat().st_uid == 0:
+        os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)
+        path = path.parent

@@ -8,8 +8,13 @@ import os
 import sys
 from typing import Final
 
+from pyswarm.common import IS_ROOT_IN_USERS_INSTALLATION
+
 DAEMON_VARIABLES: Final = {"PYTHONSAFEPATH": "1"}
 """The equivalent of -P, for `daemon_command`."""
+
+SCRIPT_OPTIONS: Final = ("-B",) if IS_ROOT_IN_USERS_INSTALLATION else ()
+"""For a script that may not import `pyswarm.common`: its bytecode would stay root's. See bytecode_owner.py."""
 
 
 def python_command(*arguments: str | os.PathLike[str], needs_pythonpath: bool = False) -> list[str]:
@@ -20,6 +25,8 @@ def python_command(*arguments: str | os.PathLike[str], needs_pythonpath: bool = 
     """
     ignores_environment = sys.flags.ignore_environment and not needs_pythonpath
     options = ["-E", "-P"] if ignores_environment else ["-P"]
+    if "-m" not in arguments[:1]:
+        options += SCRIPT_OPTIONS
     return [sys.executable, *options, *(os.fspath(argument) for argument in arguments)]
 
 

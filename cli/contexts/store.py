@@ -29,6 +29,7 @@ from pyswarm.cli.settings import (
     config_directory,
     current_context,
     current_context_file,
+    give_to_home_owner,
 )
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.values.firewall_ports import FirewallPorts
@@ -294,6 +295,7 @@ def _read_learned(file: Path) -> ContextCache:
 def _write(path: Path, content: bytes, sync: Sync) -> None:
     with open_atomic(path, sync=sync, mode=0o600, temporary=_temporary_path(path)) as file:
         file.write(content)
+    give_to_home_owner(path)
 
 
 def _make_private_directory(directory: Path) -> None:

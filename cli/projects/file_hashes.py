@@ -13,6 +13,7 @@ import msgspec
 
 from pyswarm.cli.atomic_file import open_atomic
 from pyswarm.cli.client.build import open_context_file
+from pyswarm.cli.settings import give_to_home_owner
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.stored_paths import remove_oldest_files
 from pyswarm.proto.v1 import build_pb2 as pb
@@ -99,4 +100,5 @@ def write_cache(file: Path, cache: object) -> None:
             file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             with open_atomic(file) as stream:
                 stream.write(msgspec.msgpack.encode(cache))
+            give_to_home_owner(file)
             remove_oldest_files(file.parent, keep=CACHE_FILES_MIN)

@@ -15,6 +15,7 @@ from typing import TypeVar
 
 import msgspec
 
+from pyswarm.cli.settings import give_to_home_owner
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.deploy.machines.artefacts import stored_path
 from pyswarm.deploy.machines.interface import DeployError, DesiredCluster, Options
@@ -140,6 +141,9 @@ def locked(directory: Path, *, expected: DeploymentRecord | None) -> Iterator[No
         finally:
             if not (directory / _FILE).exists():
                 shutil.rmtree(directory)
+            else:
+                for path in directory.rglob("*"):
+                    give_to_home_owner(path)
     finally:
         os.close(descriptor)
 

@@ -27,6 +27,7 @@ from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.process import ProcessId
 from pyswarm.agent_runtime.kernel.program_format import FAILURE
 from pyswarm.common import libc
+from pyswarm.common.interpreter import SCRIPT_OPTIONS
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import Unavailable
 
@@ -231,7 +232,7 @@ class SpawnerClient:
         executor = "native" if self._native else "python"
         script = os.path.join(os.path.dirname(__file__), "main.py")
         # Omit column numbers from tracebacks to save memory. The daemons use an environment variable, which -E ignores.
-        interpreter = [sys.executable, "-I", "-S", "-E", "-X", "no_debug_ranges"]
+        interpreter = [sys.executable, "-I", "-S", "-E", "-X", "no_debug_ranges", *SCRIPT_OPTIONS]
         arguments = [*interpreter, script, str(listener_fd), executor, str(scratch)]
         actions = [
             (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),

@@ -35,6 +35,13 @@ REGISTER = (
         ),
     ),
     Dependency(
+        "common/bytecode_owner.py",
+        ("importlib.machinery.SourceFileLoader.set_data =",),
+        "Python has no hook for the bytecode that it writes. Only root in a user's installation is patched.",
+        "The bytecode stays root's, and the user needs sudo to uninstall. The patch passes on all arguments.",
+        ("common/test_bytecode_owner.py::test_the_commands_bytecode_is_cached_and_belongs_to_the_user",),
+    ),
+    Dependency(
         "common/rpc/core_calls.py",
         ("_cython_call",),
         "grpcio replaces a peer's status after a failed write, and redials for a closed channel while a call exists.",
