@@ -240,6 +240,8 @@ class LabHost:
             "PYSWARM_ROOT": str(self.state),
             # Hosts share this machine's home directory, but must not use the contexts stored there.
             "PYSWARM_CONFIG": str(self.state / "contexts"),
+            # With `sudo -E`, bash would write root's history into the user's home.
+            "HISTFILE": str(self.state / "bash_history"),
             "PS1": f"root@{self.name}:\\w# ",
             **self._network_environment(),
             **self.extra_environment,
