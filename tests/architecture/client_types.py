@@ -19,6 +19,7 @@ NODE_ONLY = (
     "cli.commands.containers.stats",
     "cli.commands.images.run_build",
     "cli.doctor.*",
+    "common.bytecode_owner",
     "common.clients.container_lookup",
     "common.daemon.*",
     "common.node.addresses",
