@@ -13,14 +13,15 @@ from pathlib import Path
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.kernel import namespaces
+from pyswarm.worker.kernel.socket_buffers import enlarge_buffer
 from pyswarm.worker.supervisor.dns_sockets import DnsSockets
 
 RECEIVE_BUFFER_BYTES = 4 << 20
 """Enough for about ten thousand queries, as the kernel accounts them: they queue here while the server restarts."""
 LISTEN_BACKLOG = 1_024
 
-_IP_FREEBIND, _SO_RCVBUFFORCE = 15, 33
-"""linux/in.h, asm-generic/socket.h."""
+_IP_FREEBIND = 15
+"""linux/in.h."""
 
 
 def listen(paths: NodePaths) -> DnsSockets:
@@ -36,11 +37,7 @@ def listen(paths: NodePaths) -> DnsSockets:
 
 def _bind_port_53() -> tuple[socket.socket, socket.socket]:
     datagrams, listener = socket.socket(type=socket.SOCK_DGRAM), socket.socket()
-    try:
-        datagrams.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)
-    except PermissionError:
-        # In a user namespace: as much as the host allows unprivileged processes.
-        datagrams.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
+    enlarge_buffer(datagrams, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, True)
     for sock in (datagrams, listener):
         # The worker may still be setting up the namespace.

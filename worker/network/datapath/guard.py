@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property
 
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.proto.errors import Internal
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
@@ -106,7 +107,8 @@ class Guard:
 
     def _desired_ports(self, views: Views) -> Ports:
         is_encrypted = any(view.settings.is_encrypted for view in views.networks.values())
-        return Ports(views.place.port, is_encrypted, guard_rules.address_of(self._data_path.address))
+        address = guard_rules.address_of(self._data_path.address)
+        return Ports(views.place.port, is_encrypted, address, sets_source=not in_user_namespace())
 
     def _resync(self) -> None:
         if not self._peers:

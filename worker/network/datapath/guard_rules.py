@@ -37,11 +37,15 @@ _BATCH_SIZE = 500
 
 
 class Ports(Struct, frozen=True):
-    """With `is_encrypted`, `port + 1` is guarded too: WireGuard uses it, at the node's `address`."""
+    """With `is_encrypted`, `port + 1` is guarded too: WireGuard uses it, at the node's `address`.
+
+    A rootless node does not have `sets_source`, since the kernel may not let it write to packet headers.
+    """
 
     port: int
     is_encrypted: bool = False
     address: Address | None = None
+    sets_source: bool = True
 
 
 def address_of(text: str) -> Address | None:
@@ -120,7 +124,7 @@ def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
         # The datagrams of path_test.py come from nodes that are not peers yet. WireGuard has no such message type.
         inbound.append((f"udp dport {port + 1} @th,64,32 {int.from_bytes(b'pswp'):#x} accept", "a path test"))
         inbound.append((f"udp dport {port + 1} fib daddr type local goto judge", f"for {port + 1}"))
-    if ports.is_encrypted and ports.address is not None:
+    if ports.is_encrypted and ports.sets_source and ports.address is not None:
         # WireGuard cannot be bound to an address, and the kernel may choose a source that the peers do not accept.
         family, name = _FAMILIES[ports.address.version == 6]
         encrypted = f"udp sport {port + 1} udp dport {port + 1} {family} daddr @{name}"

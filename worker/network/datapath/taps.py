@@ -10,12 +10,12 @@ from contextlib import ExitStack
 
 from pyswarm.worker.kernel import ethtool
 from pyswarm.worker.kernel.rtnetlink import Link, RtnetlinkSocket
+from pyswarm.worker.kernel.socket_buffers import enlarge_buffer
 from pyswarm.worker.network.datapath import probes
 from pyswarm.worker.network.datapath.probes import Probe
 from pyswarm.worker.network.datapath.socket_filter import attach_word_filter
 
 _PACKET_LEVEL, _WITH_OFFLOAD_HEADER, _IGNORE_OUTGOING = 263, 15, 23
-_FORCE_SEND_BUFFER, _FORCE_RECEIVE_BUFFER = 32, 33
 _ALL_PROTOCOLS = 3
 """ETH_P_ALL. With ETH_P_IP, the IP stack would run first and would copy the headers of each forwarded packet."""
 
@@ -42,8 +42,8 @@ class Tap:
         with ExitStack() as cleanup:
             self._socket = cleanup.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0))
             attach_word_filter(self._socket, offset=probes.GROUP_OFFSET, value=int(probes.GROUP))
-            for option in (_FORCE_SEND_BUFFER, _FORCE_RECEIVE_BUFFER):
-                self._socket.setsockopt(socket.SOL_SOCKET, option, _BUFFER_BYTES)
+            for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
+                enlarge_buffer(self._socket, option, _BUFFER_BYTES)
             for option in (_WITH_OFFLOAD_HEADER, _IGNORE_OUTGOING):
                 self._socket.setsockopt(_PACKET_LEVEL, option, 1)
             self._socket.bind((link.name, _ALL_PROTOCOLS))

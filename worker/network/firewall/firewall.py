@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.proto.errors import Internal
 from pyswarm.worker.kernel import dumps, scripts
 from pyswarm.worker.kernel.nft import PacketFilter
@@ -156,8 +157,8 @@ class Firewall:
         return True
 
     def _converge_tc_filter(self) -> None:
-        """The filter is a second line of defence, so a node works without it."""
-        if (bridge := self._rtnetlink.state(BRIDGE)) is None:
+        """The filter is a second line of defence, so a node works without it. A rootless node has no eBPF."""
+        if in_user_namespace() or (bridge := self._rtnetlink.state(BRIDGE)) is None:
             return
         reason, ifindexes = "", (bridge.ifindex, *self._local_bridges)
         try:

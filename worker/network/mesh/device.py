@@ -1,7 +1,8 @@
 """The mesh's VXLAN device, its routes and its routing rule. Methods block briefly: call them from one thread.
 
 The device has a route for the path addresses from this node, and a table for marked replies. Both lead to a placeholder
-gateway, whose hardware address the `netdev` table replaces with the peer's (rules.py).
+gateway, whose hardware address the `netdev` table replaces with the peer's (rules.py). A rootless node also has such a
+route, table and rule for each peer, with the peer as the gateway (peer_routing.py).
 """
 
 import socket
@@ -14,8 +15,9 @@ from pyswarm.worker.kernel import rtnetlink, sysctls
 from pyswarm.worker.kernel.rtnetlink import EXISTS, NOT_FOUND, Route, RtnetlinkSocket, Rule
 from pyswarm.worker.network.datapath.tunnel import Tunnel, TunnelEnd, tunnel_address6
 from pyswarm.worker.network.host.ipam import SUBNET6
-from pyswarm.worker.network.host.path_addresses import entry_prefix_length, path_address
+from pyswarm.worker.network.host.path_addresses import NUMBER_MAX, entry_prefix_length, path_address
 from pyswarm.worker.network.host.plan import IPV4, IPV6, MESH, Family
+from pyswarm.worker.network.mesh.peer_routing import peer_mark, peer_mask
 from pyswarm.worker.network.mesh.rules import own_address
 from pyswarm.worker.network.model.tunnel_addressing import MESH_VNI, tunnel_address, tunnel_hardware_address
 from pyswarm.worker.network.model.views import Delta
@@ -26,6 +28,8 @@ ROUTING_TABLE = 0x707377
 
 RULE_PRIORITY = 90
 """Before the catch-all rules of VPNs (Tailscale's begin at 5210) and those of multi-homed machines."""
+
+_PEER_RULE_PRIORITY = RULE_PRIORITY - 1
 
 _THROW = 9
 """`RTN_THROW`: a route that makes the lookup continue with the next rule."""
@@ -41,6 +45,7 @@ class DeviceConfig(NamedTuple):
     end: TunnelEnd
     mark: int
     subnets: frozenset[IPv4Network]
+    routed_peers: tuple[Peer, ...] = ()
 
     @property
     def families(self) -> tuple[Family, ...]:
@@ -75,7 +80,7 @@ class MeshDevice:
             hardware_address=tunnel_hardware_address(config.end.number),
             addresses=tuple(_own_address(family, config) for family in config.families),
         )
-        routes = {*self._rtnl.routes(ROUTING_TABLE), *self._rtnl.routes(link=link.ifindex)}
+        routes = {*self._routes_in(_rules(config)), *self._rtnl.routes(link=link.ifindex)}
         desired = (route for family in config.families for route in self._routes(family, config))
         return [
             *find_repairs(self._rtnl, link, state),
@@ -119,24 +124,53 @@ class MeshDevice:
         )
 
     def _routes(self, family: Family, config: DeviceConfig) -> list[Route]:
-        is_ipv4 = family == IPV4
-        gateway = tunnel_address(_PLACEHOLDER_NODE) if is_ipv4 else tunnel_address6(_PLACEHOLDER_NODE)
+        routes = self._routes_via(_PLACEHOLDER_NODE, family, config, prefix_length=entry_prefix_length(family))
+        for peer in config.routed_peers:
+            routes += self._routes_via(peer.number, family, config, prefix_length=_host_prefix_length(family))
+        return routes
+
+    def _routes_via(self, node: int, family: Family, config: DeviceConfig, *, prefix_length: int) -> list[Route]:
+        """Return the routes of a gateway's table for replies, and the route for its path addresses."""
+        is_ipv4, table = family == IPV4, ROUTING_TABLE + node
+        gateway = tunnel_address(node) if is_ipv4 else tunnel_address6(node)
         reply_route = Route("0.0.0.0" if is_ipv4 else "::", 0, self._tunnel.index, gateway, is_on_link=is_ipv4)
-        prefix = path_address(family, entry=config.end.number, node=_PLACEHOLDER_NODE)
+        prefix = path_address(family, entry=config.end.number, node=node)
         # Packets forwarded to this node have the same mark as its replies, but must reach the bridge.
         subnets = [(str(net.network_address), net.prefixlen) for net in (config.subnets if is_ipv4 else [SUBNET6])]
         return [
-            *(Route(address, length, table=ROUTING_TABLE, kind=_THROW) for address, length in subnets),
-            reply_route._replace(table=ROUTING_TABLE),
-            reply_route._replace(destination=prefix, prefix_length=entry_prefix_length(family)),
+            *(Route(address, length, table=table, kind=_THROW) for address, length in subnets),
+            reply_route._replace(table=table),
+            reply_route._replace(destination=prefix, prefix_length=prefix_length),
         ]
 
+    def _routes_in(self, rules: Iterable[Rule]) -> list[Route]:
+        """Return the routes in the common table for replies, and in the tables of these rules."""
+        tables = {ROUTING_TABLE, *(rule.table for rule in rules)}
+        return [route for table in sorted(tables) for route in self._rtnl.routes(table)]
+
     def _remove_except(self, routes: Collection[Route], rules: Collection[Rule]) -> None:
-        keep = {route[:2] for route in routes}
-        existing = dict.fromkeys(rule for family in _SOCKET_FAMILIES.values() for rule in self._rtnl.rules(family))
-        requests = [rtnetlink.del_rule(rule) for rule in existing if rule.table == ROUTING_TABLE and rule not in rules]
-        requests += [rtnetlink.del_route(route) for route in self._rtnl.routes(ROUTING_TABLE) if route[:2] not in keep]
+        all_rules = dict.fromkeys(rule for family in _SOCKET_FAMILIES.values() for rule in self._rtnl.rules(family))
+        own_rules = list(filter(_is_own_rule, all_rules))
+        requests = [rtnetlink.del_rule(rule) for rule in own_rules if rule not in rules]
+
+        keep = {_route_key(route) for route in routes}
+        requests += [
+            rtnetlink.del_route(route) for route in self._routes_in(own_rules) if _route_key(route) not in keep
+        ]
         self._rtnl.execute(requests, accept=NOT_FOUND)
+
+
+def _route_key(route: Route) -> tuple[int, str, int]:
+    return route.table, route.destination, route.prefix_length
+
+
+def _is_own_rule(rule: Rule) -> bool:
+    is_peer_rule = rule.priority == _PEER_RULE_PRIORITY and 0 < rule.table - ROUTING_TABLE <= NUMBER_MAX
+    return is_peer_rule or rule.table == ROUTING_TABLE
+
+
+def _host_prefix_length(family: Family) -> int:
+    return 32 if family == IPV4 else 128
 
 
 def _with_gateway(config: DeviceConfig, peers: Collection[Peer]) -> list[Peer]:
@@ -144,8 +178,14 @@ def _with_gateway(config: DeviceConfig, peers: Collection[Peer]) -> list[Peer]:
 
 
 def _own_address(family: Family, config: DeviceConfig) -> tuple[str, int]:
-    return own_address(family, config.end.number), 32 if family == IPV4 else 128
+    return own_address(family, config.end.number), _host_prefix_length(family)
 
 
 def _rules(config: DeviceConfig) -> list[Rule]:
-    return [Rule(_SOCKET_FAMILIES[f], RULE_PRIORITY, ROUTING_TABLE, config.mark, config.mark) for f in config.families]
+    rules = []
+    for family in (_SOCKET_FAMILIES[each] for each in config.families):
+        rules.append(Rule(family, RULE_PRIORITY, ROUTING_TABLE, config.mark, config.mark))
+        for peer in config.routed_peers:
+            mark, mask = peer_mark(config.mark, peer.number), peer_mask(config.mark)
+            rules.append(Rule(family, _PEER_RULE_PRIORITY, ROUTING_TABLE + peer.number, mark, mask))
+    return rules

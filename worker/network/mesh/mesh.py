@@ -9,7 +9,9 @@ from functools import partial
 from ipaddress import IPv4Network
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.worker.kernel import dumps, scripts, sysctls
 from pyswarm.worker.kernel.nft import PacketFilter
@@ -60,6 +62,7 @@ class Mesh:
         self._subnets = subnets
         self._publishes_ipv6 = publishes_ipv6
         self._observe_forwarding = observe_forwarding
+        self._routes_to_peers = in_user_namespace()
         self._device = MeshDevice(rtnl)
         self._forwarded = ForwardedFlows(flows, mark)
         self._engines = EngineForwarding(packet_filter, flows, address=data_path.address, mark=mark)
@@ -265,10 +268,16 @@ class Mesh:
         place = state.place
         mtu = max(state.mtu, rules.DEVICE_MTU_MIN)
         end = TunnelEnd(place.number, self._data_path.address, place.port, mtu, state.has_ipv6 or had_ipv6)
-        return DeviceConfig(end, self._mark, self._subnets())
+        return DeviceConfig(end, self._mark, self._subnets(), self._routed_peers(state) or ())
 
     def _local_node(self, state: MeshState) -> LocalNode:
-        return LocalNode(state.place.number, self._data_path.address, self._mark, state.mtu)
+        return LocalNode(state.place.number, self._data_path.address, self._mark, state.mtu, self._routed_peers(state))
+
+    def _routed_peers(self, state: MeshState) -> tuple[Peer, ...] | None:
+        """They are part of the device's config, so any change to one of them leads to a full resync."""
+        if not self._routes_to_peers:
+            return None
+        return tuple(Peer(number, address=state.peers[number].address) for number in sorted(state.peers))
 
     @contextmanager
     def _changing(self) -> Iterator[None]:

@@ -8,6 +8,7 @@ device. As a frame leaves, its path address determines which peer gets it.
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
+from pyswarm.proto.model.network_views import Peer
 from pyswarm.worker.kernel.scripts import Table, elements
 from pyswarm.worker.network.host.path_addresses import mask_of_node, path_address
 from pyswarm.worker.network.host.plan import (
@@ -19,6 +20,7 @@ from pyswarm.worker.network.host.plan import (
     MESH,
     Family,
 )
+from pyswarm.worker.network.mesh import peer_routing
 from pyswarm.worker.network.model.tunnel_addressing import tunnel_hardware_address
 
 _NAME = "pyswarm_mesh"
@@ -36,6 +38,8 @@ class LocalNode(NamedTuple):
     address: str
     mark: int
     path_mtu: int
+    routed_peers: tuple[Peer, ...] | None = None
+    """The peers of a rootless node, which has rules for each of them (peer_routing.py); None on any other node."""
 
 
 def table_of(family: Family) -> Table:
@@ -72,7 +76,7 @@ def chains(family: Family, local_node: LocalNode) -> str:
     ip = family.nft_name
     is_same_family = (":" not in local_node.address) == (family == IPV4)
     source = local_node.address if is_same_family else own_address(family, local_node.number)
-    placeholder = path_address(family, entry=0, node=0)
+    handed_replies, forwarded_replies, own_clients = _reply_rules(family, local_node, source)
     was_forwarded = (
         f"ct original {ip} daddr & {mask_of_node(family)} == {path_address(family, entry=0, node=local_node.number)}"
     )
@@ -101,7 +105,7 @@ def chains(family: Family, local_node: LocalNode) -> str:
   chain handed {{
     meta mark set meta mark | {local_node.mark:#x}
     tcp flags syn tcp option maxseg size set {_mss(family, local_node.path_mtu)}
-    ct direction reply fib daddr type local {ip} daddr set {placeholder}
+    {handed_replies}
   }}
   chain marks {{
     type filter hook prerouting priority -90; policy accept;
@@ -116,7 +120,7 @@ def chains(family: Family, local_node: LocalNode) -> str:
     type filter hook forward priority mangle; policy accept;
     oifname != "{MESH}" accept
 {forged_source}\
-    {ip} daddr {placeholder} {ip} daddr set ct original {ip} saddr
+    {forwarded_replies}
     tcp flags syn tcp option maxseg size set rt mtu
     goto dealt_only
   }}
@@ -126,9 +130,23 @@ def chains(family: Family, local_node: LocalNode) -> str:
     oifname "{MESH}" iifname "{BRIDGE}" snat to {source}
     oifname "{MESH}" iifgroup {LOCAL_BRIDGE_GROUP} snat to {source}
     {from_loopback}
+    {own_clients}
   }}
 {_mss_chains(family, local_node.path_mtu)}\
 """
+
+
+def _reply_rules(family: Family, local_node: LocalNode, source: str) -> tuple[str, str, str]:
+    """Return the rules that get replies back to their entry node, for the chains `handed`, `forward` and `sources`."""
+    if (peers := local_node.routed_peers) is not None:
+        marks = peer_routing.reply_rules(family, peers, number=local_node.number, mesh_mark=local_node.mark)
+        sources = peer_routing.source_rules(family, peers, number=local_node.number, source=source)
+        return "\n    ".join(marks), "", "\n    ".join(sources)
+
+    ip, placeholder = family.nft_name, path_address(family, entry=0, node=0)
+    to_placeholder = f"ct direction reply fib daddr type local {ip} daddr set {placeholder}"
+    from_placeholder = f"{ip} daddr {placeholder} {ip} daddr set ct original {ip} saddr"
+    return to_placeholder, from_placeholder, ""
 
 
 def _mss_chains(family: Family, path_mtu: int) -> str:
@@ -156,8 +174,11 @@ def _mss(family: Family, path_mtu: int) -> int:
 def egress(table: Table, local_node: LocalNode, families: Collection[Family], peers: Collection[int]) -> str:
     """Return a script that creates the table which picks a frame's peer; a frame without a path address is unchanged.
 
-    The mark is cleared, or the tunnel's outer packet would be routed back into the device.
+    The mark is cleared, or the tunnel's outer packet would be routed back into the device. That is all that the table
+    of a rootless node does.
     """
+    if local_node.routed_peers is not None:
+        families = ()
     maps = "".join(f"  map peers_{f.nft_name} {{ type {f.address_type} : ether_addr; }}\n" for f in families)
     lookups = "".join(
         f"    ether daddr set {family.nft_name} {field} map @peers_{family.nft_name} accept\n"

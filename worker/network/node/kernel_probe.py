@@ -8,7 +8,9 @@ from contextlib import closing
 from typing import NamedTuple
 
 from pyswarm.common.daemon.free_memory import trim_heap
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT
 from pyswarm.worker.kernel import namespaces, rtnetlink
 from pyswarm.worker.kernel.nft import PacketFilter
@@ -20,8 +22,9 @@ from pyswarm.worker.network.mesh.slots import Slots
 from pyswarm.worker.network.model.tunnel_addressing import MESH_VNI, tunnel_hardware_address
 from pyswarm.worker.network.overlay import rules as overlay_rules
 
-_NODE = mesh_rules.LocalNode(number=1, address="240.0.0.1", mark=1, path_mtu=1200)
 _PEER = 2
+_ROUTED_PEERS = (Peer(_PEER, address="240.0.0.2"),) if in_user_namespace() else None
+_NODE = mesh_rules.LocalNode(number=1, address="240.0.0.1", mark=1, path_mtu=1200, routed_peers=_ROUTED_PEERS)
 
 _INET_RULES = """\
 table inet trial {
