@@ -15,7 +15,9 @@ from pyswarm.agent_runtime.kernel import mounts, terminals
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import SyscallBatch
 from pyswarm.agent_runtime.volume import SUBPATH_MARK
+from pyswarm.common.node.id_map import in_user_namespace
 from pyswarm.common.procfs import read_mountinfo
+from pyswarm.common.rules.rootless import needs_root
 from pyswarm.proto.errors import FailedPrecondition
 
 _HARDENED = n.MOUNT_ATTR_NOSUID | n.MOUNT_ATTR_NODEV | n.MOUNT_ATTR_NOEXEC
@@ -89,6 +91,9 @@ def bind_source(mount: Mount) -> int:
                 f"cannot access path {subpath} of the volume on {mount.destination}: {reason}",
                 remedy="Create that directory in the volume first.",
             ) from error
+        if error.errno == errno.EINVAL and "bind" in options.own and in_user_namespace():
+            # The kernel does not let a user namespace uncover what the machine's own mounts hide.
+            raise needs_root(f"a bind mount of {mount.source} without the mounts below it") from error
         reason = "this node has no such path" if error.errno == errno.ENOENT else os.strerror(error.errno or 0)
         raise FailedPrecondition(
             f"cannot mount {mount.source} on {mount.destination}: {reason}",

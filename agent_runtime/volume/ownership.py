@@ -8,13 +8,15 @@ import errno
 import os
 import stat
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from weakref import WeakValueDictionary
 
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2, suppress_errno
+from pyswarm.common.node.id_map import mapped_or_root
+from pyswarm.common.specs.folder_manifest import author_of
 
 _BENEATH = n.RESOLVE_BENEATH | n.RESOLVE_NO_SYMLINKS | n.RESOLVE_NO_XDEV
 _IGNORED_ERRORS = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.EXDEV})
@@ -55,6 +57,12 @@ def apply_owner(top: int, owner: tuple[int, int], *, former: int = 0) -> None:
 
     if owner[0] not in (0, former) and os.fstat(top).st_uid == former:
         _change_tree(top, change)
+
+
+def author_on_node(labels: Mapping[str, str]) -> tuple[int, int]:
+    """Return the owner for the files of a volume's author. A rootless node may lack the author's IDs."""
+    user, group = author_of(labels)
+    return mapped_or_root(user), mapped_or_root(group)
 
 
 def _change_tree(root: int, change: Callable[[int], int]) -> None:

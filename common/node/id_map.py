@@ -21,6 +21,12 @@ def last_mapped_id() -> int | None:
     return min(last_id_of(_read_map(name)) for name in ("uid_map", "gid_map"))
 
 
+def mapped_or_root(number: int) -> int:
+    """Return an ID, or 0 if our user namespace lacks it. That root is the user who started the node."""
+    last_id = last_mapped_id()
+    return number if last_id is None or number <= last_id else 0
+
+
 def last_id_of(id_map: str) -> int:
     """Return the end of the unbroken range of IDs from 0 in the text of a uid_map or gid_map; -1 if 0 is unmapped."""
     end = 0

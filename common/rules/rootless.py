@@ -45,6 +45,8 @@ def root_requirements(task: TaskSpec) -> Iterator[str]:
     for container in containers_of(task):
         if container.layer_limit_bytes:
             yield "a limit on the writable layer"
+        if container.tuning is not None and container.tuning.cpu_realtime_runtime_us:
+            yield "real-time scheduling"
         if container.confinement is not None and container.confinement.apparmor not in ("", UNCONFINED):
             yield f"the AppArmor profile {container.confinement.apparmor}"
 

@@ -27,7 +27,7 @@ from urllib.parse import quote
 
 from pyswarm.common.atomic_file import Sync, atomic_write, open_atomic
 from pyswarm.common.log import get_logger
-from pyswarm.common.node.id_map import last_mapped_id
+from pyswarm.common.node.id_map import in_user_namespace, last_mapped_id
 from pyswarm.common.rules.rootless import check_ids
 from pyswarm.common.specs.in_place_directories import dynamic_directory, in_place_directories
 from pyswarm.common.specs.variable_expansion import check_variable_value
@@ -196,6 +196,10 @@ class SecretFiles(PayloadStore):
 
     async def _mount(self) -> None:
         options = "mode=0700,nosuid,nodev"
+        if in_user_namespace():
+            log.info("secrets may be swapped out: preventing it needs root")
+            await run_command("mount", "-t", "tmpfs", "-o", options, "pyswarm-secrets", str(self._directory))
+            return
         try:
             await run_command(
                 "mount", "-t", "tmpfs", "-o", f"{options},noswap", "pyswarm-secrets", str(self._directory)

@@ -21,9 +21,10 @@ from pyswarm.agent_runtime.kernel.trees import remove_tree
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume.merge.files import read_manifest, set_style
 from pyswarm.agent_runtime.volume.origin import has_cluster_driver, origin_of
+from pyswarm.agent_runtime.volume.ownership import author_on_node
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.log import get_logger
-from pyswarm.common.specs.folder_manifest import MANIFEST_NAME, author_of, with_author
+from pyswarm.common.specs.folder_manifest import MANIFEST_NAME, with_author
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1 import types_pb2 as types
@@ -73,7 +74,7 @@ class VolumeSeeder:
         try:
             with closing_descriptor(image_overlay(layers, Path(directory))) as files:
                 self._volumes.create_seeded(
-                    mount.source, mount.volume.labels, partial(_fill, files, author_of(mount.volume.labels))
+                    mount.source, mount.volume.labels, partial(_fill, files, author_on_node(mount.volume.labels))
                 )
         finally:
             remove_tree(directory)

@@ -20,10 +20,10 @@ from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor, directo
 from pyswarm.agent_runtime.kernel.syscalls import openat2, suppress_errno
 from pyswarm.agent_runtime.volume import SUBPATH_MARK
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin, has_cluster_driver
-from pyswarm.agent_runtime.volume.ownership import apply_group, apply_owner
+from pyswarm.agent_runtime.volume.ownership import apply_group, apply_owner, author_on_node
 from pyswarm.agent_runtime.volume.volumes import Volumes
 from pyswarm.common.log import get_logger
-from pyswarm.common.specs.folder_manifest import AUTHOR_LABEL, SOLE_USER_LABEL, author_of
+from pyswarm.common.specs.folder_manifest import AUTHOR_LABEL, SOLE_USER_LABEL
 from pyswarm.common.specs.image_mounts import OWNER_CONTAINER, OWNER_LABEL
 from pyswarm.common.specs.task_directory import FS_GROUP_MARKS
 from pyswarm.common.specs.volume_options import is_bind_volume
@@ -139,9 +139,9 @@ def _give_to_writer(top: int, mount: types.Mount, spec: Spec, rootfs: int, *, is
         return
     apply_owner(top, writer_of(spec, rootfs, mount.target))
     if SOLE_USER_LABEL in labels and is_empty:
-        apply_owner(top, author_of(labels))  # an entrypoint may change to the author's id, as with PUID
+        apply_owner(top, author_on_node(labels))  # an entrypoint may change to the author's id, as with PUID
     elif SOLE_USER_LABEL in labels:
-        apply_owner(top, (user.uid, user.gid), former=author_of(labels)[0])
+        apply_owner(top, (user.uid, user.gid), former=author_on_node(labels)[0])
 
 
 def _asks_for_owner(mount: types.Mount, volumes: Volumes) -> bool:

@@ -37,7 +37,7 @@ from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.overlay_attributes import OVERLAY_PREFIX
 from pyswarm.agent_runtime.kernel.syscalls import openat2
 from pyswarm.agent_runtime.kernel.user_namespace import NODE_IDS, IdRange
-from pyswarm.common.node.id_map import in_user_namespace, last_mapped_id
+from pyswarm.common.node.id_map import in_user_namespace, last_mapped_id, mapped_or_root
 from pyswarm.common.rules.rootless import check_ids
 from pyswarm.common.tar_stream import TarReader, data_extents
 
@@ -83,8 +83,8 @@ def extract(
     may be in use, according to the `copying` options. `recorder` receives the whole stream and the position of each
     file in it. Files that later entries overwrite are moved to `replaced`.
 
-    Raises BadLayer, FailedPrecondition for an owner that a rootless node lacks, and OSError when the disk fails. What
-    was written so far is left in place.
+    Raises BadLayer, FailedPrecondition if a layer has an owner that a rootless node lacks, and OSError when the disk
+    fails. What was written so far is left in place.
     """
     prefix = into.split("/") if into else []
     try:
@@ -129,10 +129,6 @@ class _Writer:
             # A later entry may have replaced the directory.
             with suppress(FileNotFoundError, BadLayer):
                 _set_time(self._directory, list(path), self._times[path])
-
-    def _check_owner(self, entry: tarfile.TarInfo) -> None:
-        if (last_id := last_mapped_id()) is not None:
-            check_ids(f"the file {entry.name}", entry.uid, entry.gid, last_id=last_id)
 
     def _write_directory(self, entry: tarfile.TarInfo, location: EntryLocation) -> None:
         make_directory(location.parent, location.name)
@@ -205,7 +201,8 @@ class _LayerWriter(_Writer):
         """Where the current entry begins in the archive."""
 
     def take(self, entry: tarfile.TarInfo) -> None:
-        self._check_owner(entry)
+        if (last_id := last_mapped_id()) is not None:
+            check_ids(f"the file {entry.name}", entry.uid, entry.gid, last_id=last_id)
         self._write(entry)
         self._entry_position = self._tar.next_header_offset
 
@@ -303,7 +300,8 @@ class _FileWriter(_Writer):
         location = self._directories.locate(parts)
         ids = self._copying.ids
         entry.uid, entry.gid = map(ids.to_node, self._copying.owner or (entry.uid, entry.gid))
-        self._check_owner(entry)
+        # A user's own files have the user's IDs, which a rootless node lacks if they come from a directory service.
+        entry.uid, entry.gid = mapped_or_root(entry.uid), mapped_or_root(entry.gid)
         if attribute := entry.pax_headers.get(_PAX_CAPABILITY):
             converted = ids.capability_to_node(attribute.encode("utf-8", "surrogateescape"))
             entry.pax_headers = {**entry.pax_headers, _PAX_CAPABILITY: converted.decode("utf-8", "surrogateescape")}

@@ -17,6 +17,8 @@ from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
 from pyswarm.agent_runtime.kernel.syscalls import openat2, suppress_errno
 from pyswarm.agent_runtime.volume.merge.plan import Observed
+from pyswarm.common.node.id_map import last_mapped_id
+from pyswarm.common.rules.rootless import check_ids
 from pyswarm.common.specs.folder_manifest import (
     AUTHOR,
     DIGEST_BYTES,
@@ -118,7 +120,11 @@ def create_copy(source: int, path: bytes, version: FileVersion, *, into: int, na
 
 
 def set_style(root: int, path: bytes, version: FileVersion) -> None:
-    """Give a file the owner and mode of `version`, whose ids are actual ones. Raises OSError."""
+    """Give a file the owner and mode of `version`, whose ids are actual ones.
+
+    Raises OSError, and FailedPrecondition for an ID that a rootless node lacks.
+    """
+    check_ids(f"the file {os.fsdecode(path)}", version.uid, version.gid, last_id=last_mapped_id())
     with parent_of(root, path) as (directory, name), closing_descriptor(open_beneath(directory, name)) as file:
         os.chown(name, version.uid, version.gid, dir_fd=directory, follow_symlinks=False)
         if not stat.S_ISLNK(os.fstat(file).st_mode):

@@ -29,8 +29,9 @@ from pyswarm.agent_runtime.volume.merge.files import read_manifest
 from pyswarm.agent_runtime.volume.merge.folder import Folder, Keeper
 from pyswarm.agent_runtime.volume.merge.plan import Conflict, Deploy, MergeState, is_superseded, is_within, with_spared
 from pyswarm.agent_runtime.volume.merge.undo import expecting_first_merge, undone_files, with_undo_request
+from pyswarm.agent_runtime.volume.ownership import author_on_node
 from pyswarm.common.log import get_logger
-from pyswarm.common.specs.folder_manifest import AUTHOR_LABEL, author_of, decode_manifest
+from pyswarm.common.specs.folder_manifest import AUTHOR_LABEL, decode_manifest
 from pyswarm.common.stored_paths import is_directory, path_exists
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.proto.errors import FailedPrecondition, Unavailable
@@ -88,11 +89,11 @@ class FolderMerger:
             volumes.create(mount.source, mount.volume.labels)
             volumes.directory(mount.source).mkdir(mode=0o755, exist_ok=True)
             if needs_undo:
-                folder.undo_first_merge(top, author=author_of(mount.volume.labels), keeper=keeper)
+                folder.undo_first_merge(top, author=author_on_node(mount.volume.labels), keeper=keeper)
                 log.info("undid a folder's first merge", volume=mount.source)
             if needs_merge:
                 with self._opened(layers) as image:
-                    manifest, author = read_manifest(image, mount.merge_path), author_of(mount.volume.labels)
+                    manifest, author = read_manifest(image, mount.merge_path), author_on_node(mount.volume.labels)
                     plan = folder.merge(image, manifest, top, deploy, author=author, keeper=keeper)
                 counts = {"written": len(plan.writes), "removed": len(plan.removals), "conflicts": len(plan.conflicts)}
                 log.info("merged a folder", volume=mount.source, image=deploy.image, **counts)

@@ -21,6 +21,7 @@ from pyswarm.common.rules.mount_claims import (
     slot_values,
 )
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.rootless import is_rootless_cluster
 from pyswarm.common.specs.cluster_volumes import INSTALL_REMEDY, cluster_mounts
 from pyswarm.common.specs.volume_options import single_node_volumes
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
@@ -324,7 +325,7 @@ def _replica_warnings(snapshot: Snapshot, spec: ServiceSpec, data_nodes: dict[st
 def _cluster_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[str]:
     snapshot, template, service = locations.snapshot, spec.task_template, f"service {spec.name}"
     volumes = cluster_mounts(template, spec.name, 1)
-    if not volumes:
+    if not volumes or is_rootless_cluster(snapshot.nodes()):  # which refuses the service
         return
     for name in volumes:
         location = None if find_cluster_volume(snapshot, name) else locations.of(name)
