@@ -19,7 +19,8 @@ _NO_LINGER = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 async def copy_both_ways(client: socket.socket, task: socket.socket) -> None:
     """Return once both ends have finished sending. Raises an ExceptionGroup of OSErrors if either end fails."""
     for sock in (client, task):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if sock.family in (socket.AF_INET, socket.AF_INET6):  # a lab relays unix sockets too
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     async with asyncio.TaskGroup() as group:
         response = group.create_task(_copy(task, client), name="relay-response")

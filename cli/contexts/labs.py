@@ -13,36 +13,114 @@ from pyswarm.cli.contexts.selection import selected_context
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import unix_socket
 from pyswarm.common.sudo import own_command, sudo_command
-from pyswarm.proto.errors import Unavailable
+from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.paths import NodePaths
 
 LABS: Final = Path("/var/lib/pyswarm-lab")
 """The folder of root's labs. Those of any other user are in `user_labs()`."""
 DEFAULT_LAB: Final = "lab"
 STATUS_SOCKET: Final = "uplink.sock"
-"""In a lab's folder. The uplink reads one line from each connection, and answers with an `UplinkStatus`."""
+"""In a lab's folder. The uplink reads one line from each connection, and answers with an `UplinkStatus`.
+
+By then, the hosts' sockets on this machine are up to date.
+"""
 UPDATE_PORTS: Final = b"update ports\n"
 """After this line, the uplink first brings its ports up to date, which includes trying the busy ones again."""
+UPDATE_CONTAINER_PORTS: Final = b"update container ports\n"
+"""Like `UPDATE_PORTS`, but only for the ports of standalone containers, so it waits for no manager."""
+PORT_IN_USE: Final = "another program uses it"
+PORT_NEEDS_ROOT: Final = "a lab without root cannot open a port below 1024"
 _STATUS_SECONDS: Final = 30.0
 
 
 class UplinkStatus(msgspec.Struct, frozen=True):
     """`closed_ports` says why a published port, such as "80/tcp", is not on 127.0.0.1.
 
-    `outage` says why the lab's hosts cannot reach the internet, or is "".
+    `outage` says why the lab's hosts cannot reach the internet, or is "". `container_hosts` names the host to which
+    each port of a standalone container leads. `host_addresses` has the running hosts; earlier releases send None.
+    `owner_context` is the name of the context that the lab has given to its owner.
     """
 
     open_ports: tuple[str, ...] = ()
     closed_ports: dict[str, str] = {}
     outage: str = ""
+    container_hosts: dict[str, str] = {}
+    host_addresses: dict[str, str] | None = None
+    owner_context: str = ""
 
-    def port_warnings(self, ports: Collection[str], *, remedy: str = "") -> Iterator[str]:
+    def port_warnings(
+        self, ports: Collection[str], *, remedy: str = "", retry: str = "run this command again"
+    ) -> Iterator[str]:
         for port, reason in self.closed_ports.items():
-            if port in ports:
-                yield (
-                    f"port {port} of 127.0.0.1 does not lead to the lab: {reason}\n"
-                    f"Stop that program and run this command again{f', or {remedy}' if remedy else ''}."
-                )
+            if port not in ports:
+                continue
+            if reason == PORT_NEEDS_ROOT:
+                with_root = sudo_command("lab", "up", "--uplink")
+                advice = f"Use a lab with root (`{with_root}`), or {remedy or 'publish another port'}."
+            else:
+                advice = f"Stop that program and {retry}{f', or {remedy}' if remedy else ''}."
+            yield f"port {port} of 127.0.0.1 does not lead to the lab: {reason}\n{advice}"
+
+
+class SelectedHost:
+    """The host of a lab on which a node's commands act, if `settings.is_lab_host`. Its methods block."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.name = settings.paths.root.name
+        self._root = settings.paths.root
+        self._lab_directory = self._root.parents[1]
+        self._context = settings.context
+
+    def address(self) -> str:
+        """Raises SwarmError if this user's commands cannot act on the host."""
+        status = self.refresh()
+        if status.host_addresses is None:
+            restart = lab_command("up", self._lab_directory, "--uplink")
+            raise Unavailable(
+                "an earlier release has started the lab's uplink, which therefore does not lead to the hosts' daemons",
+                remedy=f"`{restart}` restarts it.",
+            )
+        if self._context is not None and self._context.name != status.owner_context:
+            raise FailedPrecondition(
+                f"this command acts on a host of the lab, and {self._context} is not the one of the lab's owner",
+                remedy=f"Begin the command with `pyswarm --context {status.owner_context or 'NAME'}`.",
+            )
+        if self.name not in status.host_addresses:
+            raise self._not_running(status.host_addresses)
+        return status.host_addresses[self.name]
+
+    def refresh(self) -> UplinkStatus:
+        """Return once the host's sockets on this machine match those in the host. Raises Unavailable."""
+        return uplink_status(self._lab_directory, update_ports=False)
+
+    def container_port_warnings(self, ports: Collection[str]) -> Iterator[str]:
+        """Wait until these ports of a container are open on 127.0.0.1, and warn of each that is not."""
+        status = _ask_uplink(self._lab_directory, UPDATE_CONTAINER_PORTS)
+        yield from status.port_warnings(ports, remedy="publish another port", retry="restart the container")
+        for port in ports:
+            if (host := status.container_hosts.get(port)) != self.name and port in status.open_ports:
+                holder = f"a container on {host}" if host else "a service"
+                yield f"port {port} of 127.0.0.1 leads to {holder}, which publishes it too\nPublish another port."
+
+    def only_inside(self, subject: str) -> FailedPrecondition:
+        """Return the error for what needs the host's network, its processes, or files that only root can open."""
+        command = lab_command("exec", self._lab_directory, self.name, "pyswarm")
+        return FailedPrecondition(
+            f"{subject} works only inside host {self.name} of the lab", remedy=f"Run it there: `{command} …`."
+        )
+
+    def daemon_is_down(self) -> Unavailable:
+        return Unavailable(
+            f"pyswarmd on host {self.name} of the lab does not answer",
+            remedy=f"The host restarts it by itself. If that fails, see {NodePaths(self._root).logs}/pyswarmd.log.",
+        )
+
+    def _not_running(self, running: Collection[str]) -> SwarmError:
+        others = f"`pyswarm --node HOST …` acts on a running host: {', '.join(running)}." if running else ""
+        if not self._root.exists():
+            return NotFound(f"the lab has no host {self.name}", remedy=others)
+        boot = lab_command("up", self._lab_directory)
+        return Unavailable(f"host {self.name} of the lab is down", remedy=f"`{boot}` boots it. {others}".rstrip())
 
 
 def lab_of(settings: Settings) -> Path | None:
@@ -58,11 +136,15 @@ def lab_addresses(settings: Settings) -> tuple[str, ...]:
 
 def uplink_status(lab_directory: Path, *, update_ports: bool) -> UplinkStatus:
     """Blocking. Raises Unavailable."""
+    return _ask_uplink(lab_directory, UPDATE_PORTS if update_ports else b"\n")
+
+
+def _ask_uplink(lab_directory: Path, request: bytes) -> UplinkStatus:
     try:
         with unix_socket() as connection, connection.makefile("rb") as reply:
             connection.settimeout(_STATUS_SECONDS)
             connection.connect(str(lab_directory / STATUS_SOCKET))
-            connection.sendall(UPDATE_PORTS if update_ports else b"\n")
+            connection.sendall(request)
             return msgspec.json.decode(reply.read(), type=UplinkStatus)
     except (OSError, msgspec.DecodeError) as error:
         restart = lab_command("up", lab_directory, "--uplink")

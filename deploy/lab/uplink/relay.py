@@ -44,6 +44,28 @@ def listen(port: Port) -> socket.socket:
     return listener
 
 
+async def relay_connections(listener: socket.socket, connect: Callable[[], Awaitable[socket.socket]]) -> None:
+    """Relay each client of a stream socket to a new connection, until cancelled."""
+    async with asyncio.TaskGroup() as connections:
+        while True:
+            try:
+                client, _ = await asyncio.get_running_loop().sock_accept(listener)
+            except OSError as error:
+                log.warning("failed to accept a connection", address=str(listener.getsockname()), reason=str(error))
+                await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
+            else:
+                connections.create_task(_relay_connection(client, connect))
+
+
+async def _relay_connection(client: socket.socket, connect: Callable[[], Awaitable[socket.socket]]) -> None:
+    with client:
+        try:
+            with await connect() as upstream:
+                await copy_both_ways(client, upstream)
+        except* OSError:
+            reset_on_close(client)
+
+
 class PortRelay:
     """Serves one port in the task group `tasks`, until `close`. Raises OSError like `listen`."""
 
@@ -53,7 +75,10 @@ class PortRelay:
         self._dial = dial
         self._targets: list[Target] = []
         self._flows: dict[Any, tuple[socket.socket, asyncio.Task[None]]] = {}
-        self._task = tasks.create_task(self._serve_tcp() if port.protocol == "tcp" else self._serve_udp())
+        is_tcp = port.protocol == "tcp"
+        self._task = tasks.create_task(
+            relay_connections(self._listener, self._connect) if is_tcp else self._serve_udp()
+        )
         self._task.add_done_callback(lambda _: self._listener.close())
 
     def set_targets(self, targets: Sequence[Target]) -> None:
@@ -64,25 +89,6 @@ class PortRelay:
 
     def close(self) -> None:
         self._task.cancel()
-
-    async def _serve_tcp(self) -> None:
-        async with asyncio.TaskGroup() as connections:
-            while True:
-                try:
-                    client, _ = await asyncio.get_running_loop().sock_accept(self._listener)
-                except OSError as error:
-                    log.warning("failed to accept a connection", port=str(self._port), reason=str(error))
-                    await asyncio.sleep(_ACCEPT_RETRY_SECONDS)
-                else:
-                    connections.create_task(self._relay_connection(client))
-
-    async def _relay_connection(self, client: socket.socket) -> None:
-        with client:
-            try:
-                with await self._connect() as upstream:
-                    await copy_both_ways(client, upstream)
-            except* OSError:
-                reset_on_close(client)
 
     async def _serve_udp(self) -> None:
         async with asyncio.TaskGroup() as flows:

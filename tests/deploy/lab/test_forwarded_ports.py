@@ -5,7 +5,8 @@ from msgspec.structs import replace
 
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.project_addresses import endpoints_of
-from pyswarm.deploy.lab.uplink.ports import Port, Target, published_ports
+from pyswarm.deploy.lab.uplink.ports import Port, Target, container_ports, published_ports
+from pyswarm.proto.model.standalone import PortBinding
 from pyswarm.proto.model.states import NodeState, PublishMode, TaskState
 
 NODES = [a_node("m1"), a_node("w1"), a_node("w2", state=NodeState.DOWN)]
@@ -40,3 +41,19 @@ def test_up_prints_exactly_the_forwarded_ports():
     lines = list(map(str, endpoints_of([service], listed, "127.0.0.1", is_lab=True)))
     assert lines == [f"http://127.0.0.1:{number} -> web:80" for number in (8080, 9000, 40000, 40001)]
     assert sorted(published_ports([service], tasks, NODES)) == [Port(8080), Port(9000), Port(40000), Port(40001)]
+
+
+def test_a_containers_port_is_dialled_where_it_is_bound():
+    bindings = [PortBinding("tcp", 80, "0.0.0.0", 81), PortBinding("tcp", 80, "::1", 82)]
+    bindings += [PortBinding("udp", 53, "127.0.0.1", 83), PortBinding("sctp", 80, "0.0.0.0", 84)]
+    assert container_ports({"m1": bindings}, taken=(), previous={}) == {
+        Port(81): Target("m1", 81),
+        Port(83, "udp"): Target("m1", 83, "127.0.0.1"),
+    }
+
+
+def test_a_containers_port_stays_with_its_first_host_and_yields_to_a_service():
+    bindings = {host: [PortBinding("tcp", 80, "0.0.0.0", 81)] for host in ("m1", "w1", "w2")}
+    previous = {Port(81): Target("w1", 81)}
+    assert container_ports(bindings, taken=(), previous=previous) == previous
+    assert container_ports(bindings, taken=[Port(81)], previous=previous) == {}
