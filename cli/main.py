@@ -183,9 +183,14 @@ class _Root(LazyGroup):
 )
 @click.option("-H", "--host", default="", metavar="HOST[:PORT]", help="Address of the manager to connect to.")
 @click.option("-c", "--context", default="", metavar="NAME", help="Context to use instead of the current one.")
+@click.option("--node", default="", metavar="HOST", help="In a lab, act as on this host (default m1).")
 @click.pass_context
-def cli(ctx: click.Context, root: str, host: str, context: str) -> None:
-    ctx.obj = select_settings(root=root, host=host, context=context)
+def cli(ctx: click.Context, root: str, host: str, context: str, node: str) -> None:
+    ctx.obj = select_settings(root=root, host=host, context=context, node=node)
+    if node:
+        from pyswarm.cli.client.local_only import require_local_node
+
+        require_local_node(ctx.obj)
 
 
 swarm = LazyGroup(

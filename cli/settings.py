@@ -1,4 +1,4 @@
-"""Global options (`--root`, `--host`, `--context`), passed to every command, and the choice of the cluster.
+"""Global options (`--root`, `--host`, `--context`, `--node`), passed to every command, and the choice of the cluster.
 
 Every command imports this module, so it only selects a context. `cli/contexts` loads and uses it.
 """
@@ -12,12 +12,17 @@ from typing import Final
 import click
 
 from pyswarm.common import is_root_in_users_folder
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.paths import NodePaths
 
 DEFAULT_CONTEXT: Final = "default"
 """Stands for this machine's own node, as in Docker."""
 
 CREDENTIALS_VARIABLE: Final = "PYSWARM_CREDENTIALS"
+
+CONTEXT_FILE: Final = "context.json"
+
+DEFAULT_LAB_HOST: Final = "m1"
 
 
 class SelectedContext:
@@ -47,7 +52,10 @@ class SelectedContext:
 
 @dataclass(frozen=True)
 class Settings:
-    """`host` is the address of a manager to talk to. Without it or a `context`, commands use this node's manager."""
+    """`host` is the address of a manager to talk to. Without it or a `context`, commands use this node's manager.
+
+    With the context of a lab, `paths` are those of one of its hosts, whose sockets the lab's uplink relays.
+    """
 
     paths: NodePaths
     host: str = ""
@@ -57,6 +65,13 @@ class Settings:
     def is_remote(self) -> bool:
         return bool(self.host) or self.context is not None
 
+    @property
+    def is_lab_host(self) -> bool:
+        """Whether `paths` are those of a lab's host, and this process runs outside that host."""
+        hosts = self.paths.root.parent
+        is_in_lab = hosts.name == "hosts" and os.path.exists(hosts.with_name("lab.json"))
+        return is_in_lab and not os.path.ismount(self.paths.run)  # inside the host, it is a tmpfs
+
     def announce_context(self) -> None:
         if self.context is not None:
             self.context.announce()
@@ -65,8 +80,24 @@ class Settings:
 pass_settings = click.make_pass_decorator(Settings)
 
 
-def select_settings(*, root: str, host: str, context: str) -> Settings:
-    """Choose the cluster. Flags take precedence over environment variables, and those over `context use`."""
+def select_settings(*, root: str, host: str, context: str, node: str = "") -> Settings:
+    """Choose the cluster and the node. Raises InvalidArgument or FailedPrecondition for a `node` outside a lab."""
+    settings = _select_cluster(root=root, host=host, context=context)
+    lab_directory = _lab_directory(settings.context) if settings.context else None
+    if lab_directory is None:
+        if node:
+            raise _not_a_lab(settings)
+        return settings
+
+    if not node:
+        return Settings(NodePaths(lab_directory / "hosts" / DEFAULT_LAB_HOST), context=settings.context)
+    if not node.isalnum():
+        raise InvalidArgument(f'invalid host name "{node}" for --node', remedy="Give a name such as m1 or w1.")
+    return Settings(NodePaths(lab_directory / "hosts" / node))
+
+
+def _select_cluster(*, root: str, host: str, context: str) -> Settings:
+    """Flags take precedence over environment variables, and those over `context use`."""
     paths = NodePaths(Path(root).absolute())
     if not host and not context:
         host = os.environ.get("PYSWARM_HOST", "")
@@ -78,6 +109,29 @@ def select_settings(*, root: str, host: str, context: str) -> Settings:
     # `--root` names a node on this machine, such as one of a lab, so the current context does not apply.
     name = context or os.environ.get("PYSWARM_CONTEXT") or (current_context() if root == "/" else "")
     return Settings(paths, context=SelectedContext(name) if name and name != DEFAULT_CONTEXT else None)
+
+
+def _lab_directory(context: SelectedContext) -> Path | None:
+    """Return the folder of the context's lab, without the imports that loading a context needs."""
+    if context.credentials is not None:
+        return None
+    try:
+        stored = (config_directory() / "contexts" / context.name / CONTEXT_FILE).read_bytes()
+        if b'"lab_directory"' not in stored:
+            return None
+        import json
+
+        return Path(json.loads(stored)["lab_directory"])
+    except (OSError, ValueError, LookupError, TypeError):
+        return None  # connecting through the context reports what is wrong with it
+
+
+def _not_a_lab(settings: Settings) -> FailedPrecondition:
+    return FailedPrecondition(
+        f"--node selects a host of a lab, but {settings.host or settings.context or 'this machine'} is not a lab",
+        remedy="Select the context of a lab with an uplink: see `pyswarm context ls`. "
+        "In any other cluster, run the command on that node, as with `ssh NODE pyswarm …`.",
+    )
 
 
 def current_context() -> str:

@@ -53,7 +53,8 @@ class Offered:
     """The inputs that a build may request.
 
     `archive` holds the first bytes of the main context's tar and a stream with the rest. `network` is the network for
-    the build steps, or "" for the bridge.
+    the build steps, or "" for the bridge. `find_login` returns the user's login to a registry; otherwise the node's own
+    is used.
     """
 
     directories: Mapping[str, Directory] = field(default_factory=dict)
@@ -61,6 +62,7 @@ class Offered:
     secrets: Mapping[str, bytes] = field(default_factory=dict)
     agents: Mapping[str, Agent] = field(default_factory=dict)
     network: str = ""
+    find_login: Callable[[str], Awaitable[runtime_pb2.RegistryLogin | None]] | None = None
 
 
 def builder_of(channel: Any) -> "build_pb2_grpc.BuilderAsyncStub":
@@ -171,6 +173,9 @@ class _Responder:
                     await _relay_agent(self._offered.agents[question.ssh], follow_ups, send)
                 case "network" if self._lend_network:
                     await send(network=await self._lend_network())
+                case "login" if self._offered.find_login:
+                    login = await self._offered.find_login(question.login)
+                    await (send(missing=True) if login is None else send(login=login))
                 case _:
                     await send(missing=True)
         except (SwarmError, OSError) as error:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from pyswarm.cli.client.local_only import reaches_node
 from pyswarm.cli.client.volumes import connect_volumes
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.table import Row
@@ -20,7 +21,7 @@ class ClusterVolumeLookup:
 
     async def rows(self, filters: Filters) -> tuple[list[Row], list[str]]:
         async with connect_volumes(self._settings) as client:
-            if self._settings.is_remote:
+            if not reaches_node(self._settings):
                 volumes = [info for report in await client.reports() if (info := report.cluster_info)]
                 warnings = ["only cluster volumes are listed remotely; --nodes adds the nodes' own"]
             else:

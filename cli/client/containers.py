@@ -4,9 +4,11 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import IO, TYPE_CHECKING, Any
 
+from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, RuntimeClient, runtime_channel
-from pyswarm.cli.client.standalone import connect_standalone
+from pyswarm.cli.client.standalone import StandaloneClient, connect_standalone
 from pyswarm.cli.settings import Settings
+from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.containers.container_rows import StoredContainer, published_ports
 from pyswarm.common.clients.container_lookup import lookup_container, resolve_before_and_since
@@ -18,7 +20,7 @@ from pyswarm.common.rules.reference_resolution import (
     resolve,
 )
 from pyswarm.common.values.container_name import is_standalone_config
-from pyswarm.proto.errors import NotFound
+from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1 import local_pb2, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -238,6 +240,18 @@ class ContainersClient:
 
 
 _FOREVER_SECONDS = 10.0 * 365 * 86400
+
+
+async def is_standalone(settings: Settings, name: str) -> bool:
+    """Whether this node has a standalone container with that name or id. Asks no manager, and starts no daemon."""
+    if not is_served(settings.paths.worker_socket):
+        return False
+    try:
+        async with open_local_channel(settings.paths.worker_socket) as channel:
+            await StandaloneClient(channel).get(name)
+    except (NotFound, Unavailable):
+        return False
+    return True
 
 
 @asynccontextmanager

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from pyswarm.cli.client.local_only import require_local_node
+from pyswarm.cli.client.local_only import lab_host, require_local_node
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.common.interpreter import python_command
@@ -31,6 +31,8 @@ async def ensure_running(settings: Settings) -> None:
     require_local_node(settings)
     if await _is_responding(settings):
         return
+    if host := lab_host(settings):
+        raise host.daemon_is_down()  # started from here, it would run in this machine's namespaces
     if settings.paths.root == Path("/") and _has_unit():
         await _start_unit()
         await _wait_until_responding(settings, None, log=f"`journalctl -u {UNIT}`")

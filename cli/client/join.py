@@ -6,12 +6,17 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+from pyswarm.cli.client.local_only import lab_host
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.common.backoff import Backoff
+from pyswarm.common.node.addresses import InterfaceAddress, machine_addresses
 from pyswarm.common.node.manager_ports import DEFAULT_PORTS
+from pyswarm.common.values.hosts import is_dns_name
 from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError, Unavailable
 from pyswarm.proto.legacy_imports import serve_old_names
+
+_LAB_INTERFACE = "eth0"
 
 REPLY_TIMEOUT_SECONDS = 300.0
 """Idle timeout for pyswarmd's reply. An older pyswarmd (release 7de8cba) can be silent for up to three minutes."""
@@ -47,6 +52,16 @@ async def require_port_support(settings: Settings, options: Mapping[str, Any]) -
         await require_recent_supervisor(settings, status_field="advertise_name")
     if any(options.get(name, default) != default for name, default in DEFAULT_PORTS.items()):
         await require_recent_supervisor(settings, status_field="ports")
+
+
+def node_addresses(settings: Settings, advertise_addr: str) -> list[InterfaceAddress]:
+    """Return the addresses of the machine, or of the lab's host, from which a new node chooses its own."""
+    if (host := lab_host(settings)) is None:
+        return machine_addresses()
+    requested = advertise_addr.partition(":")[0]
+    if is_dns_name(requested) and requested != _LAB_INTERFACE:
+        raise host.only_inside("a name in --advertise-addr")
+    return [InterfaceAddress(_LAB_INTERFACE, host.address())]
 
 
 async def join_any(

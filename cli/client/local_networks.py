@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
-from pyswarm.cli.client.local_only import require_own_runtime
+from pyswarm.cli.client.local_only import reaches_node, require_own_runtime
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.worker import worker_channel
 from pyswarm.cli.records import NetworkList
@@ -85,7 +85,7 @@ async def made_here(settings: Settings, names: Sequence[str] = ()) -> NetworkLis
     still list the cluster's networks. No daemon is started on a node that never had a local network.
     """
     paths = settings.paths
-    if settings.is_remote:
+    if not reaches_node(settings):
         return NetworkList()
     if is_served(paths.worker_socket):
         with suppress(Unavailable):
@@ -110,7 +110,7 @@ async def found_here(settings: Settings, name: str) -> tuple[Network | None, boo
 
 async def own_id_of(settings: Settings, container: str) -> str:
     """Return the id of the standalone container that `container` names; "" for a task, or if the worker is down."""
-    if not settings.is_remote and is_served(settings.paths.worker_socket):
+    if reaches_node(settings) and is_served(settings.paths.worker_socket):
         with suppress(NotFound, Unavailable):
             async with open_local_channel(settings.paths.worker_socket) as channel:
                 return await LocalNetworksClient(channel).id_of(container)

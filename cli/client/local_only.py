@@ -1,21 +1,28 @@
-"""Reject `--host` and contexts for commands that can only act on this machine: its daemons have no TCP listener."""
+"""Reject `--host` and contexts for commands that can only act on this machine: its daemons have no TCP listener.
+
+The context of a lab is the exception: it selects one of the lab's hosts, whose unix sockets are on this machine.
+"""
 
 from typing import TYPE_CHECKING
 
 from pyswarm.cli.settings import Settings
 from pyswarm.common.platforms import require_linux
-from pyswarm.proto.errors import FailedPrecondition, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
 from pyswarm.proto.legacy_imports import serve_old_names
 
 if TYPE_CHECKING:
+    from pyswarm.cli.contexts.labs import SelectedHost
     from pyswarm.common.node.node_record import NodeRecord
 
 
 def require_local_node(settings: Settings) -> None:
-    """Raise FailedPrecondition if `--host` or a context is in use.
+    """Raise FailedPrecondition if `--host` or a context is in use, and SwarmError if a lab's host is out of reach.
 
     Otherwise the command would act on the wrong machine: make this one leave its cluster, or remove its images.
     """
+    if host := lab_host(settings):
+        host.address()
+        return
     if not settings.is_remote:
         require_linux()
     if settings.host:
@@ -25,18 +32,38 @@ def require_local_node(settings: Settings) -> None:
             remedy=f"Run it there, as with `ssh {machine} pyswarm …`, or leave out --host and PYSWARM_HOST.",
         )
     if settings.context is not None:
-        from pyswarm.cli.contexts.labs import lab_command, lab_of
-
-        on_node = "Run it on a node of that cluster, as with `ssh NODE pyswarm …`. "
-        if lab := lab_of(settings):
-            on_node = (
-                f"Run it on a host of that lab: `{lab_command('exec', lab, 'm1', 'pyswarm')} …`.\n"
-                "`pyswarm compose ps` and `pyswarm service ls` show what runs in the whole lab.\n"
-            )
         raise FailedPrecondition(
             f"this command acts on the local machine, not on {settings.context}",
-            remedy=f"{on_node}To act on this machine, begin the command with `pyswarm --context default`.",
+            remedy="Run it on a node of that cluster, as with `ssh NODE pyswarm …`. "
+            "To act on this machine, begin the command with `pyswarm --context default`.",
         )
+
+
+def reaches_node(settings: Settings) -> bool:
+    """Whether the command can act on a node, and not only on the managers of a cluster."""
+    if not settings.is_remote:
+        return True
+    if (host := lab_host(settings)) is None:
+        return False
+    try:
+        host.address()
+    except SwarmError:
+        return False  # commands for the cluster must work without that host
+    return True
+
+
+def require_inside_node(settings: Settings, subject: str) -> None:
+    """Raise FailedPrecondition for a lab's host, whose network and processes differ from this machine's."""
+    if host := lab_host(settings):
+        raise host.only_inside(subject)
+
+
+def lab_host(settings: Settings) -> "SelectedHost | None":
+    if settings.host or not settings.is_lab_host:
+        return None
+    from pyswarm.cli.contexts.labs import SelectedHost
+
+    return SelectedHost(settings)
 
 
 def require_own_runtime(settings: Settings) -> None:

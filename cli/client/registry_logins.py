@@ -14,7 +14,7 @@ async def find_callers_login(settings: Settings, registry: str, *, warn: Callabl
     """Return this node's login, or else the one from the user's `docker login`. A broken one only causes a warning."""
     docker_directory = Path(os.environ.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker"))
     # A context may point to a different cluster, which must not receive this node's logins.
-    node_files = [settings.paths.registry_logins] if settings.context is None else []
+    node_files = [settings.paths.registry_logins] if settings.context is None or settings.is_lab_host else []
     for file in (*node_files, docker_directory / "config.json"):
         if not os.access(file, os.R_OK):
             continue  # only root may read the node's logins

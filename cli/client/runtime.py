@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
 from msgspec.structs import asdict
 
-from pyswarm.cli.client.local_only import require_local_node, require_own_runtime
+from pyswarm.cli.client.local_only import reaches_node, require_local_node, require_own_runtime
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.worker import have_served
 from pyswarm.cli.settings import Settings
@@ -214,7 +214,7 @@ async def runtime_version(settings: Settings) -> str:
 
 async def report_event(settings: Settings, event: pb.ContainerEvent) -> None:
     """Record an event on this node, if its runtime is up and recent enough to store events."""
-    if not settings.is_remote:
+    if reaches_node(settings):
         with suppress(Unavailable, OlderRuntime):
             async with connect_runtime(settings) as runtime:
                 await runtime.add_event(event)

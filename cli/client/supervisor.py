@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from pyswarm.cli.client.local_only import require_local_node
+from pyswarm.cli.client.local_only import lab_host, require_local_node
 from pyswarm.cli.client.local_socket import access_denied
 from pyswarm.cli.settings import Settings
 from pyswarm.common.daemon.supervisor_client import REPLY_BYTES_MAX as REPLY_BYTES_MAX
@@ -38,7 +38,7 @@ async def ask(
     require_local_node(settings)
     request = {"op": op, **arguments}
     try:
-        return await call_supervisor(settings.paths, request, timeout_seconds=timeout_seconds, on_progress=say)
+        reply = await call_supervisor(settings.paths, request, timeout_seconds=timeout_seconds, on_progress=say)
     except asyncio.CancelledError:
         say("Operation continuing in background.\nUse `pyswarm info` to check progress.")
         raise
@@ -49,6 +49,10 @@ async def ask(
         raise
     except PermissionError as error:
         raise access_denied(settings.paths.supervisor_socket) from error
+
+    if host := lab_host(settings):
+        host.refresh()  # the request may have started or stopped the manager
+    return reply
 
 
 async def why_manager_is_down(settings: Settings) -> SwarmError:

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from pyswarm.cli.client.local_only import reaches_node
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.settings import Settings
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 async def list_volume_rows(settings: Settings, filters: Filters) -> tuple[list[Row], list[str]]:
     """Return the rows of `volume ls`, and warnings."""
     rows: list[Row] = []
-    if not settings.is_remote:
+    if reaches_node(settings):
         async with connect_runtime(settings) as runtime:
             rows = volume_rows(await runtime.volumes(filters))
     if (cluster := _cluster_lookup(settings)) is None:
@@ -37,7 +38,7 @@ class VolumeLookup:
 
     def __init__(self, settings: Settings, *, only_cluster: bool = False) -> None:
         self._settings = settings
-        self._only_cluster = only_cluster or settings.is_remote
+        self._only_cluster = only_cluster or not reaches_node(settings)
         self._local: dict[str, Mapping[str, Any]] | None = {} if self._only_cluster else None
 
     async def inspect(self, name: str) -> Mapping[str, Any]:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import click
 
-from pyswarm.cli.client.local_only import require_local_node
+from pyswarm.cli.client.local_only import require_inside_node, require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.doctor.alert_findings import alert_findings
@@ -61,6 +61,7 @@ def doctor(
     raft_port: int | None,
     managers: Sequence[str],
 ) -> None:
+    require_inside_node(settings, "`pyswarm doctor`")
     require_local_node(settings)
     remotes = list(dict.fromkeys(map(with_port, managers)))
     if any(int(remote.rpartition(":")[2]) >= 65535 for remote in remotes):

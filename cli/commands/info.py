@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.local_only import reaches_node
 from pyswarm.cli.client.node_files import node_file_reader
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime_summary import runtime_summary
@@ -46,7 +47,7 @@ def info(settings: Settings, format_: str) -> None:
 
 async def _info(settings: Settings) -> dict[str, Any]:
     """Query pyswarmd, and the manager if there is one. A manager's failure is reported in the result."""
-    if settings.is_remote:
+    if not reaches_node(settings):
         return await _query_manager(settings)
     status = await ask(settings, "status", timeout_seconds=STATUS_TIMEOUT_SECONDS)
     effective = effective_settings(settings.paths, node_file_reader(settings.paths))
@@ -59,7 +60,7 @@ async def _info(settings: Settings) -> dict[str, Any]:
     details["Warnings"] += (status.get("docker_api") or {}).get("troubles") or ()
     if (problem := status.get("trouble") or {}).get("message"):
         details["Error"] = "\n".join(filter(None, (problem["message"], problem["remedy"])))
-    if status.get("role") == "manager":
+    if status.get("role") == "manager" or settings.is_remote:
         try:
             cluster = await _query_manager(settings)
             details |= cluster | {"Warnings": [*cluster.get("Warnings", ()), *details["Warnings"]]}

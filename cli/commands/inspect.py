@@ -5,8 +5,9 @@ from typing import Any
 
 import click
 
-from pyswarm.cli.client.containers import connect_containers
+from pyswarm.cli.client.containers import connect_containers, is_standalone
 from pyswarm.cli.client.control import connect
+from pyswarm.cli.client.local_only import reaches_node
 from pyswarm.cli.client.networks import NetworksClient
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime, find_image
@@ -96,10 +97,22 @@ _LOCAL_KINDS = ("container", "image")
 @click.argument("names", metavar="NAME...", nargs=-1, required=True)
 @pass_settings
 def inspect(settings: Settings, format_: str, kind: str | None, names: Sequence[str]) -> None:
-    kinds = [kind] if kind else [k for k in _KINDS if not settings.is_remote or k not in _LOCAL_KINDS]
-    objects, failures = run(run_for_each(names, lambda name: _find(settings, name, kinds)))
+    async def find(name: str) -> Json:
+        return await _find(settings, name, [kind] if kind else await _lookup_order(settings, name))
+
+    objects, failures = run(run_for_each(names, find))
     echo_objects(objects, format_)
     echo_each_failure(failures)
+
+
+async def _lookup_order(settings: Settings, name: str) -> list[str]:
+    """Through a lab's context, what only happens to be on its host does not hide a service or a task."""
+    if not settings.is_remote:
+        return list(_KINDS)
+    cluster_kinds = [kind for kind in _KINDS if kind not in _LOCAL_KINDS]
+    if not reaches_node(settings):
+        return cluster_kinds
+    return ["container"] if await is_standalone(settings, name) else [*cluster_kinds, *_LOCAL_KINDS]
 
 
 async def _find(settings: Settings, name: str, kinds: Sequence[str]) -> Json:

@@ -6,6 +6,7 @@ import click
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.local_only import require_inside_node
 from pyswarm.cli.client.node_loss import change_request, predict_cost
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
@@ -102,6 +103,8 @@ def update(
         "--raft-port": raft_port,
     }
     local_flag = next((flag for flag, value in local_flags.items() if value), "")
+    if close_former_ports or local_flag:
+        require_inside_node(settings, local_flag or "--close-former-ports")
     if close_former_ports:
         if changes_spec or local_flag:
             raise click.UsageError("--close-former-ports cannot be combined with other flags")

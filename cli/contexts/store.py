@@ -24,6 +24,7 @@ import msgspec
 from pyswarm.cli.contexts.addresses import Address, SshDestination, parse_address, parse_ssh_destination
 from pyswarm.cli.contexts.credentials import Credentials, check_pem, parse_credentials
 from pyswarm.cli.settings import (
+    CONTEXT_FILE,
     DEFAULT_CONTEXT,
     SelectedContext,
     config_directory,
@@ -38,7 +39,6 @@ from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgum
 from pyswarm.proto.paths import NodePaths
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.+-]{0,63}(?<!\.)")
-_CONFIG_FILE: Final = "context.json"
 
 
 class DeploymentLink(msgspec.Struct, frozen=True, kw_only=True):
@@ -142,7 +142,7 @@ def load_context(selected: SelectedContext) -> Context:
     if selected.credentials is not None:
         credentials = parse_credentials(selected.credentials, source=selected.name)
         return Context(selected, ContextConfig(credentials=credentials))
-    file = directory_of(selected.name) / _CONFIG_FILE
+    file = directory_of(selected.name) / CONTEXT_FILE
     try:
         content, mode = file.read_bytes(), file.stat().st_mode
     except FileNotFoundError:
@@ -169,7 +169,7 @@ def create_context(name: str, config: ContextConfig) -> Context:
     staging = _temporary_path(directory)
     staging.mkdir(mode=0o700)
     try:
-        _write(staging / _CONFIG_FILE, msgspec.json.encode(config), Sync.FULL)
+        _write(staging / CONTEXT_FILE, msgspec.json.encode(config), Sync.FULL)
         staging.rename(directory)  # fails if another command has just taken the name
     except OSError:
         shutil.rmtree(staging, ignore_errors=True)
@@ -182,7 +182,7 @@ def replace_context(old: Context, config: ContextConfig, learned: ContextCache) 
     """Overwrite a stored context. Raises OSError."""
     new = Context(old.selected, config)
     _write(new.learned_file, msgspec.json.encode(learned), Sync.CONTENT)
-    _write(directory_of(old.selected.name) / _CONFIG_FILE, msgspec.json.encode(config), Sync.FULL)
+    _write(directory_of(old.selected.name) / CONTEXT_FILE, msgspec.json.encode(config), Sync.FULL)
     if old.learned_file != new.learned_file:
         old.learned_file.unlink(missing_ok=True)
 
@@ -219,7 +219,7 @@ def select_if_first(name: str, paths: NodePaths) -> bool:
 
 
 def context_names() -> list[str]:
-    files = (config_directory() / "contexts").glob(f"*/{_CONFIG_FILE}")
+    files = (config_directory() / "contexts").glob(f"*/{CONTEXT_FILE}")
     return sorted(file.parent.name for file in files if _is_name(file.parent.name))
 
 
@@ -251,7 +251,7 @@ def new_config(credentials: Credentials, via: SshDestination | None) -> ContextC
 
 
 def check_name_is_free(name: str) -> None:
-    if (directory_of(name) / _CONFIG_FILE).exists():
+    if (directory_of(name) / CONTEXT_FILE).exists():
         raise AlreadyExists(
             f"context {name} already exists", remedy=f"Choose another name, or run `pyswarm context rm {name}` first."
         )

@@ -64,6 +64,7 @@ class ImagePinner:
     """`open_runtime` yields a channel to this node's runtime, and `manager` is a channel to a manager.
 
     For a client that is not on a node, `open_runtime` yields None, and the leader queries the registries.
+    With `queries_on_leader` it does so in any case, and the runtime only offers its own images.
     Credentials are tried in this order: `logins` (keyed by registry), this node's logins, and the managers' logins.
     """
 
@@ -74,7 +75,9 @@ class ImagePinner:
         manager: Any,
         node_id: Callable[[], str],
         logins: Mapping[str, runtime_pb2.RegistryLogin],
+        queries_on_leader: bool = False,
     ) -> None:
+        self._queries_on_leader = queries_on_leader
         self._open_runtime = open_runtime
         self._manager = manager
         self._node_id = node_id
@@ -171,7 +174,7 @@ class ImagePinner:
             return ()
         try:
             async with self._open_runtime() as runtime, asyncio.timeout(RESOLVE_TIMEOUT_SECONDS):
-                if runtime is None:
+                if runtime is None or self._queries_on_leader:
                     remote = await leader.describe_on_leader(image, self._logins.get(registry), services=services)
                 else:
                     describe = runtime_pb2_grpc.RuntimeStub(runtime).DescribeRemoteImage
@@ -233,7 +236,7 @@ class ImagePinner:
         try:
             # This timeout expires first, so that the error blames the registry and not the runtime that waits for it.
             async with asyncio.timeout(RESOLVE_TIMEOUT_SECONDS):
-                if runtime is None:
+                if runtime is None or self._queries_on_leader:
                     digest = await leader.resolve_on_leader(tag, self._logins.get(registry), services=services)
                 else:
                     digest = await leader.resolve_digest(tag, resolve_locally, services=services)

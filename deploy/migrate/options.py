@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from pyswarm.cli.client.local_only import require_inside_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import all_of
 from pyswarm.cli.settings import Settings, pass_settings
@@ -45,6 +46,8 @@ def with_fleet(command: Callable[..., Awaitable[None]]) -> Callable[..., None]:
                 "`pyswarm migrate` moves Linux machines, and this is not one",
                 remedy="Name the machines with --machine. On Windows, run the command in WSL.",
             )
+        if LOCAL in names and not settings.is_remote:
+            require_inside_node(settings, "`pyswarm migrate`")
         if LOCAL in names and settings.is_remote:
             raise FailedPrecondition(
                 f"`pyswarm migrate` would act on this machine, not on {settings.host or settings.context}",

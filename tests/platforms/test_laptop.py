@@ -144,7 +144,8 @@ def test_logs_exec_and_the_dashboard_work_through_the_context(laptop):
     output = laptop.type("cd ~/shop; pyswarm compose exec -T web sh -c 'cat /opt/greeting.py; env'")
     assert "hello from the index" in output
     assert "SSL_CERT_FILE" not in output
-    assert "pyswarm compose ps" in laptop.type("pyswarm ps", fails=True)
+    assert "web_web" in laptop.type("pyswarm ps")
+    assert f"{LAB} exec m1 pyswarm" in laptop.type("pyswarm doctor", fails=True)
     script = ".venv/bin/pyswarm dashboard --no-browser & read -r || true; kill $!; wait"
     with subprocess.Popen(laptop.command(script), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
         link = next(url for line in server.stdout for url in re.findall(r"http://\S+", line))

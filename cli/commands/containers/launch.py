@@ -17,7 +17,7 @@ from pyswarm.cli.client.terminal import raw_terminal, terminal_size
 from pyswarm.cli.client.worker import have_served
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.containers.attach import PROXIED_SIGNALS, detach_keys_option
-from pyswarm.cli.commands.containers.standalone import standalone_id
+from pyswarm.cli.commands.containers.standalone import standalone_id, wait_for_lab_ports
 from pyswarm.cli.commands.containers.stdio_stream import stream_stdio
 from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, echo_stderr, echo_warnings
 from pyswarm.cli.failure import explain
@@ -161,6 +161,7 @@ async def _id_to_start(settings: Settings, name: str) -> str:
 async def _start(settings: Settings, name: str) -> None:
     async with connect_standalone(settings) as standalone:
         await standalone.start(name)
+        await wait_for_lab_ports(settings, standalone, name)
 
 
 def _check_terminal(has_terminal: bool, streams: Collection[str]) -> None:
@@ -181,7 +182,7 @@ def _start_attached(settings: Settings, name: str, streams: Collection[str], *, 
     async def stream() -> int:
         async with connect_standalone(settings) as standalone, connect_containers(settings) as client:
             return await stream_stdio(
-                lambda inputs: _start_and_stream(standalone, container, client.attach(inputs), streams),
+                lambda inputs: _start_and_stream(settings, standalone, container, client.attach(inputs), streams),
                 pb.ExecInput(attach=config),
                 reads_input=reads_input,
                 sends_size=bool(rows),
@@ -194,6 +195,7 @@ def _start_attached(settings: Settings, name: str, streams: Collection[str], *, 
 
 
 async def _start_and_stream(
+    settings: Settings,
     standalone: StandaloneClient,
     container: local_pb2.StandaloneContainer,
     outputs: AsyncIterator[pb.ExecOutput],
@@ -203,6 +205,7 @@ async def _start_and_stream(
     await anext(outputs)
     wait_for_exit = await standalone.watch_for(container.id, "removed" if container.spec.auto_remove else "next-exit")
     await standalone.start(container.id)
+    await wait_for_lab_ports(settings, standalone, container.id)
     try:
         async for output in outputs:
             kind = output.WhichOneof("kind")

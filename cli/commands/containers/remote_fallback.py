@@ -5,9 +5,10 @@ from typing import TypeVar
 
 import click
 
-from pyswarm.cli.client.containers import NoSuchContainer
-from pyswarm.cli.client.local_only import own_node_record, require_local_node
+from pyswarm.cli.client.containers import NoSuchContainer, is_standalone
+from pyswarm.cli.client.local_only import own_node_record, reaches_node, require_local_node
 from pyswarm.cli.client.local_socket import is_served
+from pyswarm.cli.client.run import run
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.container_lookup import TaskNotHere, may_name_task
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
@@ -20,7 +21,7 @@ def on_container_or_task(settings: Settings, name: str, *, local: Callable[[], T
 
     `local` must look the container up before it changes anything. A local container needs no extra call or import.
     """
-    if settings.is_remote:
+    if settings.is_remote and not _is_for_lab_host(settings, name):
         _require_task_name(settings, name)
         return remote(name)
     try:
@@ -34,6 +35,11 @@ def on_container_or_task(settings: Settings, name: str, *, local: Callable[[], T
             raise
         task_id = error.task_id
     return remote(task_id)
+
+
+def _is_for_lab_host(settings: Settings, name: str) -> bool:
+    """The managers look up the tasks, since a host that is cut off has outdated ones."""
+    return reaches_node(settings) and (not may_name_task(name) or run(is_standalone(settings, name)))
 
 
 def _may_be_in_cluster(settings: Settings) -> bool:

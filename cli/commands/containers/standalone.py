@@ -6,10 +6,11 @@ from typing import Any, Final
 import click
 
 from pyswarm.cli.client.containers import connect_containers
+from pyswarm.cli.client.local_only import lab_host
 from pyswarm.cli.client.run import run
-from pyswarm.cli.client.standalone import connect_standalone
+from pyswarm.cli.client.standalone import StandaloneClient, connect_standalone
 from pyswarm.cli.command_classes import Command
-from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, stop_options
+from pyswarm.cli.commands.shared import collect_failures, echo_each_failure, echo_warnings, stop_options
 from pyswarm.cli.flags.option_table import with_options
 from pyswarm.cli.flags.run.options import LIMITS
 from pyswarm.cli.flags.run.spec import update_body
@@ -35,6 +36,7 @@ def restart(settings: Settings, seconds: int | None, signal: str, names: Sequenc
         container_id = await standalone_id(settings, name, "`pyswarm service update --force SERVICE`")
         async with connect_standalone(settings) as standalone:
             await standalone.restart(container_id, seconds, signal)
+            await wait_for_lab_ports(settings, standalone, container_id)
         click.echo(name)
 
     echo_each_failure(run(collect_failures(names, restart_and_echo)))
@@ -117,6 +119,18 @@ def update(settings: Settings, /, names: Sequence[str], **flags: Any) -> None:
         click.echo(name)
 
     echo_each_failure(run(collect_failures(names, update_and_echo)))
+
+
+async def wait_for_lab_ports(settings: Settings, standalone: StandaloneClient, container_id: str) -> None:
+    """On a lab's host, wait until a started container's ports are on 127.0.0.1, and warn of each that is not."""
+    if (host := lab_host(settings)) is None:
+        return
+    try:
+        bindings = (await standalone.get(container_id)).ports
+    except NotFound:
+        return  # it has exited, and was removed
+    if ports := sorted({f"{binding.host_port}/{binding.protocol}" for binding in bindings}):
+        echo_warnings(host.container_port_warnings(ports))
 
 
 async def standalone_id(settings: Settings, name: str, alternative: str) -> str:

@@ -3,12 +3,11 @@
 import os
 import sys
 from collections.abc import Mapping
-from pathlib import Path
 
 import click
 
 from pyswarm.cli.client.control import connect
-from pyswarm.cli.client.local_only import require_local_node
+from pyswarm.cli.client.local_only import require_inside_node, require_local_node
 from pyswarm.cli.client.local_socket import is_served
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
@@ -69,7 +68,7 @@ def login(
         raise InvalidArgument("--format requires --list", remedy="Add that flag, or remove this one.")
     address = DEFAULT_REGISTRY if registry is None else registry
     if not cluster:
-        _check_access(settings.paths.registry_logins, writes=not is_listing)
+        _check_access(settings, writes=not is_listing)
     if is_listing:
         _reject_conflicts("--list", {**credentials, "--machine-identity": machine_identity, "a registry": registry})
         _list(settings, cluster=cluster, format_=format_)
@@ -94,10 +93,12 @@ def _require_node(settings: Settings) -> None:
         raise
 
 
-def _check_access(file: Path, *, writes: bool) -> None:
+def _check_access(settings: Settings, *, writes: bool) -> None:
     """Refuse a user who may not use the node's logins, before asking for a password."""
+    file = settings.paths.registry_logins
     nearest = next(path for path in (file, *file.parents) if os.path.exists(path))
     if not os.access(nearest, os.W_OK if writes else os.R_OK):
+        require_inside_node(settings, "in a lab with root, a command for a node's own logins")
         raise PermissionDenied(
             f"this node's registry logins in {file} are for root only",
             remedy=f"{sudo_remedy()} For the logins of services, use --cluster on a manager.",
@@ -176,7 +177,7 @@ def logout(settings: Settings, cluster: bool, registry: str) -> None:
 def _log_out_node(settings: Settings, host: str) -> bool:
     _require_node(settings)
     file = settings.paths.registry_logins
-    _check_access(file, writes=False)
+    _check_access(settings, writes=False)
     logins = read_logins(file)
     stored = logins.get("auths", {}).pop(login_key(host), None)
     identity = logins.get(MACHINE_IDENTITY, {}).pop(host.lower(), None)

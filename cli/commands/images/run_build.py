@@ -15,6 +15,7 @@ import click
 
 from pyswarm.cli.atomic_file import open_atomic
 from pyswarm.cli.client.build import Offered, build_image
+from pyswarm.cli.client.local_only import reaches_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import CHUNK_BYTES, connect_runtime
 from pyswarm.cli.flags import build as flags
@@ -72,19 +73,25 @@ def run_build(settings: Settings, options: BuildOptions) -> None:
         raise InvalidArgument("cannot push an image without a tag", remedy="Add --tag REGISTRY/NAME.")
     if request.user_namespace and (request.network == "host" or request.allows_host_network):
         raise InvalidArgument("--userns auto cannot be combined with the host's network", remedy="Remove one of them.")
-    if settings.context is not None:
+    is_in_cluster = settings.context is not None and not reaches_node(settings)
+    if is_in_cluster:
         _check_remote_options(options, request, outputs)
     inputs = _collect_inputs(options, request)
     display = BuildDisplay("quiet" if options.quiet else options.progress)
     with ExitStack() as files:
         archives = {out: files.enter_context(_archive(out)) for out in outputs if out.destination}
         file_archives = [archive for out, archive in archives.items() if out.kind != "docker"]
-        if settings.context is not None:
-            from pyswarm.cli.commands.images.remote_builds import build_in_cluster
-
-            result = run(build_in_cluster(settings, request, inputs, display))
-        else:
+        if settings.context is None:
             result = run(_build(settings, request, inputs, display, file_archives))
+        else:
+            from pyswarm.cli.commands.images.remote_builds import build_in_cluster, store_in_cluster, with_logins
+
+            if is_in_cluster:
+                result = run(build_in_cluster(settings, request, inputs, display))
+            else:
+                result = run(_build(settings, request, with_logins(settings, request, inputs), display, file_archives))
+                if result.names and not pushes:
+                    run(store_in_cluster(settings, result.names))
         for output, archive in archives.items():
             if output.kind == "local":
                 _unpack(archive, Path(output.destination))

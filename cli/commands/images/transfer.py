@@ -9,6 +9,7 @@ from typing import BinaryIO
 import click
 
 from pyswarm.cli.atomic_file import open_archive_output
+from pyswarm.cli.client.local_only import reaches_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime
 from pyswarm.cli.command_classes import Command
@@ -93,12 +94,16 @@ def load(settings: Settings, file: str | None, quiet: bool) -> None:
     if file is None and sys.stdin.isatty():
         raise InvalidArgument("nothing to load", remedy="Use -i FILE, or redirect an archive to standard input.")
     with nullcontext(sys.stdin.buffer) if file is None else Path(file).open("rb") as archive:
-        if settings.context is not None:
-            from pyswarm.cli.commands.images.remote_builds import load_into_cluster
+        if settings.context is None:
+            loaded, lone_tags = run(load_from(archive))
+        else:
+            from pyswarm.cli.commands.images.remote_builds import load_into_cluster, store_in_cluster
 
-            run(load_into_cluster(settings, archive, quiet=quiet))
-            return
-        loaded, lone_tags = run(load_from(archive))
+            if not reaches_node(settings):
+                run(load_into_cluster(settings, archive, quiet=quiet))
+                return
+            loaded, lone_tags = run(load_from(archive))
+            run(store_in_cluster(settings, [name for image in loaded for name in image.references]))
     for loaded_image in loaded if not quiet else ():
         for name in loaded_image.references or ():
             click.echo(f"Loaded image: {name}")

@@ -15,7 +15,7 @@ import click
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.daemon import ensure_running
 from pyswarm.cli.client.join import require_port_support
-from pyswarm.cli.client.local_only import require_local_node
+from pyswarm.cli.client.local_only import require_inside_node, require_local_node
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.supervisor import ask
 from pyswarm.cli.command_classes import Command
@@ -163,6 +163,7 @@ def restore(
         raise click.UsageError("give either FILE or --target URL")
     if target_url is None and (credentials_file is not None or snapshot):
         raise click.UsageError("--credentials-file and --snapshot need --target")
+    require_inside_node(settings, "`pyswarm restore`")
     require_local_node(settings)
     if file is not None:
         Path(file).absolute().open("rb").close()  # fail early if it cannot be read

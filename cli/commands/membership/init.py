@@ -11,6 +11,7 @@ from pyswarm.cli.client.daemon import ensure_running
 from pyswarm.cli.client.join import (
     REPLY_TIMEOUT_SECONDS,
     is_node_already,
+    node_addresses,
     require_port_support,
     require_recent_supervisor,
 )
@@ -29,7 +30,7 @@ from pyswarm.cli.view.cluster.membership import how_to_unlock, initialized, only
 from pyswarm.common.clients.ca_status import external_ca_warnings
 from pyswarm.common.clients.recovery import QUORUM_TIMEOUT_SECONDS, recovery_refusal
 from pyswarm.common.heartbeat_timing import FIRST_SESSION_SECONDS
-from pyswarm.common.node.addresses import listen_address, machine_addresses, with_port
+from pyswarm.common.node.addresses import listen_address, with_port
 from pyswarm.common.node.advertising import advertise_options, is_assigned
 from pyswarm.common.node.data_path_options import data_path_address, network_settings
 from pyswarm.common.node.manager_ports import split_port_flags
@@ -120,8 +121,9 @@ def init(
     quiet: bool,
 ) -> None:
     require_local_node(settings)
-    advertise_addr, listen_addr, ports = split_port_flags(advertise_addr, listen_addr, raft_port, machine_addresses())
-    data_path = data_path_address(data_path_addr, machine_addresses())
+    addresses = node_addresses(settings, advertise_addr)
+    advertise_addr, listen_addr, ports = split_port_flags(advertise_addr, listen_addr, raft_port, addresses)
+    data_path = data_path_address(data_path_addr, addresses)
     networks = network_settings(default_addr_pool, mask_length=default_addr_pool_mask_length, port=data_path_port)
     if force_new_cluster:
         if networks:
@@ -140,9 +142,9 @@ def init(
                 remedy="Remove these flags.",
             )
         # The node keeps its address unless another one is given.
-        address = advertise_options(advertise_addr, machine_addresses()) if advertise_addr else {"advertise_addr": ""}
+        address = advertise_options(advertise_addr, addresses) if advertise_addr else {"advertise_addr": ""}
         if is_option_set("listen_addr"):
-            _check_same_listen_address(settings, listen_address(listen_addr, machine_addresses()))
+            _check_same_listen_address(settings, listen_address(listen_addr, addresses))
         _check_same_ports(settings, ports)
         cluster_settings = {
             "autolock": ("autolock", autolock),
@@ -157,7 +159,7 @@ def init(
     # On a repeated init, do not detect the address again: running containers may have added addresses.
     is_repeated = if_needed and own_node_record(settings) is not None
     keeps_address = is_repeated and not advertise_addr
-    address = {"advertise_addr": ""} if keeps_address else advertise_options(advertise_addr, machine_addresses())
+    address = {"advertise_addr": ""} if keeps_address else advertise_options(advertise_addr, addresses)
     newer_options: dict[str, Any] = {
         "node_labels": parse_labels(label),
         "remove_down_nodes_after_seconds": remove_down_nodes_after,
@@ -174,7 +176,7 @@ def init(
             is_quiet=quiet,
             **{name: value for name, value in newer_options.items() if value},
             **address,
-            listen_addr=listen_address(listen_addr, machine_addresses()),
+            listen_addr=listen_address(listen_addr, addresses),
             autolock=autolock,
             availability=availability.name.lower(),
             heartbeat_seconds=dispatcher_heartbeat,

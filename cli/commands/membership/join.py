@@ -11,7 +11,13 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.daemon import ensure_running
-from pyswarm.cli.client.join import is_node_already, join_any, require_port_support, require_recent_supervisor
+from pyswarm.cli.client.join import (
+    is_node_already,
+    join_any,
+    node_addresses,
+    require_port_support,
+    require_recent_supervisor,
+)
 from pyswarm.cli.client.local_only import own_node_record, require_local_node
 from pyswarm.cli.client.node_files import node_file_reader
 from pyswarm.cli.client.run import run
@@ -26,9 +32,9 @@ from pyswarm.cli.input_files import decode_token, read_bytes
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.membership import joined
 from pyswarm.common.node.addresses import (
+    InterfaceAddress,
     candidates_of,
     listen_address,
-    machine_addresses,
     route_source,
     with_port,
 )
@@ -98,27 +104,28 @@ def join(
         )
     if runtime == "docker" and raft_port:
         raise click.UsageError("--raft-port does not apply to --runtime docker: such a node cannot be a manager.")
-    advertise_addr, listen_addr, ports = split_port_flags(advertise_addr, listen_addr, raft_port, machine_addresses())
+    addresses = node_addresses(settings, advertise_addr)
+    advertise_addr, listen_addr, ports = split_port_flags(advertise_addr, listen_addr, raft_port, addresses)
     managers = list(dict.fromkeys(map(with_port, remotes)))
     # On a repeated join, do not detect the address again: running containers may have added addresses.
     needs_address = runtime == "native" and not (if_needed and not advertise_addr and own_node_record(settings))
     options = {
         "token": _read_token(token, token_file),
         **(
-            advertise_options(advertise_addr, machine_addresses(), managers=managers)
-            if needs_address
-            else {"advertise_addr": ""}
+            advertise_options(advertise_addr, addresses, managers=managers) if needs_address else {"advertise_addr": ""}
         ),
-        "listen_addr": listen_address(listen_addr, machine_addresses()),
+        "listen_addr": listen_address(listen_addr, addresses),
         "availability": availability.name.lower(),
         **ports,
-        **data_path_address(data_path_addr, machine_addresses()),
+        **data_path_address(data_path_addr, addresses),
         **({"node_labels": parse_labels(label)} if label else {}),
         **({"engine_address": _engine_address(settings, docker_socket)} if runtime == "docker" else {}),
     }
     click.echo(run(_join(settings, managers, options, wait_seconds=wait, if_needed=if_needed)))
+    if settings.is_lab_host:
+        return  # the checks below would probe this machine's network instead of the host's
     if not data_path_addr:
-        echo_warnings(_address_warnings(options["advertise_addr"], managers))
+        echo_warnings(_address_warnings(options["advertise_addr"], managers, addresses))
     if runtime == "native":
         echo_warnings(run(path_warnings(settings, managers)))
 
@@ -138,9 +145,9 @@ async def path_warnings(settings: Settings, managers: Sequence[str]) -> list[str
     return warnings
 
 
-def _address_warnings(advertised: str, managers: Sequence[str]) -> list[str]:
+def _address_warnings(advertised: str, managers: Sequence[str], addresses: Sequence[InterfaceAddress]) -> list[str]:
     """Warn if the advertised address is on another interface than the routes to the managers, as outside a VPN."""
-    interfaces = {entry.address: entry.interface for entry in candidates_of(machine_addresses())}
+    interfaces = {entry.address: entry.interface for entry in candidates_of(addresses)}
     if (own_interface := interfaces.get(advertised.partition(":")[0])) is None:
         return []
     routed = []

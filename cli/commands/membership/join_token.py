@@ -27,7 +27,7 @@ def join_token(settings: Settings, rotate: bool, quiet: bool, role: str) -> None
     if rotate:
         click.echo(f"Successfully rotated {role} join token.\n")
     click.echo(how_to_join(role, token, remote))
-    node = None if settings.is_remote else own_node_record(settings)
+    node = None if settings.is_remote or settings.is_lab_host else own_node_record(settings)
     if node is not None and (warning := lost_address_warning(node)):
         echo_warnings([warning])
 

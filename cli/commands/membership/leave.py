@@ -6,7 +6,7 @@ import click
 
 from pyswarm.cli.client.drain import drain, drain_volumes
 from pyswarm.cli.client.join import REPLY_TIMEOUT_SECONDS
-from pyswarm.cli.client.local_only import own_node_record
+from pyswarm.cli.client.local_only import own_node_record, require_inside_node, require_local_node
 from pyswarm.cli.client.local_socket import is_closed_to_user, is_served
 from pyswarm.cli.client.node_files import node_file_reader
 from pyswarm.cli.client.run import run
@@ -41,6 +41,9 @@ def leave(settings: Settings, force: bool, drain: bool, drain_timeout: float | N
         raise click.UsageError("--drain-timeout requires --drain.")
     if drain_timeout is not None and drain_timeout < 0:
         raise click.BadParameter("must not be negative", param_hint="--drain-timeout")
+    if drain:
+        require_inside_node(settings, "--drain")
+    require_local_node(settings)
     if drain or not force:
         run(_prepare(settings, drain_timeout, drains=drain, force=force))
     volume_warnings = _local_volume_warnings(settings.paths)  # read them first: leaving deletes their record

@@ -8,7 +8,7 @@ import click
 
 from pyswarm.cli.client.containers import connect_containers
 from pyswarm.cli.client.local_networks import connect_local_networks, found_here, own_id_of
-from pyswarm.cli.client.local_only import require_local_node
+from pyswarm.cli.client.local_only import require_inside_node, require_local_node
 from pyswarm.cli.client.networks import connect_networks
 from pyswarm.cli.client.node_networks import LiveContainer, live_containers, until_link
 from pyswarm.cli.client.run import run
@@ -158,6 +158,10 @@ async def _check_attachable_for_task(settings: Settings, name: str, container: s
                 "A task's container needs an attachable cluster network: `pyswarm network create --attachable NAME`."
             ),
         )
+    if settings.is_lab_host:
+        with suppress(FailedPrecondition):  # an unknown container name is the likelier mistake
+            await _find_running(settings, container)
+        require_inside_node(settings, "changing the networks of a task's container")
 
 
 async def _find_running(settings: Settings, name: str) -> LiveContainer:

@@ -7,8 +7,9 @@ import click
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local_networks import connect_local_networks, found_here
+from pyswarm.cli.client.local_only import reaches_node
 from pyswarm.cli.client.networks import connect_networks, is_in_a_cluster, no_such_network
-from pyswarm.cli.client.node_networks import addresses_of, live_containers
+from pyswarm.cli.client.node_networks import LiveContainer, addresses_of, live_containers
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import (
@@ -76,7 +77,7 @@ async def _cluster_network(settings: Settings, name: str, *, verbose: bool) -> J
 
 async def _local_container_ids(settings: Settings, view: NetworkViewUpdate) -> Collection[str]:
     """Return the ids of the containers of this node, or of the remote manager."""
-    if not settings.is_remote:
+    if reaches_node(settings):
         return {container.id for container in await live_containers(settings)}
     async with connect(settings) as client:
         number = (await client.node("self")).number
@@ -84,7 +85,8 @@ async def _local_container_ids(settings: Settings, view: NetworkViewUpdate) -> C
 
 
 async def _built_in(settings: Settings, name: str) -> Json:
-    containers = [] if settings.is_remote else [c for c in await live_containers(settings) if c.built_in == name]
+    live = await live_containers(settings) if reaches_node(settings) else ()
+    containers = [container for container in live if container.built_in == name]
     endpoints = tuple(Endpoint(c.address if name == BRIDGE else "", container_id=c.id, name=c.name) for c in containers)
     network, view = PREDEFINED[name], NetworkViewUpdate(endpoints=endpoints)
     return network_json(network, view, containers_in_view(network, view, {c.id for c in containers}))
@@ -100,10 +102,17 @@ async def with_container_networks(settings: Settings, details: Json) -> Json:
         if container.built_in:
             address = container.address if container.built_in == BRIDGE else ""
             networks[container.built_in] = membership_json(PREDEFINED[container.built_in], address)
-        addresses = set() if container.built_in == HOST else (addresses_of(container.pid) or set()) - {_LOOPBACK}
+        addresses = set() if container.built_in == HOST else _addresses(settings, container)
         if addresses - {container.address if container.built_in else ""}:
             networks |= memberships_json(await _stored_networks(settings), addresses)
     return {**details, "NetworkSettings": {**details["NetworkSettings"], "Networks": networks}}
+
+
+def _addresses(settings: Settings, container: LiveContainer) -> set[str]:
+    if not settings.is_lab_host:
+        return (addresses_of(container.pid) or set()) - {_LOOPBACK}
+    # The pid belongs to the host's namespace, so only the address of the container's hostname is known here.
+    return {container.address} if container.address else set()
 
 
 async def _stored_networks(settings: Settings) -> Sequence[Network]:

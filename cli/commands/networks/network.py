@@ -1,6 +1,6 @@
 """`pyswarm network create`, `ls`, `rm` and `prune`. `inspect` and `connect` have their own modules."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -103,6 +103,8 @@ network = CommandGroup(
 @click.argument("name", metavar="NETWORK")
 @pass_settings
 def create(settings: Settings, /, name: str, **flags: Any) -> None:
+    if settings.context is not None and settings.is_lab_host and _has_default_kind(flags):
+        flags["attachable"] = True  # so that it serves both `run` and `service create`
     spec = new_network(name, flags)
     validate_network(spec, is_node_local=True)  # the managers add the restrictions of a cluster's network
 
@@ -118,6 +120,10 @@ def create(settings: Settings, /, name: str, **flags: Any) -> None:
     created, warnings = run(create_network())
     echo_warnings(warnings)
     click.echo(created.id)
+
+
+def _has_default_kind(flags: Mapping[str, Any]) -> bool:
+    return not any(flags[name] for name in ("driver", "scope", "config_only", "config_from"))
 
 
 def _is_local_scope(settings: Settings, spec: NetworkSpec, scope: str | None) -> bool:

@@ -128,11 +128,8 @@ class Rollout:
         plan, services = self._plan, self._plan.deploy.services
         unbuilt = {name for name, status in plan.builds.items() if not status.reference}
         # On a node, pinning may also push one of its images to the cluster, which planning has left out.
-        outdated = [
-            spec
-            for spec in plan.specs
-            if self._settings.context is None or not unbuilt.isdisjoint(images_of(spec.task_template))
-        ]
+        has_node = self._settings.context is None or self._settings.is_lab_host
+        outdated = [spec for spec in plan.specs if has_node or not unbuilt.isdisjoint(images_of(spec.task_template))]
         if outdated:
             pinned = await plan.images.pin(with_images(outdated, await self._build()))
             by_name = {spec.name: spec for spec in without_implied_network_on_windows(pinned, plan.request.parsed)}

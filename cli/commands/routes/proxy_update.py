@@ -10,6 +10,7 @@ from pyswarm.cli.client.routes import RoutesClient
 from pyswarm.cli.command_classes import OTHER_OPTIONS, Command, option_group
 from pyswarm.cli.commands.deployed_routes import wait_for_settings
 from pyswarm.cli.commands.following import continues_in_background, run_and_follow
+from pyswarm.cli.commands.lab_ports import check_lab_route_ports
 from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.flags.types import COUNT, DURATION, Parsed
@@ -136,6 +137,8 @@ async def _update(settings: Settings, changes: Mapping[str, Any], *, resolves_im
         if changes.keys() & _RELOADED_FIELDS and not detach:
             with continues_in_background():
                 await wait_for_settings(client, replaces_tasks=bool(changes.keys() & _REPLACING_FIELDS))
+        if changes.keys() & {"http_port", "https_port"}:
+            await check_lab_route_ports(settings, client)
 
 
 async def _pin_image(settings: Settings, client: ControlClient, image: str) -> str:

@@ -16,6 +16,7 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.first_merges import first_merges_of, undoing_first_merges
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
 from pyswarm.cli.commands.kept_warnings import warning_about_kept_files
+from pyswarm.cli.commands.lab_ports import check_lab_ports
 from pyswarm.cli.commands.optimistic_update import update_with_retry
 from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
@@ -148,6 +149,8 @@ async def _update(
         goals, failures = await run_for_each(tuple(changes), write)
         try:
             await follow_unless_detached(client, goals, detach=detach, quiet=quiet, routed=routed_services)
+            if not only_scales:
+                await check_lab_ports(settings, client, [goal.service_id for goal in goals])
         except SwarmError as error:
             failures.append(error)
     echo_each_failure(failures)

@@ -9,6 +9,7 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
+from pyswarm.cli.commands.lab_ports import check_lab_ports
 from pyswarm.cli.commands.services.image_pinning import pin_images
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
 from pyswarm.cli.commands.shared import echo_warnings
@@ -60,6 +61,7 @@ async def _create(
         click.echo(service.id)
         routed = [spec.name] if spec.endpoint_spec.routes else []
         await follow_unless_detached(client, [Goal(service.id, spec.name)], detach=detach, quiet=quiet, routed=routed)
+        await check_lab_ports(settings, client, [service.id])
 
 
 async def submit_service(

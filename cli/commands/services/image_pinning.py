@@ -11,7 +11,7 @@ from typing import Any, Protocol
 import click
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.local_only import own_node_record
+from pyswarm.cli.client.local_only import own_node_record, reaches_node
 from pyswarm.cli.client.runtime import runtime_channel
 from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.records import ServiceRow
@@ -94,17 +94,19 @@ async def pin_images(
     on_resolved: OnResolved | None = None,
 ) -> tuple[ServiceSpec, ...]:
     """Call `ImagePinner.pin` and print its messages. Raises InvalidReference."""
+    has_node = settings.context is None or reaches_node(settings)
 
     def node_id() -> str:
-        node = own_node_record(settings) if settings.context is None else None
+        node = own_node_record(settings) if has_node else None
         return node.node_id if node is not None else ""
 
     pinner = ImagePinner(
         # Use this node's runtime even with --host: the registry's response is the same on every node.
-        open_runtime=partial(runtime_channel, Settings(settings.paths)) if settings.context is None else nullcontext,
+        open_runtime=partial(runtime_channel, Settings(settings.paths)) if has_node else nullcontext,
         manager=client.channel,
         node_id=node_id,
         logins={name: to_message(login, runtime_pb2.RegistryLogin) for name, login in (logins or {}).items()},
+        queries_on_leader=settings.context is not None,  # the lab's host may be cut off
     )
     result = await pinner.pin(specs, deployed=deployed, when=when, dry_run=dry_run, adds_platforms=adds_platforms)
     for note in result.notes:

@@ -9,6 +9,7 @@ from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.requirements import unmet_needs
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.following import follow_unless_detached, run_and_follow
+from pyswarm.cli.commands.lab_ports import check_lab_ports
 from pyswarm.cli.commands.services.image_pinning import pin_stack_images, resolve_image_option
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
 from pyswarm.cli.commands.shared import (
@@ -119,6 +120,7 @@ async def _deploy(
         )
         echo_changes(changes)
         await follow_unless_detached(client, goals, detach=detach, quiet=quiet, stack=request.name, routed=routed)
+        await check_lab_ports(settings, client, [change.id for change in changes])
 
 
 async def submit_stack(

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import click
 
+from pyswarm.cli.client.local_only import reaches_node, require_local_node
 from pyswarm.cli.client.node_files import node_file_reader
 from pyswarm.cli.client.run import run
 from pyswarm.cli.client.runtime import connect_runtime, report_event
@@ -84,10 +85,10 @@ def _remove_one(settings: Settings, name: str, *, only_cluster: bool, force: boo
     except NotFound as error:
         if not force:
             raise
-        if settings.is_remote:  # a node may still have a local volume of this name
+        if not reaches_node(settings):  # a node may still have a local volume of this name
             echo_warnings([error.message])
     click.echo(name)
-    if not (only_cluster or settings.is_remote):
+    if not only_cluster and reaches_node(settings):
         echo_warnings(_lost_volume_warnings(settings, name))
 
 
@@ -122,6 +123,7 @@ def _is_run_interactively() -> bool:
 
 def unused_volumes(settings: Settings, filters: Filters) -> list[str]:
     """Return the names of the volumes to prune, and print why other unused volumes are kept."""
+    require_local_node(settings)
     service_data = read_kept_volumes_for_pruning(settings.paths.kept_volumes_file, node_file_reader(settings.paths))
 
     async def select() -> VolumeSelection:

@@ -17,9 +17,9 @@ from lib.fakes.supervisor import FakeSupervisor, serving_supervisor
 from lib.specs.builders import a_node
 from msgspec.structs import replace
 
+from pyswarm.cli.client import join as join_client
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.local_socket import is_served
-from pyswarm.cli.commands.membership import init as init_command
 from pyswarm.cli.commands.membership import join as join_command
 from pyswarm.cli.doctor.facts import PathFacts
 from pyswarm.common.node.addresses import (
@@ -88,8 +88,7 @@ def test_init_prints_dockers_text(pyswarm: Any, pyswarmd: FakeSupervisor, contro
 def test_init_and_join_pass_on_the_network_flags(
     pyswarm: Any, pyswarmd: FakeSupervisor, control: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for command in (init_command, join_command):
-        monkeypatch.setattr(command, "machine_addresses", lambda: [ETH0, ETH1])
+    monkeypatch.setattr(join_client, "machine_addresses", lambda: [ETH0, ETH1])
     where = ["--advertise-addr", "eth0", "--data-path-addr", "eth1"]
     pools = ["--default-addr-pool", "10.20.0.0/16,10.30.0.0/16", "--default-addr-pool", "10.40.0.0/16"]
 
@@ -108,7 +107,7 @@ def test_init_and_join_pass_on_the_network_flags(
 def test_join_warns_of_an_address_on_another_interface_than_the_route_to_the_manager(
     pyswarm: Any, pyswarmd: FakeSupervisor, monkeypatch: pytest.MonkeyPatch, flags: list[str], warns: bool
 ) -> None:
-    monkeypatch.setattr(join_command, "machine_addresses", lambda: [ETH0, ETH1])
+    monkeypatch.setattr(join_client, "machine_addresses", lambda: [ETH0, ETH1])
     monkeypatch.setattr(join_command, "route_source", {"10.0.0.9": ETH0.address}.get)
     result = pyswarm.run("join", "--token", "x", "--advertise-addr", *flags, "10.0.0.9")
     assert "joined" in result.out

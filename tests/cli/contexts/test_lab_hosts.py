@@ -1,0 +1,81 @@
+"""Commands for one node through a lab's context, with a fake uplink. tests/e2e/test_docker_course.py has a real one."""
+
+import socketserver
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+from lib.pki.imported_cas import make_ca
+from msgspec.structs import replace
+
+from pyswarm.cli.contexts import store
+from pyswarm.cli.contexts.credentials import Credentials
+from pyswarm.cli.contexts.labs import PORT_NEEDS_ROOT, STATUS_SOCKET, UplinkStatus
+
+CA = make_ca()
+CREDENTIALS = Credentials(key_pem=CA.key_pem, roots_pem=CA.certificate_pem, addresses=("127.0.0.1:23770",))
+
+
+class FakeUplink(socketserver.UnixStreamServer):
+    status = UplinkStatus(host_addresses={"m1": "10.77.1.1"}, owner_context="lab")
+
+    def finish_request(self, request, client_address) -> None:
+        request.recv(100)
+        request.sendall(msgspec.json.encode(self.status))
+
+
+@pytest.fixture
+def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("PYSWARM_CONFIG", str(tmp_path / "config"))
+    directory = tmp_path / "lab"
+    for host in ("m1", "w1"):
+        (directory / "hosts" / host).mkdir(parents=True)
+    (directory / "lab.json").touch()
+    store.create_context("lab", store.ContextConfig(credentials=CREDENTIALS, lab_directory=str(directory)))
+    store.create_context("prod", store.ContextConfig(credentials=CREDENTIALS))
+    return directory
+
+
+@pytest.fixture
+def uplink(lab: Path) -> Iterator[FakeUplink]:
+    with FakeUplink(str(lab / STATUS_SOCKET), socketserver.BaseRequestHandler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("--node m1 ps", "but this machine is not a lab"),
+        ("--context prod --node m1 ps", "but context prod is not a lab"),
+        ("--host 127.0.0.1 --node m1 ps", "but 127.0.0.1 is not a lab"),
+        ("--context lab --node ../m1 ps", "invalid host name"),
+        ("--context lab --node w1 ps", "host w1 of the lab is down"),
+        ("--context lab --node w2 ps", "the lab has no host w2\n`pyswarm --node HOST …` acts on a running host: m1."),
+        ("--context lab doctor", "works only inside host m1"),
+        ("--context lab leave --drain", "works only inside host m1"),
+        ("--context lab node update --advertise-addr eth0 self", "works only inside host m1"),
+        ("--context lab init --advertise-addr m1", "works only inside host m1"),
+    ],
+)
+def test_a_refusal_names_its_cause(pyswarm, uplink, line: str, message: str) -> None:
+    assert message in pyswarm.fails(*line.split())
+
+
+def test_no_daemon_is_started_on_the_machine_for_a_hosts_folder(pyswarm, lab: Path, uplink) -> None:
+    for flags in (("--context", "lab"), ("--root", str(lab / "hosts/m1"))):
+        assert "pyswarmd on host m1 of the lab does not answer" in pyswarm.fails(*flags, "volume", "create", "data")
+    assert list((lab / "hosts/m1").iterdir()) == []
+
+
+def test_the_uplink_of_an_earlier_release_must_be_restarted(pyswarm, uplink) -> None:
+    uplink.status = replace(uplink.status, host_addresses=None)
+    assert "lab up --uplink` restarts it" in pyswarm.fails("--context", "lab", "ps")
+
+
+def test_a_privileged_port_is_not_blamed_on_another_program() -> None:
+    (warning,) = UplinkStatus(closed_ports={"80/tcp": PORT_NEEDS_ROOT}).port_warnings(["80/tcp"])
+    assert warning.endswith("lab up --uplink`), or publish another port.")
