@@ -148,7 +148,9 @@ def _ask_uplink(lab_directory: Path, request: bytes) -> UplinkStatus:
             return msgspec.json.decode(reply.read(), type=UplinkStatus)
     except (OSError, msgspec.DecodeError) as error:
         restart = lab_command("up", lab_directory, "--uplink")
-        raise Unavailable(f"the lab's uplink does not answer: {error}", remedy=f"`{restart}` restarts it.") from error
+        raise Unavailable(
+            f"the lab is stopped, or its uplink does not answer: {error}", remedy=f"`{restart}` starts it."
+        ) from error
 
 
 def user_labs(user: str = "") -> Path:

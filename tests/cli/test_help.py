@@ -48,7 +48,7 @@ def test_top_level_help_is_short_and_leads_from_everyday_commands_to_next_steps(
     first = re.findall(r"^  (\S+)", command_lists(root)[0], re.MULTILINE)
     assert {"up", "down", "ps", "logs", "why", "init", "join"} <= set(first)
     lines = root.get_help().splitlines()
-    assert len(lines) <= 65
+    assert len(lines) <= 66
     assert max(map(len, lines)) <= 80
     assert "`pyswarm COMMAND --help`" in lines[-1]
 

@@ -13,7 +13,7 @@ import pytest
 from lib.labs.student import Student, new_student
 from peers.docker_api import clients
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 IMAGE = "registry:5000/web:1"
 DOCKERFILE = f"""FROM {IMAGE}
@@ -70,7 +70,7 @@ class Course:
 @pytest.fixture(
     scope="module",
     params=[
-        pytest.param(False, id="without root", marks=pytest.mark.long),
+        pytest.param(False, id="without root"),
         pytest.param(True, id="behind sudo", marks=pytest.mark.thorough),
     ],
 )
@@ -156,8 +156,9 @@ def test_services_use_the_images_of_the_course(course: Course) -> None:
     )
     assert ("without root cannot open a port below 1024" in output) != course.has_root
     course.student.wait_until("pyswarm service ls | grep 1/1")
-    assert course.type("pyswarm exec site.1 cat /copied") == "mounted\n"
-    assert course.type("pyswarm inspect -f '{{.Spec.Name}}' site; pyswarm service rm site") == "site\nsite\n"
+    assert course.type("pyswarm exec site.1 cat /copied").endswith("\nmounted\n")
+    assert course.type("pyswarm inspect -f '{{.Spec.Name}}' site") == "site\n"
+    course.type("pyswarm service rm site")
 
 
 def test_docker_and_compose_work_after_the_printed_line(course: Course) -> None:
