@@ -15,6 +15,7 @@ script=$(realpath "$0")
 deploy=${script%/*/*}
 cgroups=/sys/fs/cgroup
 tun=/dev/net/tun
+id_files=(/etc/subuid /etc/subgid)
 id_count=65536
 v1_controllers=(cpu cpuacct cpuset memory pids freezer blkio)
 v2_controllers=(cpu memory pids)
@@ -51,7 +52,7 @@ check() {
   local missing advice
   refuse_unsuitable_machine
   missing=$(list_missing)
-  advice=$(advise_on_programs; advise_on_session)
+  advice=$(advise_on_programs; advise_on_ids; advise_on_session)
   [ -n "$missing$advice" ] || return 0
 
   # A lab also runs without the device, so that alone is no reason to stop.
@@ -75,7 +76,7 @@ list_missing() {
   packages=$(missing_packages)
   [ -z "$packages" ] || echo "the packages ${packages//$'\n'/ }"
 
-  for file in /etc/subuid /etc/subgid; do
+  for file in "${id_files[@]}"; do
     if lacks_ids "$file"; then echo "$id_count subordinate IDs in $file"; fi
   done
 
@@ -92,7 +93,7 @@ prepare() {
   is_changed=false
 
   if [ -n "$(missing_packages)" ]; then add_packages; fi
-  for file in /etc/subuid /etc/subgid; do
+  for file in "${id_files[@]}"; do
     if lacks_ids "$file"; then add_ids "$file"; fi
   done
   if [ -n "$(missing_controllers)" ]; then
@@ -101,7 +102,7 @@ prepare() {
   if lacks_profile; then add_profile; fi
   if lacks_tun; then add_tun; fi
 
-  advice=$(list_missing | sed 's/^/Still missing: /'; advise_on_programs)
+  advice=$(list_missing | sed 's/^/Still missing: /'; advise_on_programs; advise_on_ids)
   [ -z "$advice" ] || fail "$advice"
   $is_changed || echo "Nothing was changed."
   echo "This machine is ready for the labs of $user."
@@ -155,12 +156,26 @@ advise_on_programs() {
 
 # --- subordinate IDs, for the users in images
 
-lacks_ids() {
+# A lab maps only the user's first range.
+first_range_size() {
   local owner count
   [ -e "$1" ] || return 0
   while IFS=: read -r owner _ count || [ -n "$owner" ]; do
-    if [[ $owner == "$user" || $owner == "$uid" ]] && [ "$count" -ge $id_count ]; then return 1; fi
+    if [[ $owner == "$user" || $owner == "$uid" ]]; then echo "$count" && return; fi
   done < "$1"
+}
+
+lacks_ids() { [ -z "$(first_range_size "$1")" ]; }
+
+# An existing range is left to the administrator, because files may belong to its IDs.
+advise_on_ids() {
+  local file size
+  for file in "${id_files[@]}"; do
+    size=$(first_range_size "$file")
+    if [ "${size:-$id_count}" -lt $id_count ]; then
+      echo "The first range of $user in $file has $size IDs. An administrator must enlarge it to $id_count."
+    fi
+  done
 }
 
 # The file is written directly, because usermod refuses users who come from a directory service.
@@ -183,7 +198,7 @@ first_free_id() {
 }
 
 used_ids() {
-  sed -nE 's/^[^#:]+:([0-9]+):([0-9]+)$/\1 \2/p' "$1"
+  grep -E '^[^#:]+:[0-9]+:[0-9]+$' "$1" | cut -d: -f2,3 | tr : ' ' || [ $? -eq 1 ] # no range yet
   { getent passwd; getent group; echo "::$uid"; echo "::$gid"; } | cut -d: -f3 | sed 's/$/ 1/'
 }
 
@@ -236,13 +251,9 @@ delegate_v1_cgroups() {
 }
 
 advise_on_session() {
-  has_cgroup_v2 || return 0
-  if ! user_instance_runs; then
+  if has_cgroup_v2 && ! user_instance_runs; then
     echo "The systemd instance of $user, which gives a lab its cgroups, does not run. A login starts it, but su and sudo do not."
     echo "Log in as $user on a console or with ssh."
-  elif [ "${XDG_RUNTIME_DIR:-}" != "/run/user/$uid" ]; then
-    echo "This shell is not in a login session of $user, as after su, so a lab cannot get its cgroups from systemd."
-    echo "Log in as $user, or run: export XDG_RUNTIME_DIR=/run/user/$uid"
   fi
 }
 
