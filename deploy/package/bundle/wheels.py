@@ -1,6 +1,7 @@
 """Build pyswarm's sdist and Linux wheels, and unpack wheels into a package's tree."""
 
 import shlex
+import stat
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -69,4 +70,5 @@ def unpack_wheel(wheel: Path, site: Path) -> None:
         for entry in archive.infolist():
             name = entry.filename
             if not name.endswith(("/", *BUILD_ONLY_SUFFIXES)) and not name.partition("/")[0].endswith(".data"):
-                Path(archive.extract(entry, site)).chmod(0o755 if is_compiled(name) else 0o644)
+                is_executable_script = name.endswith(".sh") and entry.external_attr >> 16 & stat.S_IXUSR
+                Path(archive.extract(entry, site)).chmod(0o755 if is_compiled(name) or is_executable_script else 0o644)

@@ -5,6 +5,7 @@ import hashlib
 import json
 import tarfile
 from pathlib import Path
+from zipfile import ZipFile, ZipInfo
 
 import pytest
 
@@ -14,6 +15,7 @@ from pyswarm.deploy.package.bundle.downloads import Pin
 from pyswarm.deploy.package.bundle.manifest import Part, write_manifest
 from pyswarm.deploy.package.bundle.runtime import relocate
 from pyswarm.deploy.package.bundle.targets import ARCHITECTURES
+from pyswarm.deploy.package.bundle.wheels import unpack_wheel
 from pyswarm.deploy.package.programs import BuildFailed
 
 
@@ -99,3 +101,15 @@ def test_modes_in_an_archive_do_not_depend_on_the_umask(tmp_path: Path):
     (program / "data").touch(mode=0o600)
     with tarfile.open(archives.tarball(program, version="1", architecture=ARCHITECTURES["arm64"], out=tmp_path)) as tar:
         assert [tar.getmember(f"pyswarm{name}").mode for name in ("", "/data", "/install")] == [0o755, 0o644, 0o755]
+
+
+def test_an_unpacked_wheel_keeps_its_shell_scripts_executable(tmp_path: Path):
+    modes = {"lab/prepare-machine.sh": 0o755, "scripts/sourced.sh": 0o644}
+    with ZipFile(tmp_path / "a.whl", "w") as wheel:
+        for name, mode in modes.items():
+            entry = ZipInfo(name)
+            entry.external_attr = mode << 16
+            wheel.writestr(entry, "")
+
+    unpack_wheel(tmp_path / "a.whl", tmp_path)
+    assert {name: (tmp_path / name).stat().st_mode & 0o777 for name in modes} == modes
