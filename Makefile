@@ -12,6 +12,8 @@ export PATH := $(abspath $(VENV))/bin:$(PATH)
 # Tests and labs start thousands of processes, and each would compile all it imports.
 unexport PYTHONDONTWRITEBYTECODE
 
+IS_ROOT := $(filter 0,$(shell id -u))
+
 ifdef SUDO_UID
 # sudo removes the proxy variables that apt and pip need, but its own process still has them.
 SUDO_ENVIRON := /proc/$(shell sed -n 's/^PPid:\s*//p' /proc/$$PPID/status)/environ
@@ -25,10 +27,15 @@ endif
 endif
 
 # An ordinary user can run these: deploy/install-prerequisites.sh then names missing packages and continues.
-dev docs-site package update-pins test-quick $(if $(filter 0,$(shell id -u)),,test): export PREREQUISITES ?= optional
+dev docs-site package update-pins test-quick $(if $(IS_ROOT),,lab lab-down test): export PREREQUISITES ?= optional
 
 # For steps of a few seconds that Ctrl-C would end with a traceback, or with incomplete files that look up to date.
 UNINTERRUPTED = trap '' INT;
+# $(STEP) TITLE COMMAND prints one line, and the command's output only if it fails.
+STEP = deploy/step.sh
+PIP_INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check
+# $(call beside,BACKGROUND,COMMAND) runs both at once and waits for both, also after Ctrl-C. It has the status of COMMAND.
+beside = trap : INT; $(1) & $(2); status=$$?; trap '' INT; wait; exit $$status
 
 .PHONY: build
 build: $(VENV)/.ready  ## Install what a node needs into .venv
@@ -47,20 +54,27 @@ help:  ## List these targets
 $(VENV)/pyvenv.cfg: FORCE
 	@$(PY) -c 'import pip' 2>/dev/null || \
 	  { deploy/install-prerequisites.sh && rm -f $(VENV)/bin/python* && \
-	    ($(UNINTERRUPTED) $$(realpath $$(command -v $(PYTHON))) -m venv $(VENV)); }
+	    ($(UNINTERRUPTED) $(STEP) 'Creating $(VENV)' $$(realpath $$(command -v $(PYTHON))) -m venv $(VENV)); }
 
 .PHONY: FORCE
 
+# pip uses one core, so bytecode is compiled beside it. As with pip, a file that does not compile is no error here.
+COMPILE = $(PY) -m compileall -qq -j 0
+$(VENV)/.ready: export INSTALL_DEPENDENCIES = \
+  $(call beside,$(COMPILE) $(TOP_LEVEL_PACKAGES),$(PIP_INSTALL) --no-compile -r $(VENV)/node.lock)
+$(VENV)/.ready: export INSTALL_PYSWARM = \
+  $(call beside,$(COMPILE) $(VENV)/lib,$(PIP_INSTALL) --no-deps --no-build-isolation -e .)
+
 # An ordinary user may have built without a compiler. Root installs one and builds again.
-REBUILD := $(if $(wildcard manager/store/_untrack.*.so),,$(if $(filter 0,$(shell id -u)),FORCE))
+REBUILD := $(if $(wildcard manager/store/_untrack.*.so),,$(if $(IS_ROOT),FORCE))
 $(VENV)/.ready: $(REBUILD) $(VENV)/pyvenv.cfg pyproject.toml setup.py proto/packages.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
   agent_runtime/kernel/_unlocked.c manager/raft/disk/_disk_writer.c manager/store/_untrack.c
 	@deploy/install-prerequisites.sh
 	@$(PY) deploy/package/locked.py grpcio-tools > $(VENV)/node.lock
-	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/node.lock
+	@$(STEP) 'Installing Python packages' bash -c "$$INSTALL_DEPENDENCIES"
 	@$(UNINTERRUPTED) $(PY) proto/generate.py
 	@mkdir -p build/tree/pyswarm && for package in $(TOP_LEVEL_PACKAGES); do ln -sfn ../../../$$package build/tree/pyswarm/$$package; done
-	@$(PY) -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
+	@$(STEP) 'Building pyswarm' bash -c "$$INSTALL_PYSWARM"
 	@touch $@
 
 # xterm.js, for the dashboard's terminal. `make lab` and `make dev` go on without it; packages and browser tests need it.
@@ -79,13 +93,13 @@ dev: build $(VENV)/.ready-for-tests  ## Also install what tests and lint need
 
 $(VENV)/.ready-for-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
 	@$(PY) deploy/package/locked.py '[test]' '[dev]' > $(VENV)/dev.lock
-	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/dev.lock
+	@$(PIP_INSTALL) -r $(VENV)/dev.lock
 	@touch $@ $(VENV)/.ready-for-quick-tests
 
 $(VENV)/.ready-for-quick-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
 	@[ -w $(VENV) ] || { echo "$(VENV) belongs to another user. Run: sudo make test" >&2; exit 1; }
 	@$(PY) deploy/package/locked.py '[test]' > $(VENV)/test.lock
-	@$(PY) -m pip install --quiet --disable-pip-version-check --no-compile -r $(VENV)/test.lock
+	@$(PIP_INSTALL) --no-compile -r $(VENV)/test.lock
 	@touch $@
 
 # What only long tests need: Playwright, and moto and cfn-lint, which replace AWS.
@@ -93,7 +107,7 @@ $(VENV)/.ready-for-quick-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.
 long-prerequisites: test-prerequisites xterm $(VENV)/.ready-for-long-tests
 
 $(VENV)/.ready-for-long-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready-for-tests
-	@$(PY) -m pip install --quiet --disable-pip-version-check --no-compile -r requirements.lock
+	@$(PIP_INSTALL) --no-compile -r requirements.lock
 	@touch $@
 
 # A tarball and a .deb for each of ARCH, the archive for Windows workers, wheels and an sdist: docs/guides/installing.md.
@@ -124,16 +138,17 @@ UPLINK_FLAG_no = --no-uplink
 # Unless a number is given, an existing lab keeps its hosts.
 HOSTS = $(if $(filter-out file,$(origin MANAGERS) $(origin WORKERS)),--managers $(MANAGERS) --workers $(WORKERS))
 
-.PHONY: root-check lab lab-down
-root-check:
-	@[ $$(id -u) = 0 ] || { echo "A lab needs root. Run: sudo make $(strip $(MAKECMDGOALS) $(MAKEOVERRIDES))" >&2; exit 1; }
+UPLINK_FLAG = $(or $(UPLINK_FLAG_$(UPLINK)),$(error UPLINK must be yes or no, not "$(UPLINK)"))
 
-lab: root-check build  ## Start a cluster of five hosts on this machine
-	@deploy/install-prerequisites.sh --node --lab --tutorial
-	@$(XTERM) --optional
-	@pyswarm lab up $(HOSTS) $(or $(UPLINK_FLAG_$(UPLINK)),$(error UPLINK must be yes or no, not "$(UPLINK)"))
+# Before the build, so that apt runs only once, and an ordinary user gets one list of all that is missing.
+.PHONY: lab-prerequisites lab lab-down
+lab-prerequisites:
+	@$(if $(IS_ROOT),deploy/install-prerequisites.sh --node --lab --tutorial,deploy/lab/prepare-machine.sh --check)
 
-lab-down: root-check build  ## Stop that cluster and delete its data
+lab: lab-prerequisites build  ## Start a cluster of five hosts on this machine
+	@$(call beside,$(XTERM) --optional,pyswarm lab up $(HOSTS) $(UPLINK_FLAG))
+
+lab-down: build  ## Stop that cluster and delete its data
 	@pyswarm lab down --if-exists
 
 # --- tests; docs/testing.md describes each target
@@ -244,7 +259,7 @@ docs-site: $(VENV)/.ready-for-docs  ## Build the documentation site in build/sit
 
 $(VENV)/.ready-for-docs: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
 	@$(PY) deploy/package/locked.py '[docs]' > $(VENV)/docs.lock
-	@$(PY) -m pip install --quiet --disable-pip-version-check -r $(VENV)/docs.lock
+	@$(PIP_INSTALL) -r $(VENV)/docs.lock
 	@touch $@
 
 # Each prints a table, and as its last line one JSON object of named figures. Its script describes its peer and options.

@@ -1,8 +1,12 @@
-"""`sudo make` leaves no file of root's in the user's clone, however it ends. Scripts stand in for its programs."""
+"""`sudo make` leaves no file of root's in the user's clone, however it ends, and `make lab` needs no sudo.
+
+Scripts stand in for make's programs.
+"""
 
 import os
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -12,13 +16,13 @@ pytestmark = pytest.mark.kernel
 
 OWNER = 1234
 CTRL_C = "kill -INT 0"
+UP_TO_DATE = ("--old-file=.venv/.ready", "--old-file=.venv/.ready-for-quick-tests")
+PROGRAMS = ("deploy/turn-off-services.sh", "deploy/install-prerequisites.sh", ".venv/bin/pyswarm", ".venv/bin/python")
 
 
-def sudo_make(clone: Path, target: str, *, python: str) -> int:
-    """Return the exit status of make in a built clone, whose Python is this shell script."""
-    programs = {"deploy/turn-off-services.sh": "", "deploy/install-prerequisites.sh": "", ".venv/bin/pyswarm": ""}
-    programs[".venv/bin/python"] = python
-    for name, script in programs.items():
+def write_built_clone(clone: Path, scripts: dict[str, str]) -> None:
+    """The programs without a script do nothing."""
+    for name, script in (dict.fromkeys(PROGRAMS, "") | scripts).items():
         (clone / name).parent.mkdir(parents=True, exist_ok=True)
         (clone / name).write_text(f"#!/bin/sh\n{script}\n")
         (clone / name).chmod(0o755)
@@ -28,8 +32,11 @@ def sudo_make(clone: Path, target: str, *, python: str) -> int:
         shutil.copy(ROOT / name, clone / name)
     os.chown(clone, OWNER, OWNER)
 
-    up_to_date = ("--old-file=.venv/.ready", "--old-file=.venv/.ready-for-quick-tests")
-    command = ["env", "--default-signal", "make", *up_to_date, target]
+
+def sudo_make(clone: Path, target: str, *, python: str) -> int:
+    """Return the exit status of make in a built clone, whose Python is this shell script."""
+    write_built_clone(clone, {".venv/bin/python": python})
+    command = ["env", "--default-signal", "make", *UP_TO_DATE, target]
     environment = {"PATH": os.environ["PATH"], "SUDO_UID": str(OWNER)}
     return subprocess.run(command, cwd=clone, env=environment, start_new_session=True, check=False).returncode
 
@@ -46,3 +53,30 @@ def test_what_root_has_built_belongs_to_the_owner_of_the_clone(target: str, endi
 def test_ctrl_c_stops_make_only_after_the_generated_code_is_complete(tmp_path: Path):
     assert sudo_make(tmp_path, "build", python=f'{CTRL_C}; echo "$@" >> completed') != 0
     assert (tmp_path / "completed").read_text() == "proto/generate.py\n"
+
+
+@pytest.mark.parametrize(
+    ("target", "check_status", "up_status", "calls"),
+    [
+        ("lab", 0, 0, "--check\nlab up --uplink\n"),
+        ("lab", 0, 1, "--check\nlab up --uplink\n"),
+        ("lab", 1, 0, "--check\n"),
+        ("lab-down", 1, 0, "lab down --if-exists\n"),
+    ],
+)
+def test_an_ordinary_user_needs_a_prepared_machine_only_to_start_a_lab(
+    target: str, check_status: int, up_status: int, calls: str
+):
+    scripts = {
+        "deploy/lab/prepare-machine.sh": f'echo "$@"; exit {check_status}',
+        ".venv/bin/pyswarm": f'echo "$@"; exit {up_status}',
+    }
+    with tempfile.TemporaryDirectory() as clone:  # the user cannot reach tmp_path
+        write_built_clone(Path(clone), scripts)
+        result = subprocess.run(
+            ["make", *UP_TO_DATE, target], cwd=clone, env={"PATH": os.defpath}, user=OWNER, capture_output=True,
+            text=True, check=False,
+        )  # fmt: skip
+
+    assert result.stdout == calls
+    assert (result.returncode == 0) == (calls != "--check\n" and up_status == 0)
