@@ -49,6 +49,8 @@ def with_host_cgroups(command: Sequence[str], *, description: str) -> list[str]:
         enter = ["env", f"XDG_RUNTIME_DIR=/run/user/{uid}", "systemd-run", "--user", "--scope", "--quiet", "--collect"]
         enter += ["--property=Delegate=yes", f"--description={description}", "env", "--unset=XDG_RUNTIME_DIR"]
         mounts.append(f"mount -t cgroup2 cgroup2 {CGROUP_ROOT}")
+        # A cgroup with a process cannot enable controllers, and the host cannot move this one: it does not see its pid.
+        mounts += [f"mkdir {CGROUP_ROOT}/init", f"echo $$ > {CGROUP_ROOT}/init/cgroup.procs"]
     else:
         enter = _after_shell_commands([f"echo $$ > {shlex.quote(str(top))}/cgroup.procs" for top in hierarchies()])
         mounts += [_mount_v1_hierarchy(top.parent) for top in hierarchies()]
