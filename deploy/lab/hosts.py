@@ -26,7 +26,7 @@ def add_host(lab: Lab, *, is_manager: bool, joins: bool) -> None:
             lab.self_joining.add(name)
         lab.set_hosts([*lab.hosts, name])
         lab.host(name).can_reboot = True
-        lab.boot(name).wait_for_supervisor()
+        lab.boot(name).wait_for_runtime()
 
     if joins:
         with step("Joining the cluster") as report:

@@ -99,6 +99,8 @@ def _start_cluster(lab: Lab, *, uplink: bool | None, warn: Report) -> None:
             lab.boot_hosts(report)
         with step("Forming the cluster") as report:
             lab.join_hosts(report, address_pool=ADDRESS_POOL)
+            for host in lab.hosts.values():
+                host.wait_for_runtime()
             pushes.result()
 
 

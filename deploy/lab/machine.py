@@ -37,9 +37,9 @@ _SHUTDOWN_SECONDS = 60
 class Membership(NamedTuple):
     """What a host has stored about its place in a cluster."""
 
-    cluster_id: str
     node_id: str
     is_manager: bool
+    uses_docker_engine: bool
 
 
 @dataclass
@@ -96,7 +96,7 @@ class LabHost:
             stored = json.loads((self.state / "var/lib/pyswarm/node.json").read_text())
         except FileNotFoundError:
             return None
-        return Membership(stored["cluster_id"], stored["node_id"], stored["role"] == "manager")
+        return Membership(stored["node_id"], stored["role"] == "manager", bool(stored.get("engine_address")))
 
     @property
     def lease(self) -> Lease:
@@ -148,12 +148,19 @@ class LabHost:
             raise
 
     def wait_for_supervisor(self) -> None:
-        """Wait until pyswarmd answers. Raises TimeoutError."""
+        """Raises TimeoutError."""
+        self._wait_for_daemon("pyswarmd", "info")
 
+    def wait_for_runtime(self) -> None:
+        """A node also becomes ready while its runtime fails to start. Raises TimeoutError."""
+        if self.membership is None or not self.membership.uses_docker_engine:
+            self._wait_for_daemon("pyswarm-runtime", "image", "ls", "--quiet")
+
+    def _wait_for_daemon(self, daemon: str, *probe: str) -> None:
         def find_problem() -> str:
-            if self.run("pyswarm", "info", check=False, timeout_seconds=2 * STARTUP_SECONDS_MAX).returncode == 0:
+            if self.run("pyswarm", *probe, check=False, timeout_seconds=2 * STARTUP_SECONDS_MAX).returncode == 0:
                 return ""
-            return f"pyswarmd on {self.name} does not answer. {self.log_excerpt('pyswarmd.log')}"
+            return f"{daemon} on {self.name} does not answer. {self.log_excerpt(f'{daemon}.log')}"
 
         wait_for_start(find_problem, [self.require_running().pid])
 
@@ -193,7 +200,8 @@ class LabHost:
     def log_excerpt(self, name: str) -> str:
         """Return the path of a log, and its last lines."""
         log = self.logs / name
-        return "\n  ".join([f"See {log}", *log.read_text(errors="replace").splitlines()[-3:]])
+        lines = log.read_text(errors="replace").splitlines() if log.exists() else []
+        return "\n  ".join([f"See {log}", *lines[-3:]])
 
     def write_hosts_file(self) -> None:
         machines_entries = machines_file("hosts") if self.uplink_files.load() else ""

@@ -26,8 +26,8 @@ _TRIALS: Final = {
     "a VXLAN link": ("ip", "link", "add", "trial", "type", "vxlan", "id", "1", "dstport", "4789"),
 }
 """Arguments of `unshare --net`. They find what a seccomp filter or a security module forbids, too."""
-_DIRECTORY_BYTES_MAX: Final = 107 - len("/hosts/w200/run/pyswarm/pyswarmd.sock")
-"""The kernel allows 107 bytes for a socket's path."""
+_DIRECTORY_BYTES_MAX: Final = 107 - len("/hosts/w200/run/pyswarm/runtime/spawner.sock")
+"""The kernel allows 107 bytes for a socket's path, and this is a lab's longest."""
 _USE_FULL_MACHINE: Final = "Use a machine or a virtual machine. A container must be started with --privileged."
 
 

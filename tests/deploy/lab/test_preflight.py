@@ -6,6 +6,8 @@ import subprocess
 import pytest
 
 from pyswarm.deploy.lab.lab import LABS
+from pyswarm.deploy.lab.preflight import check_machine
+from pyswarm.proto.errors import FailedPrecondition
 
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
@@ -28,3 +30,8 @@ def test_a_missing_privilege_is_named_and_nothing_stays(restriction, cause):
     assert result.returncode == 1
     assert result.stderr.startswith(f"Error: this machine cannot run a lab: {cause}")
     assert not (LABS / name).exists()
+
+
+def test_a_folder_whose_sockets_would_not_fit_is_refused(tmp_path):
+    with pytest.raises(FailedPrecondition, match="too long for the lab's sockets"):
+        check_machine(tmp_path / ("x" * 63))
