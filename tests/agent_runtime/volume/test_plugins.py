@@ -1,11 +1,11 @@
 """Volumes of other drivers, on a plugin of our own."""
 
 from pathlib import Path
-from typing import Any
 
 import pytest
 from lib.fakes.volume_plugin import volume_plugin
 
+from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.node_volumes import NodeVolumes
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin
@@ -20,7 +20,7 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 def node(tmp_path: Path) -> NodeVolumes:
     volumes = Volumes(tmp_path / "volumes", lambda: 0.0)
     volumes.prepare()
-    host: Any = None
+    host = HostInfo(frozenset(), 0, "", False)
     return NodeVolumes(volumes, Plugins("owner", tmp_path), Inventory(SYSTEM_CLOCK), host)
 
 

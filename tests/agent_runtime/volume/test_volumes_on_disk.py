@@ -38,7 +38,7 @@ def volumes(tmp_path: Path) -> Volumes:
 
 
 async def test_a_container_that_comes_during_a_removal_has_a_volume_that_stays(volumes: Volumes) -> None:
-    host: Any = None
+    host = HostInfo(frozenset(), 0, "", False)
     async with asyncio.TaskGroup() as tasks:
         node = NodeVolumes(volumes, Plugins(""), Inventory(SYSTEM_CLOCK), host)
         volumes.create("data", {"made": "first"})
@@ -95,7 +95,7 @@ def test_a_restored_copy_becomes_a_volume_although_the_directory_has_vanished(vo
 
 
 async def test_an_unreadable_disk_and_a_link_to_an_unmounted_one_are_named(volumes: Volumes) -> None:
-    host: Any = None
+    host = HostInfo(frozenset(), 0, "", False)
     node = NodeVolumes(volumes, Plugins(""), Inventory(SYSTEM_CLOCK), host)
     (volumes.root / "data/volume.json").mkdir(parents=True)
     with pytest.raises(FailedPrecondition, match="failed to list the volumes"):

@@ -81,7 +81,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
 
     monkeypatch.setattr(merger, "image_overlay", overlay)
     monkeypatch.setattr(merger, "read_manifest", lambda image, _path: read_manifest(image, "site"))
-    monkeypatch.setattr(merger, "author_of", lambda _: (os.getuid(), os.getgid()))
+    monkeypatch.setattr(merger, "author_on_node", lambda _: (os.getuid(), os.getgid()))
     monkeypatch.setattr(os, "fsync", lambda _: None)
     return Node(tmp_path)
 
