@@ -3,6 +3,7 @@
 import os
 import shlex
 import shutil
+import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -59,6 +60,8 @@ def bring_up(directory: Path, *, managers: int | None, workers: int | None, bare
 
 
 def stop_lab(lab: Lab) -> None:
+    # Ctrl-C would cut the power while containers are still stopping. The commands on the hosts inherit this.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     with warnings_at_end() as warn, step("Shutting the hosts down"):
         control.stop(lab)
         lab.stop(warn)

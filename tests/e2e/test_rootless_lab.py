@@ -12,7 +12,9 @@ pytestmark = [pytest.mark.journey("a lab without root"), pytest.mark.timeout(300
 
 LABS = ".local/share/pyswarm-lab"
 EXAMPLE = "busybox wget -qO- http://127.0.0.1:8077/"
-WRITES_WHEN_STOPPED = "trap 'echo stopped >> /data/log; exit' TERM; echo started >> /data/log; sleep 999 & wait"
+WRITES_WHEN_STOPPED = (
+    "trap 'sleep 2; echo stopped >> /data/log; exit' TERM; echo started >> /data/log; sleep 999 & wait"
+)
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +59,11 @@ def test_a_stopped_lab_keeps_its_data_and_an_edited_configuration(student: Stude
     student.wait_until(f"test -s {log}")
     student.type(f"echo 'reserve.pids = 777' >> {LABS}/lab/hosts/m1/etc/pyswarm/config.toml")
 
-    student.type("pyswarm lab stop")
+    # With job control, the signal reaches the command's children too, as Ctrl-C does.
+    student.type(
+        "set -m; pyswarm lab stop > screen & until grep -qs Shutting screen; do sleep 0.1; done; sleep 1; "
+        "kill -INT %1; wait $!"
+    )
     assert student.processes() == []
     assert student.type(f"cat {log}") == "started\nstopped\n"
     assert "`pyswarm lab up` starts it again" in student.type("pyswarm service ls", fails=True)
