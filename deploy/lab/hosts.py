@@ -17,6 +17,7 @@ _DEMOTION_SECONDS = 120.0
 
 
 def add_host(lab: Lab, *, is_manager: bool, joins: bool) -> None:
+    lab.lock_for_command()
     os.umask(BOOT_UMASK)
     name = lab.plan.free_host_name(is_manager=is_manager)
     join_arguments = lab.join_arguments(is_manager=is_manager)  # first, because this fails in a stopped lab
@@ -44,6 +45,7 @@ def add_host(lab: Lab, *, is_manager: bool, joins: bool) -> None:
 
 def remove_host(lab: Lab, name: str, *, force: bool) -> None:
     """Take a host out of the cluster, and delete it. Without `force`, raises FailedPrecondition if it has volumes."""
+    lab.lock_for_command()
     host = lab.host(name)
     if len(lab.hosts) == 1:
         remedy = f"`{lab_command('down', lab.directory)}` deletes the lab."

@@ -25,6 +25,7 @@ from pyswarm.cli.contexts.labs import LABS as LABS
 from pyswarm.cli.contexts.labs import lab_command, lab_directories
 from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
+from pyswarm.common.node.lock_file import try_lock
 from pyswarm.deploy.lab.fork_server import ForkServer
 from pyswarm.deploy.lab.machine import CommandFailed, LabHost
 from pyswarm.deploy.lab.process import ProcessHandle
@@ -113,6 +114,13 @@ class Lab:
         }
         self.directory.mkdir(parents=True, exist_ok=True)
         atomic_write(self.directory / "lab.json", json.dumps(stored, indent=1), sync=Sync.NONE)
+
+    def lock_for_command(self) -> None:
+        """Keep other commands from booting or deleting hosts until this process exits. Raises RuntimeError."""
+        if not try_lock(self.directory / "command.lock"):
+            raise RuntimeError(
+                f"another command is changing lab {self.plan.name}\nWait until it has ended, and run this one again."
+            )
 
     def host(self, name: str) -> LabHost:
         """Return a host by name. Raises ValueError, which lists the existing hosts."""

@@ -34,6 +34,7 @@ def bring_up(directory: Path, *, managers: int | None, workers: int | None, bare
     check_machine(directory)
     os.umask(BOOT_UMASK)
     lab = _load_or_create(directory, managers=managers, workers=workers)
+    lab.lock_for_command()
 
     with warnings_at_end() as warn:
         _start_cluster(lab, uplink=uplink, warn=warn)
@@ -60,6 +61,7 @@ def bring_up(directory: Path, *, managers: int | None, workers: int | None, bare
 
 
 def stop_lab(lab: Lab) -> None:
+    lab.lock_for_command()
     # Ctrl-C would cut the power while containers are still stopping. The commands on the hosts inherit this.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     with warnings_at_end() as warn, step("Shutting the hosts down"):

@@ -68,7 +68,10 @@ def test_a_stopped_lab_keeps_its_data_and_an_edited_configuration(student: Stude
     assert student.type(f"cat {log}") == "started\nstopped\n"
     assert "`pyswarm lab up` starts it again" in student.type("pyswarm service ls", fails=True)
 
-    assert "Deploying" not in student.type("pyswarm lab up")
+    screens = student.type("pyswarm lab up & pyswarm lab up || true; wait")
+    assert screens.count("lab lab is up") == 1
+    assert "another command is changing lab lab" in screens
+    assert "Deploying" not in screens
     assert nodes(student) == ["m1 Ready", "w1 Ready"]
     assert student.type("""pyswarm lab exec m1 pyswarm info --format '{{index .Settings "reserve.pids"}}'""") == "777\n"
     student.wait_until(f"test $(grep -c started {log}) = 2")
