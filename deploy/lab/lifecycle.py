@@ -8,6 +8,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -49,7 +50,9 @@ def bring_up(directory: Path, *, managers: int | None, workers: int | None, bare
                 with step("Deploying the example"):
                     demo.deploy_example(lab, demo.PORT if record is None else demo.PORT_WITH_UPLINK)
             routes.result()
-        _warn_of_outdated_hosts(lab, warn)
+        nodes = lab.nodes()
+        _warn_of_former_nodes(lab, nodes, warn)
+        _warn_of_outdated_hosts(lab, nodes, warn)
 
         click.echo(f"\nlab {lab.plan.name} is up ({time.monotonic() - started:.0f} s).")
         if context is None:
@@ -120,11 +123,23 @@ def _ensure_context(lab: Lab, record: UplinkRecord) -> ContextState:
         ) from error
 
 
-def _warn_of_outdated_hosts(lab: Lab, warn: Report) -> None:
+def _warn_of_former_nodes(lab: Lab, nodes: list[dict[str, Any]], warn: Report) -> None:
+    """A host that has left joins as a new node, and services still look for their volumes on the former one."""
+    for node in nodes:
+        host = lab.hosts.get(node["Hostname"])
+        if host is not None and host.membership is not None and host.membership.node_id != node["ID"]:
+            warn(
+                f"host {host.name} had left the cluster, and has joined it again as a new node\n"
+                f"Remove its former entry: `pyswarm node rm --force {node['ID']}`. "
+                "If a service waits for its volumes, `pyswarm why SERVICE` then shows how to reattach them."
+            )
+
+
+def _warn_of_outdated_hosts(lab: Lab, nodes: list[dict[str, Any]], warn: Report) -> None:
     """Hosts keep the code that they booted with, whatever `git pull` or an upgrade has installed since."""
     outdated = [
         node["Hostname"]
-        for node in lab.nodes()
+        for node in nodes
         if node["Status"] == "Ready" and (node["EngineVersion"] != VERSION or "RestartRequired" in node["Conditions"])
     ]
     if outdated:

@@ -101,6 +101,14 @@ def test_a_new_manager_replaces_the_first_one(student: Student) -> None:
     student.wait_until(EXAMPLE)
 
 
+def test_lab_up_names_the_former_entry_of_a_host_that_has_left(student: Student) -> None:
+    student.type("pyswarm --node w1 leave")
+    remedy = re.search(r"`(pyswarm node rm --force \w+)`", student.type("pyswarm lab up"))
+    assert remedy is not None
+    student.type(remedy[1])
+    assert nodes(student) == ["m2 Ready", "w1 Ready"]
+
+
 def test_nothing_is_left_after_lab_down(student: Student) -> None:
     student.type("pyswarm lab down")
     assert student.processes() == []
