@@ -334,11 +334,15 @@ class Lab:
             self.refresh()
             self._remove()
 
-    def _remove(self) -> None:
+    def power_off(self) -> None:
+        """Kill every process of the lab, and change none of its files."""
         with ThreadPoolExecutor(max_workers=8) as pool:
             list(pool.map(lambda host: host.kill(), self.hosts.values()))
         self._fork_server.close()
         self._stop_network()
+
+    def _remove(self) -> None:
+        self.power_off()
         shutil.rmtree(self.directory)
         with suppress(OSError):  # other labs may still use the directory
             self.directory.parent.rmdir()

@@ -115,3 +115,9 @@ def test_nothing_is_left_after_lab_down(student: Student) -> None:
     assert student.type("pyswarm context ls --quiet") == "default\n"
     assert not (student.home / LABS).exists()
     assert cgroup_paths(f"pyswarm-lab-{student.user.uid}/pyswarm-lab") == []
+
+
+def test_a_lab_whose_folder_is_deleted_powers_off(student: Student) -> None:
+    student.type("pyswarm lab up --uplink --managers 1 --workers 0 --bare")
+    student.type(f"rm {LABS}/lab/lab.json")  # `rm -rf` gets that far, but fails on the files of other ids
+    assert student.processes() == []

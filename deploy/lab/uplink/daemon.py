@@ -1,7 +1,7 @@
 """The process of a lab's uplink: `python -m pyswarm.deploy.lab.uplink.daemon LAB_DIRECTORY`.
 
 It follows the lab's hosts, the cluster's published ports through a manager's unix socket, and those of standalone
-containers. It exits when the lab's switch does.
+containers. It exits when the lab's switch does, and powers the lab off if its folder is deleted.
 """
 
 import asyncio
@@ -74,10 +74,14 @@ class PortForwarder:
     async def run(self) -> None:
         """Return once the lab is down."""
         self._tasks.create_task(self._follow_services())
-        with closing(self._sockets), suppress(LabNotFound):
-            while self._lab.switch.is_running:
-                self.update_hosts()
-                await asyncio.sleep(_HOSTS_SECONDS)
+        with closing(self._sockets):
+            try:
+                while self._lab.switch.is_running:
+                    self.update_hosts()
+                    await asyncio.sleep(_HOSTS_SECONDS)
+            except LabNotFound:
+                # Without the lab's record of its processes, no command could stop them any more.
+                self._lab.power_off()
 
     def update_hosts(self) -> None:
         """Follow hosts that were added, removed, booted or killed. Raises LabNotFound."""
