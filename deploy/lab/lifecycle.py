@@ -13,6 +13,7 @@ from typing import Any
 import click
 
 from pyswarm.cli.contexts.labs import lab_command, uplink_status
+from pyswarm.common.node.settings_file import check_settings
 from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.deploy.lab import demo
 from pyswarm.deploy.lab.lab import Lab, Report
@@ -25,6 +26,7 @@ from pyswarm.deploy.lab.uplink import control
 from pyswarm.deploy.lab.uplink.context import ContextState
 from pyswarm.deploy.lab.uplink.owner import callers_environment
 from pyswarm.deploy.lab.uplink.record import UplinkRecord
+from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.version import VERSION
 
@@ -50,6 +52,7 @@ def bring_up(directory: Path, *, managers: int | None, workers: int | None, bare
                 with step("Deploying the example"):
                     demo.deploy_example(lab, demo.PORT if record is None else demo.PORT_WITH_UPLINK)
             routes.result()
+        _warn_of_invalid_settings(lab, warn)
         nodes = lab.nodes()
         _warn_of_former_nodes(lab, nodes, warn)
         _warn_of_outdated_hosts(lab, nodes, warn)
@@ -121,6 +124,18 @@ def _ensure_context(lab: Lab, record: UplinkRecord) -> ContextState:
             f"Let that user run {sys.executable} and write to their configuration folder, "
             f"and run `{lab_command('up', lab.directory)}`."
         ) from error
+
+
+def _warn_of_invalid_settings(lab: Lab, warn: Report) -> None:
+    """A node with an invalid config.toml starts with its last valid settings, and only logs the errors."""
+    restart = f"{lab_command('stop', lab.directory)} && {lab_command('up', lab.directory)}"
+    for host in lab.hosts.values():
+        try:
+            check_settings(NodePaths(host.state))
+        except InvalidArgument as error:
+            warn(
+                f"host {host.name} keeps its earlier settings: {error.message}\nCorrect the file, and run `{restart}`."
+            )
 
 
 def _warn_of_former_nodes(lab: Lab, nodes: list[dict[str, Any]], warn: Report) -> None:

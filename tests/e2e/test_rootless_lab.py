@@ -109,6 +109,11 @@ def test_lab_up_names_the_former_entry_of_a_host_that_has_left(student: Student)
     assert nodes(student) == ["m2 Ready", "w1 Ready"]
 
 
+def test_lab_up_reports_a_typo_in_a_configuration(student: Student) -> None:
+    student.type(f"echo 'reserve.pidz = 7' >> {LABS}/lab/hosts/w1/etc/pyswarm/config.toml")
+    assert re.search(r"Warning: host w1 .*reserve.pidz", student.type("pyswarm lab up"))
+
+
 def test_nothing_is_left_after_lab_down(student: Student) -> None:
     student.type("pyswarm lab down")
     assert student.processes() == []
