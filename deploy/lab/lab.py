@@ -208,8 +208,7 @@ class Lab:
     def join_hosts(self, report: Report, *, address_pool: str = "") -> None:
         """Bring the running hosts into one cluster, and report the name of each that was outside."""
         hosts = [host for host in self.hosts.values() if host.name not in self.self_joining]
-        has_manager = any(host.membership is not None for host in self._managers())
-        if hosts and hosts[0].membership is None and not has_manager:
+        if hosts and hosts[0].membership is None and not self.has_manager():
             init = ["pyswarm", "init", "--advertise-addr", hosts[0].address]
             init += ["--default-addr-pool", address_pool] if address_pool else []
             hosts[0].run(*init, timeout_seconds=_COMMAND_SECONDS)
@@ -257,6 +256,10 @@ class Lab:
         wait_for_start(find_problem, [host.init.pid for host in self.hosts.values() if host.init is not None])
 
     # -- queries
+
+    def has_manager(self) -> bool:
+        """False in a new lab, and after `leave --force` on the last manager."""
+        return any(host.membership is not None for host in self._managers())
 
     def manager_command(self, *arguments: str, timeout_seconds: float = _COMMAND_SECONDS) -> str:
         """Run `pyswarm …` on the first running manager that answers and return its output."""

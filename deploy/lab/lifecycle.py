@@ -26,7 +26,7 @@ from pyswarm.deploy.lab.uplink import control
 from pyswarm.deploy.lab.uplink.context import ContextState
 from pyswarm.deploy.lab.uplink.owner import callers_environment
 from pyswarm.deploy.lab.uplink.record import UplinkRecord
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.version import VERSION
 
@@ -108,11 +108,25 @@ def _start_cluster(lab: Lab, *, uplink: bool | None, warn: Report) -> None:
         pushes = pool.submit(demo.push_missing_images, lab)
         with step("Booting the hosts") as report:
             lab.boot_hosts(report)
+        if not lab.has_manager():
+            _require_no_stranded_workers(lab)
+            control.forget_context(lab)
         with step("Forming the cluster") as report:
             lab.join_hosts(report, address_pool=ADDRESS_POOL)
             for host in lab.hosts.values():
                 host.wait_for_runtime()
             pushes.result()
+
+
+def _require_no_stranded_workers(lab: Lab) -> None:
+    workers = [host for host in lab.hosts.values() if host.membership and host.name not in lab.self_joining]
+    if workers:
+        leave = " && ".join(lab_command("exec", lab.directory, host.name, "pyswarm", "leave") for host in workers)
+        raise FailedPrecondition(
+            f"the last manager has left the cluster, and these hosts are still in it: "
+            f"{', '.join(host.name for host in workers)}",
+            remedy=f"To form a new cluster, run `{leave}`, and this command again. The hosts keep their volumes.",
+        )
 
 
 def _ensure_context(lab: Lab, record: UplinkRecord) -> ContextState:

@@ -110,8 +110,17 @@ def test_lab_up_names_the_former_entry_of_a_host_that_has_left(student: Student)
 
 
 def test_lab_up_reports_a_typo_in_a_configuration(student: Student) -> None:
-    student.type(f"echo 'reserve.pidz = 7' >> {LABS}/lab/hosts/w1/etc/pyswarm/config.toml")
-    assert re.search(r"Warning: host w1 .*reserve.pidz", student.type("pyswarm lab up"))
+    config = f"{LABS}/lab/hosts/w1/etc/pyswarm/config.toml"
+    screen = student.type(f"echo 'reserve.pidz = 7' >> {config}; pyswarm lab up; sed -i /pidz/d {config}")
+    assert re.search(r"Warning: host w1 .*reserve.pidz", screen)
+
+
+def test_lab_up_forms_a_new_cluster_after_the_only_manager_has_left(student: Student) -> None:
+    student.type("pyswarm --node m2 leave --force")
+    remedy = re.search(r"`(pyswarm lab exec w1 .*?)`", student.type("pyswarm lab up", fails=True))
+    assert remedy is not None
+    student.type(f"{remedy[1]}; pyswarm lab up --bare")
+    assert nodes(student) == ["m2 Ready", "w1 Ready"]
 
 
 def test_nothing_is_left_after_lab_down(student: Student) -> None:

@@ -111,6 +111,12 @@ def ensure_context(lab: Lab, record: UplinkRecord) -> ContextState:
     return state
 
 
+def forget_context(lab: Lab) -> None:
+    """Make `ensure_context` replace the lab's contexts, whose keys a new cluster does not accept."""
+    if (record := lab.uplink_files.load()) is not None:
+        lab.uplink_files.save(replace(record, context_name=""))
+
+
 def seal(lab: Lab, warn: Report) -> None:
     """Remove the uplink, if there is one. Hosts that run with its settings are powered off, for the caller to boot."""
     if lab.uplink_files.load() is not None:
