@@ -8,14 +8,13 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import click
 
 from pyswarm.cli.contexts.labs import lab_command, uplink_status
-from pyswarm.common.node.settings_file import check_settings
 from pyswarm.common.values.ports import LOOPBACK
 from pyswarm.deploy.lab import demo
+from pyswarm.deploy.lab.host_warnings import warn_of_hosts
 from pyswarm.deploy.lab.lab import Lab, Report
 from pyswarm.deploy.lab.machine import BOOT_UMASK
 from pyswarm.deploy.lab.preflight import check_machine
@@ -26,9 +25,8 @@ from pyswarm.deploy.lab.uplink import control
 from pyswarm.deploy.lab.uplink.context import ContextState
 from pyswarm.deploy.lab.uplink.owner import callers_environment
 from pyswarm.deploy.lab.uplink.record import UplinkRecord
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.paths import NodePaths
-from pyswarm.proto.version import VERSION
 
 
 def bring_up(directory: Path, *, managers: int | None, workers: int | None, bare: bool, uplink: bool | None) -> None:
@@ -52,10 +50,7 @@ def bring_up(directory: Path, *, managers: int | None, workers: int | None, bare
                 with step("Deploying the example"):
                     demo.deploy_example(lab, demo.PORT if record is None else demo.PORT_WITH_UPLINK)
             routes.result()
-        _warn_of_invalid_settings(lab, warn)
-        nodes = lab.nodes()
-        _warn_of_former_nodes(lab, nodes, warn)
-        _warn_of_outdated_hosts(lab, nodes, warn)
+        warn_of_hosts(lab, warn)
 
         click.echo(f"\nlab {lab.plan.name} is up ({time.monotonic() - started:.0f} s).")
         if context is None:
@@ -138,45 +133,6 @@ def _ensure_context(lab: Lab, record: UplinkRecord) -> ContextState:
             f"Let that user run {sys.executable} and write to their configuration folder, "
             f"and run `{lab_command('up', lab.directory)}`."
         ) from error
-
-
-def _warn_of_invalid_settings(lab: Lab, warn: Report) -> None:
-    """A node with an invalid config.toml starts with its last valid settings, and only logs the errors."""
-    restart = f"{lab_command('stop', lab.directory)} && {lab_command('up', lab.directory)}"
-    for host in lab.hosts.values():
-        try:
-            check_settings(NodePaths(host.state))
-        except InvalidArgument as error:
-            warn(
-                f"host {host.name} keeps its earlier settings: {error.message}\nCorrect the file, and run `{restart}`."
-            )
-
-
-def _warn_of_former_nodes(lab: Lab, nodes: list[dict[str, Any]], warn: Report) -> None:
-    """A host that has left joins as a new node, and services still look for their volumes on the former one."""
-    for node in nodes:
-        host = lab.hosts.get(node["Hostname"])
-        if host is not None and host.membership is not None and host.membership.node_id != node["ID"]:
-            warn(
-                f"host {host.name} had left the cluster, and has joined it again as a new node\n"
-                f"Remove its former entry: `pyswarm node rm --force {node['ID']}`. "
-                "If a service waits for its volumes, `pyswarm why SERVICE` then shows how to reattach them."
-            )
-
-
-def _warn_of_outdated_hosts(lab: Lab, nodes: list[dict[str, Any]], warn: Report) -> None:
-    """Hosts keep the code that they booted with, whatever `git pull` or an upgrade has installed since."""
-    outdated = [
-        node["Hostname"]
-        for node in nodes
-        if node["Status"] == "Ready" and (node["EngineVersion"] != VERSION or "RestartRequired" in node["Conditions"])
-    ]
-    if outdated:
-        restart = f"{lab_command('stop', lab.directory)} && {lab_command('up', lab.directory)}"
-        warn(
-            f"these hosts still run the pyswarm that was installed when they booted: {', '.join(sorted(outdated))}\n"
-            f"To upgrade them with their data, run `{restart}`."
-        )
 
 
 def _explain_sealed_lab(lab: Lab) -> None:
