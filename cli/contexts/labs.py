@@ -56,7 +56,7 @@ class UplinkStatus(msgspec.Struct, frozen=True):
                 continue
             if reason == PORT_NEEDS_ROOT:
                 with_root = sudo_command("lab", "up", "--uplink")
-                advice = f"Use a lab with root (`{with_root}`), or {remedy or 'publish another port'}."
+                advice = f"Either {remedy or 'publish another port'}, or start a lab with root: `{with_root}`."
             else:
                 advice = f"Stop that program and {retry}{f', or {remedy}' if remedy else ''}."
             yield f"port {port} of 127.0.0.1 does not lead to the lab: {reason}\n{advice}"

@@ -20,7 +20,7 @@ ROOTLESS: Final = "rootless"
 CLUSTER_VOLUME: Final = "a cluster volume"
 USER_NAMESPACE: Final = "a user namespace for a container"
 
-_REMEDY: Final = "Use a lab that has root: `sudo pyswarm lab up`."
+_REMEDY: Final = "Start a lab with root: `sudo pyswarm lab up --uplink`."
 _ROOTLESS_FILE_SYSTEMS: Final = frozenset({"tmpfs", "ramfs", "overlay"})
 """The types of `local` volume that the kernel lets root of a user namespace mount."""
 

@@ -14,7 +14,7 @@ from pyswarm.cli.command_classes import without_separator
 from pyswarm.cli.commands.dashboard import dashboard_options
 from pyswarm.cli.contexts.labs import DEFAULT_LAB, LABS, user_labs
 from pyswarm.cli.contexts.store import lab_contexts
-from pyswarm.cli.lazy_group import Heading, ListedGroup
+from pyswarm.cli.lazy_group import Heading, LazyGroup
 from pyswarm.common.platforms import require_linux
 from pyswarm.common.sudo import sudo_command
 from pyswarm.deploy.lab.hosts import add_host, remove_host
@@ -84,8 +84,13 @@ def _is_own_lab_of_sudo_user(name: str) -> bool:
     return user is not None and name in Lab.names(user_labs(user))
 
 
-lab = ListedGroup(
+lab = LazyGroup(
     "lab",
+    alternatives={
+        "start": "`pyswarm lab up` creates a lab, and starts one that is stopped.",
+        "list": "`pyswarm lab ls --all` lists the labs, and `pyswarm lab ls` the hosts of one.",
+        "delete": "`pyswarm lab down` deletes a lab, and `pyswarm lab rm HOST` one of its hosts.",
+    },
     headings=[Heading("Labs", "up ls dashboard stop down"), Heading("Hosts", "exec add rm kill partition heal")],
     help="Run a whole cluster on this machine, for testing. Its hosts are made of namespaces. "
     "With sudo, these commands act on root's labs, and without it on your own.",

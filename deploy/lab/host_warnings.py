@@ -19,14 +19,12 @@ def warn_of_hosts(lab: Lab, warn: Report) -> None:
 
 def _warn_of_invalid_settings(lab: Lab, warn: Report) -> None:
     """A node with an invalid config.toml starts with its last valid settings, and only logs the errors."""
-    restart = f"{lab_command('stop', lab.directory)} && {lab_command('up', lab.directory)}"
     for host in lab.hosts.values():
         try:
             check_settings(NodePaths(host.state))
         except InvalidArgument as error:
-            warn(
-                f"host {host.name} keeps its earlier settings: {error.message}\nCorrect the file, and run `{restart}`."
-            )
+            remedy = f"Correct the file, and run `{_restart_command(lab)}`."
+            warn(f"host {host.name} keeps its earlier settings: {error.message}\n{remedy}")
 
 
 def _warn_of_former_nodes(lab: Lab, nodes: list[dict[str, Any]], warn: Report) -> None:
@@ -49,8 +47,11 @@ def _warn_of_outdated_hosts(lab: Lab, nodes: list[dict[str, Any]], warn: Report)
         if node["Status"] == "Ready" and (node["EngineVersion"] != VERSION or "RestartRequired" in node["Conditions"])
     ]
     if outdated:
-        restart = f"{lab_command('stop', lab.directory)} && {lab_command('up', lab.directory)}"
         warn(
             f"these hosts still run the pyswarm that was installed when they booted: {', '.join(sorted(outdated))}\n"
-            f"To upgrade them with their data, run `{restart}`."
+            f"To upgrade them with their data, run `{_restart_command(lab)}`."
         )
+
+
+def _restart_command(lab: Lab) -> str:
+    return f"{lab_command('stop', lab.directory)} && {lab_command('up', lab.directory)}"

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 WEB = "registry:5000/web:1"
 M1, W1 = "pyswarm lab exec m1", "pyswarm lab exec w1"
 SHELL = f"{M1} pyswarm run --rm --entrypoint sh"
-REMEDY = "Use a lab that has root: `sudo pyswarm lab up`."
+REMEDY = "Start a lab with root: `sudo pyswarm lab up --uplink`."
 
 DOCKERFILE = f"""\
 FROM {WEB}

@@ -40,7 +40,7 @@ _CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CER
 
 
 def configure(lab: Lab, environment: Mapping[str, str], warn: Report) -> None:
-    """Record the machine's present settings. Hosts that run with others are powered off, for the caller to boot."""
+    """Record the machine's present settings. Hosts that run with others are shut down, for the caller to boot."""
     files = lab.uplink_files
     old = files.load()
     variables, warnings = machine_settings.proxy_variables(environment)
@@ -60,7 +60,7 @@ def configure(lab: Lab, environment: Mapping[str, str], warn: Report) -> None:
         disconnect(lab, warn)
         record = replace(record, owner=caller)
     if old is None or old.environment != variables or files.ca_bundle.read_bytes() != bundle:
-        _power_off(lab, warn)
+        _shut_down(lab, warn)
     files.etc.mkdir(parents=True, exist_ok=True)
     files.ca_bundle.write_bytes(bundle)
     (files.etc / "hosts").touch()
@@ -118,10 +118,10 @@ def forget_context(lab: Lab) -> None:
 
 
 def seal(lab: Lab, warn: Report) -> None:
-    """Remove the uplink, if there is one. Hosts that run with its settings are powered off, for the caller to boot."""
+    """Remove the uplink, if there is one. Hosts that run with its settings are shut down, for the caller to boot."""
     if lab.uplink_files.load() is not None:
         disconnect(lab, warn)
-        _power_off(lab, warn)
+        _shut_down(lab, warn)
         shutil.rmtree(lab.uplink_files.directory)
 
 
@@ -151,11 +151,10 @@ def _stop_daemon(record: UplinkRecord) -> None:
             record.daemon.kill()
 
 
-def _power_off(lab: Lab, warn: Report) -> None:
-    if running := [host.name for host in lab.hosts.values() if host.is_running]:
+def _shut_down(lab: Lab, warn: Report) -> None:
+    if any(host.is_running for host in lab.hosts.values()):
         warn("the lab's network settings have changed, so its hosts restart; their data stays")
-    for name in running:
-        lab.kill(name)
+        lab.stop(warn)
 
 
 def _ca_bundle(environment: Mapping[str, str], warn: Report) -> bytes:
