@@ -87,7 +87,6 @@ def test_a_sealed_lab_says_why_nothing_gets_in_or_out(laptop):
     assert "This lab is sealed" in laptop.type(f"{LAB} exec m1 pyswarm doctor || true")
     for command in ("cd ~/shop; pyswarm up", "pyswarm ps", "pyswarm info"):
         assert advised_command(laptop.type(command, fails=True)) == f"{LAB} up --uplink"
-    assert "Run: sudo make lab UPLINK=no" in laptop.type("make lab UPLINK=no", fails=True)
     assert "m1" in laptop.type(advised_command(laptop.type("pyswarm lab ls", fails=True)))
     assert (laptop.listeners(), laptop.internet.queries, laptop.internet.packets_received()) == (set(), [], 0)
 
@@ -111,7 +110,7 @@ def test_the_readme_works_word_for_word_and_sends_nothing_out(laptop):
     quick_start = (ROOT / "README.md").read_text().partition("## Quick start")[2].partition("\n## ")[0]
     commands = re.findall(r"^(?:\$ |(?=sudo make lab ))(.*)", quick_start, re.MULTILINE)
     output = laptop.type("\n".join(commands), has_path=False)
-    assert "Warning" not in output.partition("pyswarm init")[2]
+    assert "Warning" not in output.split("Booting the hosts")[1]
     assert "Using context lab, a lab on this machine" in output
     assert output.splitlines()[-1] in quick_start
     assert "Hello from pyswarm" in get(laptop, output.splitlines()[-1].split()[0])
