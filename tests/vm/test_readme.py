@@ -4,11 +4,9 @@ The tests of each machine run in this order. They test HEAD, or the commit in RE
 """
 
 import os
-import re
 from collections.abc import Iterator
 
 import pytest
-from lib.source_checks.source import ROOT
 from lib.vm.leftovers import undocumented_leftovers
 from lib.vm.machine_state import differences, record_state
 from lib.vm.workstation import CLONE, Workstation, booted_workstation
@@ -58,16 +56,12 @@ def test_the_lab_comes_up_and_changes_neither_mounts_nor_the_network(workstation
     finally:  # such a change also explains a failure
         changes = [str(each) for each in differences(workstation.machine) if each.kind in UNCHANGED_BY_A_RUNNING_LAB]
         assert changes == []
-    assert "Warning" not in output.partition("pyswarm init")[2]
+    assert "lab lab is up" in output
+    assert "Warning" not in output.partition("Booting the hosts")[2]  # before that, make warns that npm is missing
 
 
 def test_the_example_is_deployed_and_its_url_answers(workstation):
-    quick_start = (ROOT / "README.md").read_text().partition("## Quick start")[2].partition("\n## ")[0]
-    commands = re.findall(r"^\$ (.*)", quick_start, re.MULTILINE)
-    last_line = workstation.type("\n".join(commands)).splitlines()[-1]
-    assert last_line in quick_start
-    assert "Hello from pyswarm" in workstation.type(f"curl --silent --show-error {last_line.split()[0]}")
-    workstation.type("rm -r /tmp/hello")
+    workstation.deploy_example()
 
 
 def test_a_host_resolves_names_through_systemd_resolved(workstation):

@@ -4,6 +4,7 @@ Its cable leads nowhere, so apt's only source is a folder on its disk. To save e
 compiler, and `make build` runs in a chroot before the boot. The guest installs the other Debian packages itself.
 """
 
+import re
 import shlex
 import socket
 import ssl
@@ -103,6 +104,15 @@ class Workstation:
         if ctrl_c_when:
             assert "^C" in output, f"`{script}` ended before `{ctrl_c_when}` succeeded"
         return output
+
+    def deploy_example(self) -> None:
+        """Type the commands of the README's quick start, and fetch the URL that they print."""
+        quick_start = (ROOT / "README.md").read_text().partition("## Quick start")[2].partition("\n## ")[0]
+        commands = re.findall(r"^\$ (.*)", quick_start, re.MULTILINE)
+        last_line = self.type("\n".join(commands)).splitlines()[-1]
+        assert last_line in quick_start
+        assert "Hello from pyswarm" in self.type(f"curl --silent --show-error {last_line.split()[0]}")
+        self.type("rm -r /tmp/hello")
 
 
 @contextmanager
