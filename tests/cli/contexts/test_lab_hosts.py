@@ -78,4 +78,4 @@ def test_the_uplink_of_an_earlier_release_must_be_restarted(pyswarm, uplink) -> 
 
 def test_a_privileged_port_is_not_blamed_on_another_program() -> None:
     (warning,) = UplinkStatus(closed_ports={"80/tcp": PORT_NEEDS_ROOT}).port_warnings(["80/tcp"])
-    assert warning.endswith("lab up --uplink`), or publish another port.")
+    assert "\nEither publish another port, or start a lab with root: `sudo " in warning
