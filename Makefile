@@ -145,8 +145,10 @@ UPLINK_FLAG = $(or $(UPLINK_FLAG_$(UPLINK)),$(error UPLINK must be yes or no, no
 lab-prerequisites:
 	@$(if $(IS_ROOT),deploy/install-prerequisites.sh --node --lab --tutorial,deploy/lab/prepare-machine.sh --check)
 
+# xterm.js comes before the lab, whose hosts would report files that change after their boot.
 lab: lab-prerequisites build  ## Start a cluster of five hosts on this machine
-	@$(call beside,$(XTERM) --optional,pyswarm lab up $(HOSTS) $(UPLINK_FLAG))
+	@$(XTERM) --optional
+	@pyswarm lab up $(HOSTS) $(UPLINK_FLAG)
 
 lab-down: build  ## Stop that cluster and delete its data
 	@pyswarm lab down --if-exists

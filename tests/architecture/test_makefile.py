@@ -32,3 +32,9 @@ def test_every_target_that_the_docs_name_exists():
 def test_no_benchmark_hides_a_package_from_the_benchmark_of_up():
     done = subprocess.run([sys.executable, ROOT / "tests/bench/up.py", "--help"], capture_output=True, check=False)
     assert done.returncode == 0, done.stderr.decode()
+
+
+def test_make_lab_changes_no_installed_file_once_the_hosts_boot():
+    """The hosts would report the change, and a new lab would ask to be upgraded."""
+    recipe = (ROOT / "Makefile").read_text().partition("\nlab: ")[2].partition("\n\n")[0]
+    assert recipe.splitlines()[-1].startswith("\t@pyswarm lab up ")
