@@ -72,4 +72,6 @@ def differences(machine: Machine) -> list[Difference]:
 def _write_listings(machine: Machine, name: str) -> None:
     # On a damaged machine a listing may fail. Its error then is one more difference.
     listings = "\n".join(f"({command}) 2>&1 | sed 's/^/{kind} /'" for kind, command in _LISTINGS.items())
-    machine.check("sh", "-c", f"export LC_ALL=C; mkdir -p {_RECORDS}; ({listings}) | sort -u > {_RECORDS}/{name}")
+    # In /tmp, sort's temporary files would be listed too.
+    sort = f"sort --unique --temporary-directory={_RECORDS} > {_RECORDS}/{name}"
+    machine.check("sh", "-c", f"export LC_ALL=C; mkdir -p {_RECORDS}; ({listings}) | {sort}")
