@@ -21,6 +21,7 @@ from pyswarm.cli.commands.projects.failure_report import echo_last_output
 from pyswarm.cli.commands.projects.foreground_logs import ForegroundLogs
 from pyswarm.cli.commands.projects.plan import DeployedStack, ProjectPlan, UpOptions, read_stack
 from pyswarm.cli.commands.projects.rollout import Rollout
+from pyswarm.cli.commands.projects.stale_folders import allow_earlier_files
 from pyswarm.cli.commands.projects.stopping import has_ended, stop_services
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.request import explaining_refusals
@@ -97,6 +98,7 @@ class ForegroundRun:
         self._check_exits_are_reported()
         if (prepared := await Rollout(self._settings, client, plan, self._up_options).prepare()) is None:
             return None
+        await allow_earlier_files(client, self._stack, plan.stale_volumes)
         stages = await self._stop_replaced(client, plan, *prepared)
         async with unwrapping_task_group() as group:
             logs = ForegroundLogs(client, group, self._options, {task.id for task in plan.deployed.tasks.tasks})

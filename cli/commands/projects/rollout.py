@@ -39,6 +39,7 @@ from pyswarm.cli.records import StackChange, StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.dedicated_task import run_together
+from pyswarm.common.specs.storage.image_mounts import merges_of
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError
 from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.spec import images_of
@@ -84,6 +85,8 @@ class Rollout:
         self._looping: set[str] = set()
         """The services that were in a crash loop, and whose tasks the deploy leaves as they are."""
         self._warnings: list[str] = []
+        self._merging_volumes: set[str] = set()
+        """The volumes into which the tasks of the stages so far merge files."""
 
     async def run(self) -> Outcome:
         """Raises SwarmError if nothing was deployed, or if the connection is lost."""
@@ -96,6 +99,7 @@ class Rollout:
         stages = self._stages(deploy, deployed)
         for number, stage in enumerate(stages, start=1):
             current = deployed if number == 1 else await read_stack(self._client, self._stack)
+            await self._allow_earlier_files(stage)
             self._add_goals(await self._apply(stage), first=deployed.states, current=current.states)
             if number == len(stages) and not self._options.wait:
                 return Outcome("submitted")
@@ -187,6 +191,22 @@ class Rollout:
         return stages_of(
             deploy, steps=steps, changed=changed, unfinished=unfinished, existing=deployed.states, pulling=pulling
         )
+
+    async def _allow_earlier_files(self, stage: StackDeploy) -> None:
+        """Prepare each stale volume only for the first stage that merges into it.
+
+        Its node then forgets which files it has. If an earlier stage fails, the next `up` must still find it stale.
+        """
+        changed = {service.name for service in self._plan.summary.services if service.action != "unchanged"}
+        templates = (spec.task_template for spec in stage.services if spec.name in changed)
+        names = {name for template in templates for name, _ in merges_of(template)} - self._merging_volumes
+        self._merging_volumes |= names
+
+        stale = {
+            service: [volume for volume in volumes if volume.name in names]
+            for service, volumes in self._plan.stale_volumes.items()
+        }
+        await allow_earlier_files(self._client, self._stack, stale)
 
     async def _apply(self, deploy: StackDeploy) -> Sequence[StackChange]:
         deploy = replace(deploy, unchanged_since=self._version, amends=deploy.amends or self._is_recorded)
@@ -393,7 +413,6 @@ async def prepare_folders(client: ControlClient, plan: ProjectPlan) -> None:
     await prepare_merges(client, stack, plan.conflicts)
     folders = first_merges(old=plan.deployed.specs.values(), new=plan.deploy.services)
     await expect_first_merges(client, stack, folders)
-    await allow_earlier_files(client, stack, plan.stale_volumes)
 
 
 def _without_rollback_advice(failure: Failure) -> Failure:

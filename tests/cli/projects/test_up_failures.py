@@ -120,6 +120,27 @@ def test_a_folder_with_other_files_is_still_repaired_after_a_failed_build(pyswar
     assert storage.merged == {}
 
 
+def test_a_folder_with_other_files_is_still_repaired_after_a_failed_first_stage(pyswarm, manager, storage, monkeypatch):
+    Path("src").mkdir()
+    Path("src/main.py").write_text("pass")
+    write_project(db=1, web=1, web_volumes="[./src:/src]")
+    pyswarm.ok("up", "--no-wait", "--yes")
+    manager.until(lambda: bool(manager.running("shop_web")))
+    storage.volumes = ["shop_dir.src"]
+    storage.merged = {"": "the image of a service that was removed"}
+
+    write_project(db=2, web=1, web_volumes="[./src:/src]")  # web waits for db's new image
+    failure = rollout.Outcome("failed", FailedPrecondition("db has failed"))
+    monkeypatch.setattr(rollout.Rollout, "_verify", AsyncMock(return_value=failure))
+    assert "db has failed" in pyswarm.fails("up")
+    assert storage.merged
+
+    write_project(db=3, web=1, web_volumes="[./src:/src]")
+    monkeypatch.setattr(rollout.Rollout, "_verify", AsyncMock(side_effect=[None, failure]))
+    assert "db has failed" in pyswarm.fails("up")
+    assert storage.merged == {}, "the second stage restarts web, which may then merge its files"
+
+
 @pytest.mark.parametrize(("ports", "starts_again"), [("[]", False), ('["8080:80"]', True)], ids=["a step", "a server"])
 def test_a_service_that_exited_with_0_starts_again_only_if_it_has_ports(pyswarm, manager, ports, starts_again):
     manager.add(a_node("node-1"))  # this machine, whose address `up` prints
