@@ -104,4 +104,4 @@ def _refuse_questions(questions: Questions) -> None:
         remedy = "Pass discard_writes=True to accept that."
     else:
         return
-    raise FailedPrecondition(risk, remedy=f"Nothing was changed. {remedy}")
+    raise FailedPrecondition(risk, remedy=f"Nothing was deployed. {remedy}")

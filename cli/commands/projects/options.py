@@ -18,6 +18,10 @@ from pyswarm.proto.model.objects import Service
 
 GROUP_OPTIONS_KEY: Final = "pyswarm.project_options"
 
+NOTHING_CHANGED: Final = "nothing was changed"
+NOTHING_DEPLOYED: Final = "nothing was deployed"
+"""For the questions of `up`, which may have moved a service's files into a volume by then (conversion.py)."""
+
 _PROJECT_OPTIONS = all_of(
     click.option(
         "-f",
@@ -145,8 +149,8 @@ def check_timeout(services: Iterable[Service], timeout: int | None) -> None:
             )
 
 
-def accepts(risk: str, question: str, *, remedy: str) -> bool:
+def accepts(risk: str, question: str, *, remedy: str, outcome: str = NOTHING_CHANGED) -> bool:
     """Print a risk and ask about it. Without a terminal, the risk is an error, whose `remedy` names the flags."""
     if has_terminal():
         click.echo(escape_message(risk[0].upper() + risk[1:]), err=True)
-    return ask(question, refusal=FailedPrecondition(risk, remedy=f"Nothing was changed. {remedy}"))
+    return ask(question, refusal=FailedPrecondition(risk, remedy=f"{outcome.capitalize()}. {remedy}"))

@@ -21,6 +21,7 @@ from pyswarm.cli.commands.projects.conversion import Conversion, convert, plan_c
 from pyswarm.cli.commands.projects.lab_target import announce_lab
 from pyswarm.cli.commands.projects.moved_folders import confirm_moves, describe_moves
 from pyswarm.cli.commands.projects.options import (
+    NOTHING_DEPLOYED,
     accepts,
     discard_writes_option,
     foreground_options,
@@ -212,7 +213,7 @@ def ask_and_run(
         if result.conflicts:
             options = replace(options, local_wins=ask_about(result.conflicts))
         if result.writes:
-            confirm_discarding(result.writes)
+            confirm_discarding(result.writes, outcome=NOTHING_DEPLOYED)
             options = replace(options, discard_writes=True)
 
 
@@ -374,6 +375,7 @@ def confirm_uploads(uploads: Sequence[Upload]) -> bool:
         describe_uploads(uploads),
         "Upload it? Otherwise the volumes start empty",
         remedy="Add --empty-data to start with empty volumes, or --upload-data to copy the data.",
+        outcome=NOTHING_DEPLOYED,
     )
 
 

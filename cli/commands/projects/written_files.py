@@ -8,7 +8,7 @@ import click
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.tasks.written_files import TaskWrites, written_files
-from pyswarm.cli.commands.projects.options import accepts
+from pyswarm.cli.commands.projects.options import NOTHING_CHANGED, accepts
 from pyswarm.cli.projects.summary import Summary
 from pyswarm.cli.projects.summary_output import first_few
 from pyswarm.cli.records import TaskList
@@ -101,8 +101,9 @@ def describe_loss(writes: Sequence[str]) -> str:
     return "\n".join(("files that programs wrote into shipped folders would be discarded:", *writes))
 
 
-def confirm_discarding(writes: Sequence[str]) -> None:
+def confirm_discarding(writes: Sequence[str], *, outcome: str = NOTHING_CHANGED) -> None:
     """Raises FailedPrecondition without a terminal, and ends the command if the user declines."""
     keep = "To keep them, upgrade their nodes, or copy them first: `pyswarm service cp TASK:PATH .`."
-    if not accepts(describe_loss(writes), "Discard them?", remedy=f"{keep} To discard them, add --discard-writes."):
-        raise click.ClickException(f"nothing was changed\n{keep}")
+    remedy = f"{keep} To discard them, add --discard-writes."
+    if not accepts(describe_loss(writes), "Discard them?", remedy=remedy, outcome=outcome):
+        raise click.ClickException(f"{outcome}\n{keep}")

@@ -12,13 +12,14 @@ from lib.specs.builders import a_node, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.cli.client.storage import stack_volumes
-from pyswarm.cli.commands.projects import rollout
+from pyswarm.cli.commands.projects import conversion, rollout
 from pyswarm.cli.projects import images
 from pyswarm.common.rules.node_support.agent_features import TASK_FEATURES
 from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.confinement import Allowance
+from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import layers_pb2, runtime_pb2
 from pyswarm.proto.v1 import node_storage_pb2 as pb
@@ -139,6 +140,26 @@ def test_a_folder_with_other_files_is_still_repaired_after_a_failed_first_stage(
     monkeypatch.setattr(rollout.Rollout, "_verify", AsyncMock(side_effect=[None, failure]))
     assert "db has failed" in pyswarm.fails("up")
     assert storage.merged == {}, "the second stage restarts web, which may then merge its files"
+
+
+def test_a_refusal_after_a_conversion_does_not_claim_that_nothing_was_changed(pyswarm, manager, monkeypatch):
+    monkeypatch.setattr(conversion, "written_files", AsyncMock(return_value=[]))
+    monkeypatch.setattr(conversion, "follow", AsyncMock())
+    Path("src").mkdir()
+    Path("src/main.py").write_text("pass")
+    write_project(db=1, web=1, web_volumes="[{type: bind, source: ./src, target: /src, x-pyswarm: files}]")
+    pyswarm.ok("up", "--no-wait")
+    manager.until(lambda: bool(manager.running("shop_web")))
+
+    Path("data").mkdir()
+    Path("data/rows").write_text("1")
+    data = "{type: bind, source: ./data, target: /data, x-pyswarm: data}"
+    write_project(db=1, web=1, web_volumes=f"[./src:/src, {data}]")
+    error = pyswarm.fails("up", "--no-wait")
+
+    mounts = mounts_of(manager.snapshot.service_by_name("shop_web").spec.task_template)
+    assert [mount.source for mount in mounts] == ["shop_dir.src"]
+    assert "Nothing was deployed. Add --empty-data" in error
 
 
 @pytest.mark.parametrize(("ports", "starts_again"), [("[]", False), ('["8080:80"]', True)], ids=["a step", "a server"])
