@@ -348,7 +348,9 @@ class _DeployPlanner:
             list_stack_volumes(self._client, self._name), unmet_needs(self._client, changed)
         )
 
-        mounts = _mount_summaries(summary, self._inputs.translation.mounts, self._selection.selected, volumes)
+        # A kept service keeps its deployed mounts and files, whatever the project defines now.
+        from_files = self._selection.selected - self._selection.kept.keys()
+        mounts = _mount_summaries(summary, self._inputs.translation.mounts, from_files, volumes)
         summary = replace(summary, mounts=mounts)
         summary = with_folder_notes(summary, self._selection.host_folders.notes)
 
@@ -396,7 +398,7 @@ def _mount_summaries(
     # The volumes that images declare are not in the Compose file.
     listed = {row.name for row in rows}
     origins = container_origins(mounts.project)
-    specs = [service.spec for service in summary.services if service.spec is not None]
+    specs = [service.spec for service in summary.services if service.spec is not None and service.name in selected]
     for spec in specs:
         rows += (row for row in image_volume_rows(spec, origins) if row.name not in listed)
     current = with_current_names(rows, specs)

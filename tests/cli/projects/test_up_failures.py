@@ -162,6 +162,18 @@ def test_a_refusal_after_a_conversion_does_not_claim_that_nothing_was_changed(py
     assert "Nothing was deployed. Add --empty-data" in error
 
 
+def test_no_recreate_lists_no_mounts_of_a_kept_service(pyswarm, manager):
+    Path("src").mkdir()
+    Path("src/main.py").write_text("pass")
+    write_project(db=1, web=1)
+    pyswarm.ok("up", "--no-wait")
+    write_project(db=1, web=1, web_volumes="[./src:/src:ro]")
+    scaled = ("up", "--dry-run", "--scale", "db=2")
+
+    assert "./src" in pyswarm.ok(*scaled)
+    assert "./src" not in pyswarm.ok(*scaled, "--no-recreate")
+
+
 @pytest.mark.parametrize(("ports", "starts_again"), [("[]", False), ('["8080:80"]', True)], ids=["a step", "a server"])
 def test_a_service_that_exited_with_0_starts_again_only_if_it_has_ports(pyswarm, manager, ports, starts_again):
     manager.add(a_node("node-1"))  # this machine, whose address `up` prints
