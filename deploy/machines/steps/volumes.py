@@ -63,20 +63,28 @@ def _of_nodes(cluster: Cluster, node_ids: Sequence[str]) -> dict[str, MachineVol
 
 def btrfs_warnings(deployment: Deployment, members: Sequence[Member]) -> list[str]:
     """Warn of machines without btrfs-progs. The installation continues without it, and says so only in its log."""
+    unchecked: dict[str, str] = {}
 
     def lacks_btrfs_progs(machine: Machine) -> bool:
         try:
             return deployment.machine_info(machine).lacks_btrfs_progs
-        except (DeployError, Unreachable):
-            return False  # its node is ready, so a failed login must not fail the command
+        except (DeployError, Unreachable) as error:
+            # Its node is ready, so a failed login must not fail the command.
+            unchecked[machine.id] = error.message
+            return False
 
     machines = [member.machine for member in members if member.is_ready]
     answers = run_parallel(machines, lacks_btrfs_progs)
     machine_ids = [machine.id for machine, is_lacking in zip(machines, answers, strict=True) if is_lacking]
-    if not machine_ids:
-        return []
-    return [
-        f"btrfs-progs is missing on {', '.join(machine_ids)}, so cluster volumes cannot be placed there. "
-        f"To use them, run {install_advice('btrfs-progs')} on each, then `systemctl restart pyswarmd`. "
-        "If the package is not found, correct the machine's package sources, or use an image that has it."
+
+    warnings = [
+        f"cannot tell whether {machine_id} has btrfs-progs, which cluster volumes need: {reason}"
+        for machine_id, reason in sorted(unchecked.items())
     ]
+    if machine_ids:
+        warnings.append(
+            f"btrfs-progs is missing on {', '.join(machine_ids)}, so cluster volumes cannot be placed there. "
+            f"To use them, run {install_advice('btrfs-progs')} on each, then `systemctl restart pyswarmd`. "
+            "If the package is not found, correct the machine's package sources, or use an image that has it."
+        )
+    return warnings

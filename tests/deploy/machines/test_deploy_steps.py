@@ -19,9 +19,11 @@ from pyswarm.cli.main import cli
 from pyswarm.deploy.machines import providers, records
 from pyswarm.deploy.machines.cloud_options import LOAD_BALANCER_OPTION, REGISTRY_OPTION
 from pyswarm.deploy.machines.commands import shared
-from pyswarm.deploy.machines.interface import DataLossWarning, Option, Options, ProviderSpec
+from pyswarm.deploy.machines.interface import DataLossWarning, Machine, Option, Options, ProviderSpec
 from pyswarm.deploy.machines.ssh.spec import SPEC as SSH_SPEC
-from pyswarm.deploy.machines.steps.deployment import Interaction
+from pyswarm.deploy.machines.steps.deployment import Deployment, Interaction
+from pyswarm.deploy.machines.steps.machine_info import MachineInfo
+from pyswarm.proto.errors import Unreachable
 
 OPTIONS = (
     Option("region", "Where.", "NAME", default="north", is_fixed=True),
@@ -111,6 +113,23 @@ def test_up_names_the_machines_that_lack_btrfs_progs(make_user: Callable[..., Us
 
     user.world.without_btrfs_progs = []
     assert "btrfs" not in user.run("up fake")
+
+
+def test_up_warns_of_a_machine_that_it_cannot_check_for_btrfs_progs(user: User, monkeypatch: pytest.MonkeyPatch):
+    def refusing_w1(deployment: Deployment, machine: Machine) -> MachineInfo:
+        if machine.id == "w1":
+            raise Unreachable("cannot log in to w1")
+        return machine_info(deployment, machine)
+
+    machine_info = Deployment.machine_info
+    user.run("up fake --package @1 --workers 2 --yes")
+    user.world.without_btrfs_progs = ["w2"]
+    monkeypatch.setattr(Deployment, "machine_info", refusing_w1)
+
+    output = user.run("up fake")
+
+    assert "Warning: cannot tell whether w1 has btrfs-progs, which cluster volumes need: cannot log in to w1" in output
+    assert "Warning: btrfs-progs is missing on w2," in output
 
 
 def test_up_again_asks_before_the_provider_deletes_machines(user: User, monkeypatch: pytest.MonkeyPatch):
