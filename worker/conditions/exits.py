@@ -21,7 +21,7 @@ from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import RestartCondition, TaskState
 from pyswarm.worker.agent.dispatcher.reporter import Reporter
 from pyswarm.worker.agent.tasks.journal import AcceptedTask, Journal
-from pyswarm.worker.agent.tasks.record import boot_identity
+from pyswarm.worker.agent.tasks.record import has_rebooted_since
 from pyswarm.worker.conditions.monitor import INTERVAL_SECONDS
 
 log = get_logger(__name__)
@@ -110,7 +110,6 @@ def _exit_code(accepted: AcceptedTask, containers: Path) -> int | None:
         return None
 
     # A server exits with 0 on the stop signal of a shutdown. Only the runtime knows whether it has sent one.
-    has_rebooted = bool(accepted.boot) and accepted.boot != boot_identity()
-    if has_rebooted and record.status == 0:
+    if has_rebooted_since(accepted.boot) and record.status == 0:
         return None
     return 128 + os.WTERMSIG(record.status) if os.WIFSIGNALED(record.status) else os.WEXITSTATUS(record.status)

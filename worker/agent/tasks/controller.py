@@ -47,7 +47,7 @@ from pyswarm.worker.agent.tasks.network_request import (
     published_ports,
 )
 from pyswarm.worker.agent.tasks.post_start import PostStartHooks
-from pyswarm.worker.agent.tasks.record import TaskRecord, boot_identity
+from pyswarm.worker.agent.tasks.record import TaskRecord, boot_identity, has_rebooted_since
 from pyswarm.worker.agent.tasks.resources import TaskResource, TaskResources, runtime_wait_reason
 from pyswarm.worker.agent.tasks.steps import Step, final_status, next_step
 from pyswarm.worker.agent.tasks.wait_reporter import WaitReporter
@@ -71,7 +71,7 @@ class TaskController:
             Companions(context, self._record, self._wait.begin, self._woken.set) if accepted.spec.companions else None
         )
         self.companion_ids = () if self._companions is None else tuple(self._companions.containers)
-        self._has_rebooted = bool(accepted.boot) and accepted.boot != boot_identity()
+        self._has_rebooted = has_rebooted_since(accepted.boot)
         self._resources = TaskResources(
             accepted.task.id,
             resources,

@@ -185,6 +185,11 @@ def _message_text(state: TaskState, message: Why) -> str:
     return f"{PHASES.get(state, 'starting')}: {message}" if is_wait else str(message)
 
 
+def has_rebooted_since(boot: str) -> bool:
+    """`boot` is an earlier `boot_identity`, or "" if none was recorded."""
+    return bool(boot) and boot != boot_identity()
+
+
 def boot_identity() -> str:
     """Return a value that changes at each boot. A node in a container may get the same pid namespace number again."""
     if sys.platform == "win32":

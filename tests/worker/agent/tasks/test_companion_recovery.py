@@ -15,7 +15,7 @@ from pyswarm.proto.errors import OutcomeUnknown, Unavailable
 from pyswarm.proto.model.spec import Companion
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.worker.agent.tasks import controller
+from pyswarm.worker.agent.tasks import record
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
 
 COMPANIONS = (init("a", mounts=(LOCAL,)), sidecar("proxy"), init("b"), sidecar("shipper"))
@@ -123,7 +123,7 @@ async def test_after_a_reboot_the_task_fails_and_nothing_is_started(
             node.runtime.exit(id, 255, error="the machine went down while it was running")
             if is_state_lost:
                 node.runtime.kept[id] = pb.Container(id=id, config=container.config, state=pb.CREATED)
-        monkeypatch.setattr(controller, "boot_identity", lambda: "the next boot")
+        monkeypatch.setattr(record, "machine_identity", lambda: "the next boot")
         starts = node.runtime.starts()
         await node.start_agent()
         await elapse(10)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition, TaskState
-from pyswarm.worker.agent.tasks import controller
+from pyswarm.worker.agent.tasks import record
 from pyswarm.worker.agent.tasks.record import boot_identity
 
 
@@ -36,7 +36,7 @@ async def test_an_exit_that_is_first_seen_after_a_reboot_is_no_completion(
         await node.kill_agent()
         node.runtime.exit(accepted.task.id, 0)
         if is_rebooted:
-            monkeypatch.setattr(controller, "boot_identity", lambda: "the next boot")
+            monkeypatch.setattr(record, "machine_identity", lambda: "the next boot")
         await node.start_agent()
         await elapse(1)
         assert node.status().state is state
@@ -54,7 +54,7 @@ async def test_a_task_that_was_ready_is_prepared_again_after_a_reboot(
         await node.kill_agent()
         node.network.attached.clear()
         node.runtime.kept["t1"].config.hostname = "with the addresses of the last boot"
-        monkeypatch.setattr(controller, "boot_identity", lambda: "the next boot")
+        monkeypatch.setattr(record, "machine_identity", lambda: "the next boot")
         await node.start_agent()
         node.agent.assign(task_with(*companions))
         await elapse(3)
