@@ -144,13 +144,27 @@ def _remedies(snapshot: Snapshot, wait: VolumeWait) -> Sequence[str]:
     if unusable is None:
         return (f"Run `pyswarm volume move {name} --to {destination}`.",)
 
-    # The volume policy `empty` is refused for a service with a cluster volume.
-    start_empty = (
-        f"If the data of {name} is not needed and its node is removed, start it empty: run "
-        f"`{reattach_command(unusable.node_id, destination)}`, then `pyswarm volume create {name}` on that node."
-    )
+    steps = recovery_steps(snapshot, unusable)
     is_on_lost_node = unusable.cluster is None and is_lost(data_node(snapshot, unusable.node_id))
-    return (*recovery_steps(snapshot, unusable), start_empty if is_on_lost_node else "")
+    return (*steps, _start_empty_step(snapshot, unusable, destination)) if is_on_lost_node else steps
+
+
+def _start_empty_step(snapshot: Snapshot, volume: ManagedVolume, destination: str) -> str:
+    """Return how to give up a lost node's `local` volume. A service with a cluster volume has no policy `empty`."""
+    start_empty = (
+        f"start the volume empty: run `{reattach_command(volume.node_id, destination)}`, "
+        f"then `pyswarm volume create {volume.name}` on node {destination}."
+    )
+    node = data_node(snapshot, volume.node_id)
+    if node is None:
+        return f"If the data of {volume.name} is not needed, {start_empty}"
+
+    # Without --force, the removal is refused if the node is back, or still has a cluster volume.
+    demote = f"`pyswarm node demote {node.id}`, then " if node.manager_status is not None else ""
+    return (
+        f"If the data of {volume.name} is not needed and node {node_name(node)} is off for good, remove the node: "
+        f"{demote}`pyswarm node rm {node.id}`. Then {start_empty}"
+    )
 
 
 def _volumes_of(snapshot: Snapshot, tasks: Sequence[Task]) -> list[ManagedVolume]:

@@ -7,6 +7,7 @@ from lib.worlds.cluster_volume_world import ClusterVolumeWorld, cluster
 from lib.worlds.volume_world import mounting
 
 from pyswarm.manager.api.control.explain import explain
+from pyswarm.manager.core.operations.nodes import remove_node
 from pyswarm.manager.features.volumes.cluster.explanation import with_cluster_volume_facts
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.lookup import one_volume
@@ -86,3 +87,12 @@ def test_why_names_the_lost_folder_that_a_restored_cluster_volume_waits_for() ->
     assert bring_back.startswith(f"Bring node {volume.node_id} back")
     assert no_backup.startswith("Volume settings has no backup")
     assert "volumes-of.n1=true n2`, then `pyswarm volume create settings`" in start_empty
+    assert "off for good, remove the node: `pyswarm node rm n1`." in start_empty
+
+    world.apply(remove_node(world.snapshot, "n1", force=False, now=world.clock.now()).changes)
+    world.settle()
+    explanation = with_cluster_volume_facts(
+        world.snapshot, explain(world.snapshot, "web", []), world.clock.now(), PoolReports()
+    )
+    assert "then `pyswarm volume create settings`" in explanation.remedies[-1]
+    assert "node rm" not in explanation.remedies[-1]
