@@ -14,7 +14,7 @@ from pyswarm.proto.errors import NotFound, SwarmError, Unavailable, Unreachable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.docker.engine.client import EngineClient
 from pyswarm.worker.docker.engine.errors import EngineFailure
-from pyswarm.worker.docker.engine.events import EventStream
+from pyswarm.worker.docker.engine.events import EventStream, looks_complete
 from pyswarm.worker.docker.engine.inspection import (
     ID_LABEL,
     NODE_LABEL,
@@ -96,6 +96,22 @@ class OwnContainers:
             # The caller has now seen the container, so a watch must report its removal even if it never saw it.
             reported.setdefault(container_id, pb.Container(id=container_id))
         return InspectedContainer(container, inspection)
+
+    def without_unconfirmed_exit(self, container: pb.Container) -> pb.Container:
+        """Return a container that looks complete as still running, if an open watch has yet to report its exit.
+
+        Only a watch can tell whether it was interrupted: see `EventStream.awaits_die_event`.
+        """
+        reports = (reported.get(container.id) for reported in self._watches.values())
+        is_confirmed = any(report is not None and report.state == pb.STOPPED for report in reports)
+        if is_confirmed or not self._watches or not looks_complete(container):
+            return container
+
+        running = pb.Container()
+        running.CopyFrom(container)
+        running.state = pb.CONTAINER_RUNNING
+        running.finished_at = 0.0
+        return running
 
     async def _inspect(self, container_id: str) -> JsonObject:
         """The Engine lists and removes a container that has lost its writable layer, but never inspects it again.

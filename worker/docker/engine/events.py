@@ -66,10 +66,13 @@ class EventStream:
         An inspection can overtake the `kill` event which shows that the container was interrupted. The `die` event
         cannot, because it follows in the same stream.
         """
-        looks_complete = container.state == pb.STOPPED and not container.exit_code and not container.error
-        if not looks_complete or container.finished_at < self._since:
+        if not looks_complete(container) or container.finished_at < self._since:
             return False
 
         now = asyncio.get_running_loop().time()
         deadline = self._die_deadlines.setdefault(container.id, now + DIE_EVENT_SECONDS)
         return self._read_at < deadline
+
+
+def looks_complete(container: pb.Container) -> bool:
+    return container.state == pb.STOPPED and not container.exit_code and not container.error

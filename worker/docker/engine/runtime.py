@@ -161,19 +161,20 @@ class EngineRuntime:
         return target
 
     async def start(self, container_id: str) -> pb.Container:
-        """A container that has already ended is returned as it is, since the Engine would run it again.
+        """A container that has already ended is not started, since the Engine would run it again.
 
         That happens when the response to an earlier start was lost.
         """
         target = await self._own.get(container_id)
         if target.container.state != pb.CREATED:
-            return target.container
+            return self._own.without_unconfirmed_exit(target.container)
         action = f"start container {container_id}"
         try:
             await self._client.call("POST", f"{target.path}/start", action=action, extra_seconds=SLOW_CALL_SECONDS)
         except (InvalidArgument, NotFound, EngineFailure) as error:
             raise FailedPrecondition(error.message, remedy="Correct the service or its image.") from error
-        return (await self._own.get(container_id)).container
+        started = await self._own.get(container_id)
+        return self._own.without_unconfirmed_exit(started.container)
 
     async def stop(self, container_id: str, *, grace_seconds: float) -> pb.Container:
         """The Engine counts the grace period in whole seconds, so it is rounded up."""

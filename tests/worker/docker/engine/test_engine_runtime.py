@@ -403,6 +403,33 @@ async def test_an_inspection_that_overtakes_the_kill_event_does_not_complete_a_j
         assert "shutdown" in (await anext(changes)).error
 
 
+@pytest.mark.parametrize("is_repeated", [False, True], ids=["a start", "a start whose response was lost"])
+@pytest.mark.parametrize("is_interrupted", [True, False])
+async def test_a_start_leaves_it_to_the_watch_whether_a_job_has_completed(
+    job: Job, runtime: EngineRuntime, is_repeated: bool, is_interrupted: bool
+) -> None:
+    async def start_and_exit(_request: web.Request) -> web.Response:
+        job.exit_cleanly()
+        return web.Response(status=204)
+
+    async with asyncio.timeout(10), watching(runtime) as changes:
+        await anext(changes)
+        if is_repeated:
+            job.exit_cleanly()
+        else:
+            job.engine.containers["job"]["State"] |= {"Status": "created", "Running": False}
+            intercept(job.engine, "/start", start_and_exit)
+        assert (await runtime.start("job")).state == pb.CONTAINER_RUNNING
+
+        if is_interrupted:
+            job.send("kill", signal="15")
+        job.send("die")
+        stopped = await anext(changes)
+
+        assert (stopped.state, "shutdown" in stopped.error) == (pb.STOPPED, is_interrupted)
+        assert await runtime.start("job") == stopped
+
+
 @pytest.mark.parametrize("has_die_event", [True, False])
 async def test_a_job_completes_with_its_die_event_or_soon_without_it(
     job: Job, runtime: EngineRuntime, monkeypatch: pytest.MonkeyPatch, has_die_event: bool
