@@ -102,8 +102,8 @@ class IdentityGuard:
         if verdict is Verdict.REFUSE:
             self._note_duplicate(node_id, claim.machine)
             raise self._refusal(node_id)
-        if claim.was_refused:
-            self._forget_duplicate(node_id, claim.machine.source)
+        # A copy may have taken the original's place. The condition would tell it to leave the cluster.
+        self._forget_duplicate(node_id, claim.machine.source)
         holder = self._holders[node_id] = SessionHolder(claim.machine, is_connected=True)
         self.wake(node_id)
         return holder

@@ -175,6 +175,19 @@ async def test_a_refused_copy_neither_keeps_a_dead_node_ready_nor_replaces_one_t
 
 
 @on_a_virtual_clock
+async def test_a_rebooted_copy_that_has_replaced_the_original_is_no_longer_told_to_leave():
+    async with running() as (leader, original):
+        FakeMachine(leader, COPY, "b", was_refused=True)
+        await time_passes(0.5)
+        assert has_condition(leader)
+
+        original.disconnect()
+        rebooted = FakeMachine(leader, COPY, "c")
+        await time_passes(TIMEOUT_SECONDS + 1.0)
+        assert (rebooted.has_session, has_condition(leader)) == (True, False)
+
+
+@on_a_virtual_clock
 @pytest.mark.parametrize("has_new_leader", [False, True])
 async def test_the_condition_lasts_until_the_copy_has_stopped_trying(has_new_leader: bool):
     async with running() as (leader, _):
