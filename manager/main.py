@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 import uvloop
 
 from pyswarm.common import log as logging
+from pyswarm.common.concurrency.exception_groups import first_error
 from pyswarm.common.concurrency.timeouts import repair_timeouts
 from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
@@ -69,6 +70,13 @@ def main() -> None:
         sys.exit(LOCKED_EXIT_STATUS)
     except SwarmError as error:
         sys.exit(f"pyswarm-manager: {error}")
+    except ExceptionGroup as group:
+        failure = first_error(group)
+        if not isinstance(failure, SwarmError):
+            raise
+        log.exception("a part of the manager has failed")
+        # pyswarmd passes this last message, with its remedy, on to `info` and `doctor`.
+        sys.exit(f"pyswarm-manager: {failure}")
 
 
 def _read_unlock_keys() -> list[bytes]:

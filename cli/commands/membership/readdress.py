@@ -295,5 +295,5 @@ async def _check_reachable(settings: Settings, address: str) -> None:
         raise Unavailable(
             f"the other managers cannot reach this manager at {address}: {error.message}",
             remedy="If the address is wrong, run the command again with the correct one. Until then, this manager "
-            "counts as unreachable.",
+            "counts as unreachable. If the manager has stopped, `pyswarm info` says why.",
         ) from error
