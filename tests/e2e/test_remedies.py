@@ -1,22 +1,32 @@
 """Every remedy for a moved, lost or restored node ends the problem, if it is followed as printed.
 
-The cases of a class share a lab. Each leaves a working cluster, and none depends on another.
+The cases of a class share a lab. Each leaves a working cluster, and none depends on another. A case outside the classes
+changes its lab for good, and so has its own.
 """
 
 import shutil
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.labs.advice import Operator
-from lib.labs.host_faults import clone_host, remove_host
+from lib.labs.advice import SERVICE, Operator
+from lib.labs.host_faults import clone_host, copy_disk, remove_host
 from lib.labs.machine_room import Site
 from lib.labs.sites import Sites, sites_lab
 from lib.labs.startup import formed_lab
 
+from pyswarm.deploy.lab.machine import LabHost
+
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 STALE_ADDRESS = "If it has moved, run on that manager"
+LISTEN_AS_DOCKER = """
+import signal, socket
+server = socket.create_server(("", 2377))
+print("listening", flush=True)
+signal.pause()
+"""
 
 
 def node_id(site: Site, name: str) -> str:
@@ -227,6 +237,21 @@ class TestThreeManagers:
         operator.follow_text(advice, saying="On another manager", on="m1", node="m3")
         operator.check_recovered()
 
+    def test_a_manager_boots_from_an_old_snapshot_of_its_disk(self, operator: Operator, tmp_path: Path):
+        site, disk = operator.site, operator.site.lab.host("m3").state
+        site.lab.kill("m3")
+        copy_disk(disk, tmp_path / "snapshot")
+        site.switch_on("m3", day=0)
+        operator.check_recovered()
+        site.do("m3", "node", "update", "--label-add=written=later", "m3")
+        site.lab.kill("m3")
+        copy_disk(tmp_path / "snapshot", disk)
+        site.switch_on("m3", day=0)
+
+        advice = operator.read("m3", "doctor", saying="On another manager")
+        operator.follow_text(advice, saying="On another manager", on="m1", node="m3")
+        operator.check_recovered()
+
     def test_a_manager_is_lost_and_the_others_have_a_quorum(self, operator: Operator):
         site = operator.site
         site.lab.kill("m3")
@@ -254,4 +279,107 @@ class TestThreeManagers:
             site.switch_on(name, day=0)
             operator.follow_text(output, saying="A machine that was removed", on=name)
             operator.join_again(name, "manager")
+        operator.check_recovered()
+
+
+def test_most_nodes_are_silent_and_one_is_gone_for_good():
+    with formed_lab(managers=1, workers=3) as lab:
+        site = Site(lab)
+        operator = Operator(site)
+        # It runs on w1, and may then run anywhere.
+        site.do("m1", "service", "create", "--name=movable", "--constraint=node.hostname==w1", site.web_image("1"))
+        site.do("m1", "service", "update", "--constraint-rm=node.hostname==w1", "movable")
+        assert [task.host for task in site.running("movable")] == ["w1"]
+
+        for name in ("w1", "w2", "w3"):
+            lab.kill(name)
+        operator.follow("m1", "why movable", saying="If a node is gone for good", NODE="w1")
+        operator.read("m1", "service exec movable echo was replaced", saying="was replaced")
+
+        site.reinstall("w1")
+        site.switch_on("w1", "w2", "w3", day=0)
+        operator.join_again("w1", "worker")
+        operator.check_recovered()
+
+
+def test_a_worker_boots_from_an_old_snapshot_of_its_disk(tmp_path: Path):
+    with formed_lab(managers=1, workers=1) as lab:
+        site = Site(lab)
+        operator = Operator(site)
+        former_id = node_id(site, "w1")
+        copy_disk(lab.host("w1").state, tmp_path / "snapshot")
+
+        # Each time, the certificates have expired. The second renewal supersedes the snapshot's.
+        for day in (100, 200):
+            site.switch_off()
+            site.switch_on("m1", "w1", day=day)
+            operator.check_recovered()
+        lab.kill("w1")
+        copy_disk(tmp_path / "snapshot", lab.host("w1").state)
+        site.switch_on("w1", day=200)
+
+        operator.read("w1", "info", saying="issued a newer certificate")
+        operator.follow("w1", "doctor", saying="leave --force")
+        operator.join_again("w1", "worker")
+        operator.follow("m1", f"why {former_id}", saying="remove it")
+        operator.check_recovered()
+
+
+def test_a_join_is_rolled_back_because_the_managers_port_is_taken():
+    with formed_lab(managers=1, workers=1) as lab:
+        site = Site(lab)
+        operator = Operator(site)
+        site.do("w1", "leave")
+        site.do("m1", "node", "rm", "--force", "w1")
+        docker = lab.host("w1").popen(sys.executable, "-c", LISTEN_AS_DOCKER)
+        assert docker.stdout.readline() == "listening\n"
+
+        join = ("join", "--token", site.do("m1", "join-token", "-q", "manager").strip(), lab.host("m1").address)
+        refusal = site.refused(*join, on="w1")
+        operator.follow_text(refusal, saying="The managers still list its node", on="m1")
+        assert [node["Hostname"] for node in site.nodes(on="m1")] == ["m1"]
+
+        flags = refusal.partition("choose other ports, such as `")[2].partition("`")[0]
+        site.do("w1", *join, *flags.split())
+        operator.check_recovered()
+        assert site.managers_of("m1") == ["m1", "w1"]
+    docker.communicate()  # it has ended with its host
+
+
+def replace_by_a_copy(operator: Operator, original: str) -> LabHost:
+    site, lab = operator.site, operator.site.lab
+    # The lab gives the copy another host name.
+    constraints = ("--constraint-rm=node.hostname==w1", f"--constraint-add=node.id=={node_id(site, 'w1')}")
+    site.do("m1", "service", "update", *constraints, SERVICE)
+    copy = clone_host(lab, original)
+    operator.read(copy.name, "info", saying="switch the original off and reboot the copy")
+
+    lab.kill(original)
+    lab.kill(copy.name)
+    site.switch_on(copy.name, day=0)
+    site.until_ready(*(host.name for host in site.up()))
+    for host in ("m1", copy.name):
+        report = operator.read(host, "doctor", saying="--advertise-addr")
+        assert "On the copy" not in report, "the same advice came twice"
+    return copy
+
+
+def test_a_copy_of_a_worker_replaces_the_original():
+    with formed_lab(managers=1, workers=1) as lab:
+        operator = Operator(Site(lab))
+        copy = replace_by_a_copy(operator, "w1")
+        operator.follow("m1", "doctor", saying="no longer has its advertised address", on=copy.name)
+        operator.check_recovered()
+
+
+def test_a_copy_of_a_manager_replaces_the_original_and_lacks_its_last_entries():
+    with formed_lab(managers=3, workers=1) as lab:
+        site = Site(lab)
+        operator = Operator(site)
+        copy = replace_by_a_copy(operator, "m2")
+        refusal = site.refused("node", "update", "--advertise-addr", copy.address, "self", on=copy.name)
+        assert "`pyswarm info` says why" in refusal
+
+        advice = operator.read(copy.name, "info", saying="On another manager")
+        operator.follow_text(advice, saying="On another manager", on="m1", node=copy.name)
         operator.check_recovered()

@@ -23,7 +23,7 @@ def clone_host(lab: Lab, name: str) -> LabHost:
     number = 1 + max((int(host[1:]) for host in lab.hosts if host.startswith("w")), default=0)
     lab.set_hosts([*lab.hosts, f"w{number}"])
     clone = lab.host(f"w{number}")
-    _copy_disk(lab.host(name).state, clone.state)
+    copy_disk(lab.host(name).state, clone.state)
     shutil.rmtree(clone.state / "var/log/pyswarm")  # so that its logs are its own
     return lab.boot(clone.name)
 
@@ -33,8 +33,8 @@ def remove_host(lab: Lab, name: str) -> None:
     lab.set_hosts([host for host in lab.hosts if host != name])
 
 
-def _copy_disk(source: Path, target: Path) -> None:
-    """A running host may delete a file while it is being copied; then the copy starts again."""
+def copy_disk(source: Path, target: Path) -> None:
+    """Replace `target` with a copy. A running host may delete a file meanwhile; then the copy starts again."""
     for _ in range(COPY_ATTEMPTS):
         shutil.rmtree(target, ignore_errors=True)
         copied = subprocess.run(["cp", "-a", str(source), str(target)], capture_output=True, text=True, check=False)
