@@ -198,12 +198,24 @@ def _port_findings(directions: Sequence[_Direction], response: CheckPathsRespons
         return
     target = directions[0].target
     lines = [f"In the security group or firewall of {target.name}, allow:"]
+    is_tcp_blocked = any(each.sent.blocked_tcp_ports for each in directions)
+    if is_tcp_blocked and _may_have_moved(target):
+        command = f"`pyswarm node update --advertise-addr {target.data_address} self`"
+        lines = [
+            f"If {target.name} no longer has its advertised address {target.address}, run there: {command}",
+            f"Otherwise, in the security group or firewall of {target.name}, allow:",
+        ]
     for (protocol, port, use), cidrs in sorted(sources.items()):
         lines.append(f"  inbound {protocol} {port} from {', '.join(sorted(cidrs))} ({use})")
     if target.local_address and not any(each.received.received_udp_ports for each in directions):
         lines.append(f"If its NAT is shared by several machines, or does not loop back to its own site, {_USE_VPN}.")
     message = f"ports of {target.name} ({target.data_address}) are blocked"
     yield Finding("paths", "warning", message, "\n".join(lines))
+
+
+def _may_have_moved(end: PathEnd) -> bool:
+    """Tunnels follow a node's interface to a new address, but TCP goes to the address that it advertises."""
+    return end.address != end.data_address and not end.local_address and not is_dns_name(end.address)
 
 
 def _tcp_source(source: PathEnd, target: PathEnd) -> str:

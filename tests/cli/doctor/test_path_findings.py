@@ -95,3 +95,19 @@ def test_the_remedy_for_a_wrong_data_path_address_names_that_flag() -> None:
     own, peer = end("w1", PUBLIC), end("m1", OTHER_PUBLIC, w1=PUBLIC)
     own.data_address = "192.88.99.200"
     assert f"`pyswarm node update --data-path-addr {PUBLIC} self`" in findings(own, peer)[0].remedy
+
+
+@pytest.mark.parametrize(
+    ("advertised", "local_address", "may_have_moved"),
+    [("10.0.0.4", "", True), ("10.0.0.5", "", False), ("w1.example.com", "", False), (PUBLIC, "10.0.0.5", False)],
+)
+def test_a_node_that_answers_only_at_its_tunnels_address_may_have_moved(
+    advertised: str, local_address: str, may_have_moved: bool
+) -> None:
+    own, peer = end("m1", "10.0.0.1", w1="10.0.0.5"), end("w1", "10.0.0.5", m1="10.0.0.1")
+    peer.address, peer.local_address = advertised, local_address
+    own.report.peers["w1"].blocked_tcp_ports.append(7947)
+
+    blocked = findings(own, peer)[0]
+    assert ("`pyswarm node update --advertise-addr 10.0.0.5 self`" in blocked.remedy) == may_have_moved
+    assert "inbound TCP 7947" in blocked.remedy
