@@ -27,8 +27,10 @@ from pyswarm.common.node.advertising import direct_manager_addresses, resolve
 from pyswarm.common.node.manager_ports import listening_ports
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.common.rpc.manager_identity import manager_id_at
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.values.hosts import is_dns_name, without_port
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
+from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.ports import API_PORT
 
@@ -276,10 +278,29 @@ async def _check_paths(settings: Settings, node: NodeRecord) -> list[str]:
     # The only manager has just restarted, and the check covers only the nodes that have reconnected.
     async with connect(settings) as client:
         for _ in range(_RECONNECT_POLLS):
-            if all(peer.status.state is not NodeState.UNKNOWN for peer in await client.nodes()):
+            nodes = await client.nodes()
+            if all(peer.status.state is not NodeState.UNKNOWN for peer in nodes):
                 break
             await asyncio.sleep(_POLL_SECONDS)
-    return await path_warnings(settings, direct_manager_addresses(node))
+    return [*_absent_worker_warnings(node, nodes), *await path_warnings(settings, direct_manager_addresses(node))]
+
+
+def _absent_worker_warnings(manager: NodeRecord, nodes: Sequence[Node]) -> list[str]:
+    """The workers of a single manager have no other manager to tell them its new address."""
+    absent = sorted(
+        node_name(node)
+        for node in nodes
+        if node.id != manager.node_id and node.status.state is not NodeState.READY and not node.status.has_left
+    )
+    if not absent:
+        return []
+
+    address = with_port(manager.advertised_host, manager.port)
+    return [
+        f"these nodes have not reconnected: {', '.join(absent)}.\n"
+        f"If they know only this manager's former address, run on each: `pyswarm node update --manager-addr {address} "
+        "self`"
+    ]
 
 
 async def _check_reachable(settings: Settings, address: str) -> None:

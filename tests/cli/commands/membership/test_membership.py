@@ -33,6 +33,7 @@ from pyswarm.common.node.addresses import (
 )
 from pyswarm.common.node.kept_volumes import write_kept_volumes
 from pyswarm.common.node.manager_ports import split_port_flags
+from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NoLeader, PermissionDenied
 from pyswarm.proto.model.objects import ManagerStatus, Node, NodeStatus
 from pyswarm.proto.model.reasons import ReasonCode
@@ -496,6 +497,26 @@ def test_an_address_change_fails_if_no_manager_reaches_the_new_address(
     assert pyswarm.ok(*words) == "self\n"
     monkeypatch.setattr(ControlClient, "node", alone)
     assert "cannot reach this manager at 10.9.9.9: the cluster has no leader" in pyswarm.fails(*words)
+
+
+@pytest.mark.parametrize("state", [NodeState.READY, NodeState.UNKNOWN, NodeState.DOWN])
+def test_the_only_manager_names_the_workers_that_have_not_found_its_new_address(
+    pyswarm: Any, pyswarmd: FakeSupervisor, control: Any, monkeypatch: pytest.MonkeyPatch, state: NodeState
+) -> None:
+    record = NodeRecord(node_id="n1", cluster_id="cluster1", role="manager", advertise_addr="10.9.9.9")
+    monkeypatch.setattr(readdress, "own_node_record", lambda _: record)
+    monkeypatch.setattr(readdress, "path_warnings", AsyncMock(return_value=[]))
+    monkeypatch.setattr(readdress, "_POLL_SECONDS", 0)
+    departed = replace(a_node("w2"), status=NodeStatus(state=NodeState.DOWN, has_left=True))
+    control.add(a_node("n1"), replace(a_node("w1"), status=NodeStatus(state=state)), departed)
+    pyswarmd.answers["readdress"] = [{"ok": True, "node_id": "n1"}]
+
+    result = pyswarm.run("node", "update", "--advertise-addr", "10.9.9.9", "self")
+
+    is_absent = state is not NodeState.READY
+    assert result.status == 0
+    assert ("have not reconnected: w1.\n" in result.err) == is_absent
+    assert ("`pyswarm node update --manager-addr 10.9.9.9:2377 self`" in result.err) == is_absent
 
 
 def test_a_managers_new_address_is_saved_with_a_warning_while_there_is_no_quorum(pyswarm: Any) -> None:
