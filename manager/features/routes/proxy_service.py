@@ -67,7 +67,8 @@ def remove_surplus_replicas(snapshot: Snapshot, service: Service) -> list[Change
     When a node is lost, its replica may already run beside another. The orchestrator would choose between those two by
     slot number, and could stop the one that has the clients' connections.
     """
-    slots = slots_of(service, snapshot.tasks_of_service(service.id))
+    tasks = snapshot.tasks_of_service(service.id)
+    slots = slots_of(service, tasks)
     live = sorted((task for slot in slots.values() for task in slot.live), key=attrgetter("created_at"))
     running = [task for task in live if task.state is TaskState.RUNNING]
     oldest_by_node: dict[str, int] = {}
@@ -78,10 +79,13 @@ def remove_surplus_replicas(snapshot: Snapshot, service: Service) -> list[Change
     best_first = list(dict.fromkeys([*oldest_by_node.values(), *(task.slot for task in running), *slots]))
     replicas = desired_replicas(snapshot, service)
     why = f"scaled down to {plural(replicas, 'replica')}"
+
+    # The history goes too. Its newest task would bring the slot back, empty and with nothing to restart.
+    surplus_slots = set(best_first[replicas:])
     return [
         Update(with_desired_state(task, TaskState.REMOVE, why))
-        for key in best_first[replicas:]
-        for task in slots[key].tasks
+        for task in tasks
+        if task.slot in surplus_slots and task.desired_state < TaskState.REMOVE
     ]
 
 

@@ -24,7 +24,7 @@ from pyswarm.proto.errors import AlreadyExists
 from pyswarm.proto.model.objects import Secret
 from pyswarm.proto.model.routes import PROXY_NAME, HostCertificate, ProxySpec, Route
 from pyswarm.proto.model.spec import SecretSpec
-from pyswarm.proto.model.states import Availability
+from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
 
 def routed_world(nodes: int) -> World:
@@ -113,6 +113,23 @@ def test_losing_a_node_leaves_the_other_replicas_alone(take_away: Callable[[Worl
     world.settle()  # the orchestrator replaces the task before the proxy is scaled down
     settle(world)
     assert world.running(PROXY_NAME) == others
+
+
+@pytest.mark.parametrize("node_id", ["p1", "p2"])
+def test_a_removed_replica_leaves_no_history_that_would_count_as_an_empty_slot(node_id: str) -> None:
+    world = routed_world(2)
+    for _ in range(2):
+        for task in world.running(PROXY_NAME):
+            world.fail(task)
+        world.run_for(10)
+    world.set_state(node_id, NodeState.DOWN)
+
+    plan = plan_proxy(world.snapshot, new_id=world.new_id, now=world.clock.now())
+    world.apply(plan.preparation)
+    world.apply(plan.service)
+
+    kept_slots = {task.slot for task in world.tasks(PROXY_NAME) if task.desired_state < TaskState.REMOVE}
+    assert len(kept_slots) == 1
 
 
 def test_a_broken_image_stays_reported_while_the_old_tasks_get_new_routes() -> None:
