@@ -175,7 +175,12 @@ class _StandbyChooser:
             load = len(snapshot.ids_by(ManagedVolume, "node", node.id)) + self._added[node.id]
             return node.id not in replica_ids, bool(node.status.conditions), load, node.id
 
-        for node in sorted(snapshot.nodes(), key=rank):
+        # A silent primary may be lost. An empty standby would then pass for newer data than the volume's backups.
+        primary = snapshot.node(volumes[0].node_id)
+        can_send_data = primary is not None and primary.status.state is NodeState.READY
+        candidates = [node for node in snapshot.nodes() if can_send_data or node.id in replica_ids]
+
+        for node in sorted(candidates, key=rank):
             has_room = node.id in replica_ids or self._available_bytes.get(node.id, size_bytes) >= size_bytes
             if has_room and self._is_suitable(volumes, node) and not self._nodes.refusal(volumes, node):
                 self._added[node.id] += len(volumes)

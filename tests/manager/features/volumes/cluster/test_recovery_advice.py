@@ -19,6 +19,7 @@ from pyswarm.manager.hidden_names import VOLUME_ERROR
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import OperationPhase
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
@@ -238,3 +239,29 @@ def test_why_hides_the_error_of_a_move_from_a_user_who_is_limited_to_stacks():
     ]:
         facts = explain(world.snapshot, "shop_db", (), rights, FEATURES).facts
         assert f"the last move of cluster volume pg failed: {error}" in facts
+
+
+@pytest.mark.parametrize("is_primary_removed", [False, True])
+def test_a_node_that_never_had_the_data_does_not_keep_the_latest_backup_from_being_restored(
+    is_primary_removed: bool,
+) -> None:
+    world = written_on_n1(standby="10s", backup="offsite")
+    back_up_now(world)
+    world.steps(after_seconds=30)
+    standby_id = world.cluster.standby_node_id
+    assert world.cluster.replicated_at > world.volume().backups[-1].created_at
+
+    for node_id in ("n1", standby_id):
+        world.kill(node_id)
+    world.set_state("n1", NodeState.UNKNOWN)  # as after a restore of the managers
+    world.remove_node(standby_id)
+    world.steps()
+    world.set_state("n1", NodeState.DOWN)
+    if is_primary_removed:
+        world.remove_node("n1")
+        world.steps()
+
+    assert "volume failover" not in world.status().problems[0].remedy
+    (survivor_id,) = {"n2", "n3"} - {standby_id}
+    assert world.perform(restore, to_node=survivor_id).phase is OperationPhase.SUCCEEDED
+    assert world.data() == [1]
