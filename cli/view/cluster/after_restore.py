@@ -6,6 +6,7 @@ from typing import Any
 from pyswarm.cli.reboot_window import format_window
 from pyswarm.common.backup.missing_images import ServiceWithoutImages
 from pyswarm.common.values.image_reference import without_digest
+from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.v1.reboots_pb2 import RebootWindow
 
 
@@ -23,6 +24,8 @@ def missing_images_step(services: Sequence[ServiceWithoutImages]) -> str:
 
 def _missing_images_line(service: ServiceWithoutImages) -> str:
     subject = f"- {service.name} lacks {', '.join(map(without_digest, service.images))}"
+    if service.name == PROXY_NAME:
+        return f"{subject}, so no route answers. Build or load an image, and run `pyswarm proxy update --image IMAGE`."
     if not service.can_roll_back:
         return f"{subject}, and has no saved version that can replace it."
     # Detached, because the service may wait for one that comes later in the list.

@@ -66,6 +66,10 @@ def steps_after_restore(targets: Sequence[str], volumes: Sequence[str], images_s
     else:
         steps.append(check)
     commands = ", ".join(f"`pyswarm volume target resume {name}`" for name in targets)
-    steps.append(f"Unless the original cluster still runs, resume backups: {commands}.")
+    steps.append(
+        f"Unless the original cluster still runs, resume backups: {commands}.\n"
+        "   If the addresses have changed, point your DNS names at the new nodes, and have each user run\n"
+        "   `pyswarm context update NAME --address HOST`."
+    )
     numbered = "\n".join(f"{number}. {step}" for number, step in enumerate(steps, 1))
     return f"\n\nBackup targets are paused: nothing is written to them. Next steps:\n\n{numbered}"

@@ -18,6 +18,7 @@ from pyswarm.manager.member import restore
 from pyswarm.manager.member.restored_images import prepare_rollbacks
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import ClusterImage, Service
+from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.spec import (
     Companion,
     ContainerSpec,
@@ -133,6 +134,11 @@ def test_no_rollback_is_offered_that_would_fail_or_do_harm(service: Service):
     assert snapshot.service("web") == service
     assert "web lacks web:1, and has no saved version" in missing_images_step(reports)
     assert "`" not in missing_images_step(reports)
+
+
+def test_the_proxy_gets_the_command_that_replaces_its_image():
+    proxy = ServiceWithoutImages(PROXY_NAME, ("registry.lab:5000/proxy:1",), can_roll_back=False)
+    assert "`pyswarm proxy update --image IMAGE`" in missing_images_step([proxy])
 
 
 async def test_a_damaged_whole_backup_does_not_stop_the_restore(tmp_path: Path):
