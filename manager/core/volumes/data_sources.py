@@ -113,12 +113,9 @@ def data_sources(snapshot: Snapshot, volume: ManagedVolume, *, standby_at: float
     """
     sources = [*_standby_source(snapshot, volume, standby_at), *_copy_sources(snapshot, volume)]
     if (backup := _latest_backup(snapshot, volume)) is not None:
-        # Without an ID, the node restores the repository's latest backup, which a restored cluster may not know about.
         is_newest = not any(source.is_reachable and source.data_at > backup.created_at for source in sources)
-        command = f"pyswarm volume restore {volume.name}{'' if is_newest else f' {backup.id}'}"
-        date_suffix = f", of {utc_time(backup.created_at)}" if backup.id else ", if it has one"
         if backup.id or is_newest:
-            advice = f"`{command}{_node_option(snapshot, volume)}` continues from the latest backup{date_suffix}"
+            advice = _backup_advice(snapshot, volume, backup, is_newest=is_newest)
             sources.append(DataSource(SourceKind.BACKUP, backup.created_at, advice))
     return sorted(sources, key=lambda source: -source.data_at)
 
@@ -261,6 +258,23 @@ def _unreachable_copy_advice(snapshot: Snapshot, volume: ManagedVolume, copy: Vo
     if volume.cluster is None:  # unlike a pool, the new node does not report its copies
         return f"{subject} take the files of its copy {copy.id}, of {date}, from its data root"
     return f"{subject} `pyswarm node rm --force {node.id}` lets you restore its copy of {date}"
+
+
+def _backup_advice(snapshot: Snapshot, volume: ManagedVolume, backup: Backup, *, is_newest: bool) -> str:
+    """`is_newest` means that no other source is newer. Only then may `volume restore` be run without an ID."""
+    # Without an ID, the node restores the repository's latest backup, which a restored cluster may not know about.
+    id_argument = "" if is_newest else f" {backup.id}"
+    command = f"`pyswarm volume restore {volume.name}{id_argument}{_node_option(snapshot, volume)}`"
+    if not backup.id:
+        return f"{command} continues from the latest backup, if it has one"
+
+    date = utc_time(backup.created_at)
+    predates_restore = snapshot.cluster is not None and backup.created_at < snapshot.cluster.restored_at
+    if is_newest or not predates_restore:
+        return f"{command} continues from the latest backup, of {date}"
+
+    browse = f"`pyswarm volume target browse {backup.target or volume.policy.target} {volume.name}`"
+    return f"{command} continues from a backup of {date}, but first look for a newer ID with {browse}"
 
 
 def _latest_backup(snapshot: Snapshot, volume: ManagedVolume) -> Backup | None:
