@@ -310,7 +310,7 @@ def _with_note(
 
 
 def _placement_remedy(name: str) -> str:
-    return f"Change the service's requirements or the nodes. See `pyswarm service ps --no-trunc {name}`."
+    return f"`pyswarm why {name}` says what to change in the service's requirements or the nodes."
 
 
 # -- jobs
