@@ -1,4 +1,4 @@
-"""Every remedy for a moved, lost or restored node ends the problem, if it is followed as printed.
+"""Every remedy for a moved, lost, copied or restored node ends the problem, if it is followed as printed.
 
 The cases of a class share a lab. Each leaves a working cluster, and none depends on another. A case outside the classes
 changes its lab for good, and so has its own.
