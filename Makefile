@@ -225,7 +225,7 @@ test-lifecycle: test-prerequisites  ## Check a site through 1,000 random command
 
 # A year of a cluster's life on five hosts, after which nothing may have grown. The short form has one host.
 .PHONY: test-soak test-soak-short
-test-soak: test-prerequisites  ## Check that nothing grows in a simulated year; takes an hour
+test-soak: test-prerequisites  ## Check that nothing grows in a simulated year; takes an hour or more
 	@$(PY) tests/e2e/soak.py $(OPTIONS)
 
 test-soak-short: test-prerequisites
