@@ -8,6 +8,7 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY, describe_silent_nodes, is_silent
 from pyswarm.common.rules.tasks.task_ends import is_node_fault
 from pyswarm.manager.api.explain.verdicts import condition_remedy
+from pyswarm.manager.core.tasks.names import node_removal_commands
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.conditions import NodeCondition, Severity
 from pyswarm.proto.model.objects import Node, Task
@@ -39,8 +40,7 @@ def conditions_of_node(node: Node) -> ConditionNotes:
 def down_node_remedies(node: Node) -> tuple[str, ...]:
     if node.status.state is not NodeState.DOWN:
         return ()
-    demote = f"`pyswarm node demote {node.id}`, then " if node.manager_status is not None else ""
-    remove = f"remove it: {demote}`pyswarm node rm {node.id}`."
+    remove = f"remove it: {node_removal_commands(node, node.id)}."
     if node.status.has_left:
         return (f"A machine that joins again is a new node, so {remove}",)
     return "Start the machine. If it runs, run `pyswarm doctor` on it.", f"If it is off for good, {remove}"

@@ -20,7 +20,7 @@ from pyswarm.manager.core.scheduler.mounts.destination import (
     move_command,
 )
 from pyswarm.manager.core.scheduler.mounts.holds import start_holds
-from pyswarm.manager.core.tasks.names import node_reference
+from pyswarm.manager.core.tasks.names import node_reference, node_removal_commands
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.data_sources import recovery_steps
 from pyswarm.manager.core.volumes.locations import VolumeLocations
@@ -120,10 +120,9 @@ def lost_writer_remedies(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[str
     advice = []
     for node in islice((node for node in lost if snapshot.tasks_of_node(node.id)), TASKS_MAX):
         name = node_reference(snapshot, node.id)
-        demote = f"`pyswarm node demote {name}`, then " if node.manager_status is not None else ""
         advice.append(
             f"Node {name} is down, but may still write the storage, so no other node gets the task. Bring it back, "
-            f"or if that machine is off for good, remove it first: {demote}`pyswarm node rm --force {name}`."
+            f"or if that machine is off for good, remove it first: {node_removal_commands(node, name, force=True)}."
         )
     return tuple(advice)
 

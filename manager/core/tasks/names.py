@@ -5,7 +5,7 @@ from typing import Final
 
 from pyswarm.common.rules.node_names import node_name, node_references
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.objects import Node, Task
 
 
 def task_name(snapshot: Snapshot, task: Task) -> str:
@@ -25,6 +25,14 @@ def name_of_node(snapshot: Snapshot, node_id: str) -> str:
 def node_reference(snapshot: Snapshot, node_id: str) -> str:
     """Return a node's name, or its id if the name is ambiguous. Commands in remedies must use this, or the id."""
     return _REFERENCE_CACHE.of(snapshot).get(node_id, node_id)
+
+
+def node_removal_commands(node: Node, reference: str, *, force: bool = False) -> str:
+    """Return the quoted commands that remove a node, for a remedy. A manager must be demoted first."""
+    remove = f"`pyswarm node rm --force {reference}`" if force else f"`pyswarm node rm {reference}`"
+    if node.manager_status is None:
+        return remove
+    return f"`pyswarm node demote {reference}`, then {remove}"
 
 
 class _ReferenceCache:

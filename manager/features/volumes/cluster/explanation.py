@@ -16,7 +16,7 @@ from pyswarm.manager.core.scheduler.mounts.cluster_placement import ClusterPlace
 from pyswarm.manager.core.scheduler.mounts.destination import VolumeNode
 from pyswarm.manager.core.scheduler.mounts.holds import hold_of
 from pyswarm.manager.core.scheduler.node_table import NodeTable
-from pyswarm.manager.core.tasks.names import name_of_node
+from pyswarm.manager.core.tasks.names import name_of_node, node_removal_commands
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.prefetch import awaits_scheduler
 from pyswarm.manager.core.tasks.task_data import data_node
@@ -160,10 +160,9 @@ def _start_empty_step(snapshot: Snapshot, volume: ManagedVolume, destination: st
         return f"If the data of {volume.name} is not needed, {start_empty}"
 
     # Without --force, the removal is refused if the node is back, or still has a cluster volume.
-    demote = f"`pyswarm node demote {node.id}`, then " if node.manager_status is not None else ""
     return (
         f"If the data of {volume.name} is not needed and node {node_name(node)} is off for good, remove the node: "
-        f"{demote}`pyswarm node rm {node.id}`. Then {start_empty}"
+        f"{node_removal_commands(node, node.id)}. Then {start_empty}"
     )
 
 
