@@ -86,6 +86,14 @@ async def test_a_secret_with_a_version_in_another_stack_cannot_be_guessed(newest
     await refusal_of(api, "rotate", KEY)
 
 
+async def test_the_newest_version_cannot_be_guessed_while_an_elevated_service_uses_an_older_one() -> None:
+    api = await AccessApi.start()
+    await api.deploy("shop", AGENT, KEY, SETTINGS)
+    await api.create_secret("shop_key.2", {**label_of("shop"), VERSION_OF_LABEL: KEY.name, VERSION_LABEL: "2"})
+    api.act_as(SHOP_OPERATOR)
+    assert "shop_agent" in await refusal_of(api, "rotate", KEY)
+
+
 async def test_an_operator_who_may_rotate_a_secret_learns_that_it_is_unchanged() -> None:
     api = await AccessApi.start()
     await api.deploy("shop", container(secrets=(SecretReference(secret_name=KEY.name),))(WEB), KEY)

@@ -7,10 +7,14 @@ from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack
 from lib.specs.builders import a_service_spec
 from lib.specs.elevated import port, volume
 
+from pyswarm.manager.api.access.checks import check_may_manage_copies
+from pyswarm.manager.api.access.rights import Rights
+from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import NotFound, PermissionDenied
 from pyswarm.proto.model.objects import ClusterImage, VolumeHome
+from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1.runtime_pb2 import FolderQuery, FolderStatus
 
@@ -80,6 +84,19 @@ async def test_a_volume_that_an_admin_shares_read_only_cannot_be_merged_into() -
     await api.create(volume("shop_admin_data", read_only=True)(in_stack("shop_reader")))
     with pytest.raises(PermissionDenied, match="uses the volume shop_admin_data"):
         await api.update(volume("shop_admin_data", read_only=True, merge_image=IMAGE)(WEB))
+
+
+async def test_an_operator_manages_the_copies_of_only_the_folders_in_its_scope() -> None:
+    api = await AccessApi.start()
+    for service, name in (("shop_web", "shop_dir"), ("shop_db", "shop_data"), ("blog_web", "blog_dir")):
+        await api.create(volume(name)(in_stack(service)))
+    await api.record_volume_owners()
+    rights = Rights(UserRole.OPERATOR, Scope(("shop",)))
+
+    check_may_manage_copies(rights, api.store.view, "shop_dir")
+    for name in ("shop_data", "blog_dir"):
+        with pytest.raises(PermissionDenied, match="not a folder of your projects"):
+            check_may_manage_copies(rights, api.store.view, name)
 
 
 async def test_another_stacks_image_cannot_be_merged() -> None:

@@ -61,6 +61,7 @@ async def test_the_failing_routes_are_closed_and_keep_their_guard(
     assert routes["shop.test/docs/"].startswith("unavailable")
     assert routes["shop.test/admin/"].startswith("unavailable")
     assert "-protected" in routes["shop.test/admin/"]
+    assert "-protected" not in routes["shop.test/docs/"]
     assert b"/admin/" in files[SPELLINGS_MAP]
     assert {failure.work.id for failure in failures.recent()} == {
         api.service(f"shop_{n}").id for n in ("admin", "docs")

@@ -1,5 +1,6 @@
 """The write-ahead log: recovery from torn writes, and rejection of corruption."""
 
+import os
 from pathlib import Path
 from random import Random
 
@@ -45,6 +46,16 @@ def test_a_restart_never_appends_to_an_old_segment(tmp_path: Path) -> None:
     written(tmp_path, b"two")
     assert len(segments(tmp_path)) == 2
     assert read(tmp_path) == [b"one", b"two"]
+
+
+def test_recovery_does_not_write_to_a_segment_that_others_follow(tmp_path: Path) -> None:
+    """A write that a power failure tears there would be damage, and no longer a torn tail."""
+    written(tmp_path, b"one")
+    written(tmp_path, b"two")
+    first = segments(tmp_path)[0]
+    os.utime(first, (0, 0))
+    assert read(tmp_path) == [b"one", b"two"]
+    assert first.stat().st_mtime == 0
 
 
 def test_a_frame_larger_than_a_segment_gets_one_of_its_own(tmp_path: Path) -> None:
