@@ -33,7 +33,8 @@ dev docs-site package update-pins test-quick $(if $(IS_ROOT),,lab lab-down test)
 UNINTERRUPTED = trap '' INT;
 # $(STEP) TITLE COMMAND prints one line, and the command's output only if it fails.
 STEP = deploy/step.sh
-PIP_INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check
+# The lock lists every dependency. Without --no-deps, Debian 12's pip ignores a pin if another package asks for its extra.
+PIP_INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check --no-deps
 # $(call beside,BACKGROUND,COMMAND) runs both at once and waits for both, also after Ctrl-C. It has the status of COMMAND.
 beside = trap : INT; $(1) & $(2); status=$$?; trap '' INT; wait; exit $$status
 
@@ -63,7 +64,7 @@ COMPILE = $(PY) -m compileall -qq -j 0
 $(VENV)/.ready: export INSTALL_DEPENDENCIES = \
   $(call beside,$(COMPILE) $(TOP_LEVEL_PACKAGES),$(PIP_INSTALL) --no-compile -r $(VENV)/node.lock)
 $(VENV)/.ready: export INSTALL_PYSWARM = \
-  $(call beside,$(COMPILE) $(VENV)/lib,$(PIP_INSTALL) --no-deps --no-build-isolation -e .)
+  $(call beside,$(COMPILE) $(VENV)/lib,$(PIP_INSTALL) --no-build-isolation -e .)
 
 # An ordinary user may have built without a compiler. Root installs one and builds again.
 REBUILD := $(if $(wildcard manager/store/_untrack.*.so),,$(if $(IS_ROOT),FORCE))

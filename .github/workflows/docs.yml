@@ -25,7 +25,7 @@ jobs:
       # Not `make docs-site`, which first prepares the machine as a node.
       - run: |
           python deploy/package/locked.py '[docs]' > "$RUNNER_TEMP/docs.lock"
-          python -m pip install -r "$RUNNER_TEMP/docs.lock"
+          python -m pip install --no-deps -r "$RUNNER_TEMP/docs.lock"
           python docs/build_site.py
       - uses: actions/upload-pages-artifact@v5
         with:

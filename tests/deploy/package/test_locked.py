@@ -1,7 +1,12 @@
 """A node gets its part of the lock, and generated code that the lowest allowed libraries take."""
 
+import hashlib
 import re
+import subprocess
+import sys
 import tomllib
+import zipfile
+from pathlib import Path
 
 import pytest
 from lib.source_checks.source import ROOT
@@ -31,3 +36,26 @@ def test_wheels_are_generated_by_the_tools_of_the_lowest_grpcio():
 def test_the_nodes_requirements_have_only_the_marker_that_a_build_on_macos_removes():
     markers = set(re.findall(r"^\S+( ; .*) \\$", node_requirements(ROOT, ["[dns]"]), re.MULTILINE))
     assert markers == {LINUX_MARKER}
+
+
+def write_wheel(folder: Path, name: str, version: int, metadata: str) -> str:
+    """Return the wheel's entry in a lock file."""
+    wheel, info = folder / f"{name}-{version}-py3-none-any.whl", f"{name}-{version}.dist-info"
+    with zipfile.ZipFile(wheel, "w") as archive:
+        archive.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{metadata}\n")
+        archive.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        archive.writestr(f"{info}/RECORD", "")
+    return f"{name}=={version} --hash=sha256:{hashlib.sha256(wheel.read_bytes()).hexdigest()}\n"
+
+
+@pytest.mark.long
+def test_make_installs_the_locked_version_of_a_library_that_is_needed_with_an_extra(tmp_path: Path):
+    lock = write_wheel(tmp_path, "login", 1, "Requires-Dist: tokens[crypto]")
+    lock += write_wheel(tmp_path, "tokens", 1, "Provides-Extra: crypto")
+    write_wheel(tmp_path, "tokens", 2, "Provides-Extra: crypto")
+    (tmp_path / "lock").write_text(lock)
+    # A new environment has the distribution's pip, as on the first `make`.
+    subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
+    rule = f"install-lock: ; $(PIP_INSTALL) --no-index --find-links {tmp_path} -r {tmp_path}/lock"
+    subprocess.run(["make", "--eval", rule, "install-lock", f"PY={tmp_path}/venv/bin/python"], cwd=ROOT, check=True)
+    assert [found.name for found in tmp_path.glob("venv/lib/*/site-packages/tokens-*")] == ["tokens-1.dist-info"]

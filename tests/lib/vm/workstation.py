@@ -41,7 +41,7 @@ chmod 700 ~{user}
 echo '{user} ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/{user}
 $(realpath /usr/bin/python3) -m venv {clone}/.venv
 export PIP_CERT=/tmp/cas.pem REQUESTS_CA_BUNDLE=/tmp/cas.pem SSL_CERT_FILE=/tmp/cas.pem
-{clone}/.venv/bin/pip install --quiet --no-cache-dir --requirement /tmp/requirements.txt
+{clone}/.venv/bin/pip install --quiet --no-cache-dir --no-deps --requirement /tmp/requirements.txt
 chown -R {user}: {clone}
 
 mkdir -p {mirror}
