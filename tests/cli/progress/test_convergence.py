@@ -223,6 +223,7 @@ def test_an_unschedulable_task_gets_a_grace_period() -> None:
     assert first.recheck_at == 100 + UNPLACED_SECONDS_MAX
     last = evaluate_at(web, stuck, desired=1, now=100 + UNPLACED_SECONDS_MAX, timers=first.timers)
     assert (last.progress.outcome, last.progress.note) == (Convergence.FAILED, "no suitable node: 3 lack memory")
+    assert "`pyswarm why web`" in last.progress.remedy
 
 
 @pytest.mark.parametrize("is_global", [False, True])

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.doctor.backup_findings import copy_findings
 from pyswarm.cli.view.node_storage import with_managed_volumes
-from pyswarm.cli.view.volumes.backup_targets import no_backup_warnings
+from pyswarm.cli.view.volumes.backup_targets import no_backup_warnings, steps_after_restore
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.proto.model.spec import ContainerSpec, Mount, TaskSpec, VolumeSpec
 from pyswarm.proto.model.states import MountType
@@ -52,3 +52,10 @@ def test_volumes_without_a_backup_policy_are_named():
     (warning,) = no_backup_warnings([a_service(spec=spec)], [*saved, unused])
     assert "not backed up: dir.settings, emptied, uploads. " in warning
     assert no_backup_warnings([a_service()], saved) == []
+
+
+def test_the_last_step_after_a_restore_resumes_backups_and_mentions_changed_addresses():
+    last = steps_after_restore(["nas"], ["shop_data"]).partition("\n3. ")[2]
+    assert "`pyswarm volume target resume nas`" in last
+    assert "DNS" in last
+    assert "`pyswarm context update NAME --address HOST`" in last

@@ -42,10 +42,10 @@ def world() -> World:
     return world
 
 
-def rotate(world: World, data: bytes, name: str = "key") -> Rotation:
+def rotate(world: World, data: bytes, name: str = "key", *, force: bool = False) -> Rotation:
     payload = newest_secret(world.snapshot, name) or newest_config(world.snapshot, name)
     assert payload is not None
-    plan, rotation = rotate_payload(world.snapshot, payload, data, new_id=world.new_id)
+    plan, rotation = rotate_payload(world.snapshot, payload, data, new_id=world.new_id, force=force)
     world.apply(plan.changes)
     return rotation
 
@@ -80,6 +80,11 @@ def test_the_same_content_again_changes_nothing(world: World):
     version = world.snapshot.version
     assert rotate(world, b"2").service_ids == ()
     assert world.snapshot.version == version
+
+
+def test_a_forced_rotation_makes_a_new_version_with_the_same_content(world: World):
+    rotate(world, b"1", force=True)
+    assert used_by(world, "web").secret_name == "key.2"
 
 
 def test_a_rollback_finds_the_version_before_and_older_ones_go_by_themselves(world: World):
