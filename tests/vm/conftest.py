@@ -27,6 +27,18 @@ _COMMANDS = ("sh", "sleep", "cat", "echo", "id", "true", "mkdir", "chmod", "yes"
 _MODULES = ("overlay", "bridge", "veth", "vxlan", "nft_chain_nat", "nft_masq", "nft_ct", "nft_compat")
 _OF_THIS_MACHINE = sorted({TREE, Path(sys.base_prefix).resolve()} - {Path("/usr")})
 """The clone, and the Python it has."""
+_WAKE_SPAWNER = """
+cat > /etc/systemd/system/wake-spawner.service << 'END'
+[Unit]
+Before=pyswarmd.service
+[Service]
+ExecStart=sh -c 'while sleep 3; do pkill -CHLD -f spawner/main.py; done'
+[Install]
+WantedBy=pyswarmd.service
+END
+systemctl --quiet enable wake-spawner
+"""
+"""User-mode Linux names the wrong function in /proc/PID/wchan, so pyswarmd would kill an idle spawner as blocked."""
 
 
 @pytest.fixture(scope="session")
@@ -52,6 +64,7 @@ def machine(given: Path) -> Iterator[Machine]:
             for shown in (given, *_OF_THIS_MACHINE):
                 machine.show(shown)
             machine.shell(f"install -m 755 {stand_in} /usr/local/lib/libnftables.so.1; ldconfig")
+            machine.shell(_WAKE_SPAWNER)
             _install(machine, given)
             machine.check("pyswarm", "init", "--advertise-addr", vm_image.ADDRESS)
             machine.check("pyswarm", "image", "load", "-i", ARCHIVE)
