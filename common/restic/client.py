@@ -30,6 +30,7 @@ from pyswarm.common.restic.failures import (
     RepositoryDamaged,
     RepositoryLocked,
     RepositoryMissing,
+    SnapshotVanished,
     WrongPassword,
     explain_failure,
     failed_to_remove,
@@ -348,6 +349,8 @@ class Restic:
             return await self._run_once(command, directory, stdin)
         except RepositoryLocked:
             await self.unlock()
+        except SnapshotVanished as error:
+            log.info("running restic again", reason=error)
         return await self._run_once(command, directory, stdin)
 
     async def _run_once(

@@ -38,6 +38,10 @@ class ParentMissing(NotFound):
     """The snapshot that a backup should be compared with has been removed."""
 
 
+class SnapshotVanished(FailedPrecondition):
+    """A snapshot was removed after restic had listed it. Commands that only read take no lock against that."""
+
+
 class StoreUnreachable(FailedPrecondition):
     """The store does not respond. Not an `Unavailable`, which callers treat as a daemon restart and retry forever."""
 
@@ -79,6 +83,7 @@ _DAMAGED: Final = re.compile(
     re.I,
 )
 _UNREADABLE_SNAPSHOT: Final = re.compile(r"(?:could not|failed to) load snapshot ([0-9a-f]{8})")
+_VANISHED_SNAPSHOT: Final = re.compile(rf"^Load\(<snapshot/.{{0,600}}(?:{_ABSENT.pattern})")
 _NOT_REMOVED: Final = re.compile(r"unable to remove .{1,200} from the repository")
 _CONTAINER_TOKEN: Final = re.compile(r"(?:^|[?&])sr=c(?:&|$)")
 _QUERY: Final = re.compile(r"\?[^\s\"]+")
@@ -167,6 +172,11 @@ def explain_failure(repository: Repository, command: str, status: int | None, li
         return RepositoryDamaged(
             f"the repository {location} is damaged: {detail}",
             remedy="Other backups in it may be intact. Run `restic check --read-data` on it, and follow its advice.",
+        )
+    if detail := first_match(_VANISHED_SNAPSHOT):
+        return SnapshotVanished(
+            f"a snapshot was removed from {location} while restic read it: {detail}",
+            remedy="Old backups were probably expiring. Try again.",
         )
     if (detail := first_match(_UNREACHABLE)) or status is None:
         return StoreUnreachable(

@@ -12,10 +12,11 @@ import pytest
 from lib.util.private_mounts import private_mounts
 from msgspec.structs import replace
 
-from pyswarm.common.restic import commands
+from pyswarm.common.restic import client, commands
 from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.commands import BackupPass
 from pyswarm.common.restic.failures import RepositoryLocked, StoreUnreachable
+from pyswarm.common.restic.process import run_restic
 from pyswarm.common.restic.repository import Repository
 from pyswarm.proto.errors import FailedPrecondition, ResourceExhausted, SwarmError
 
@@ -126,6 +127,27 @@ async def test_a_snapshot_that_cannot_be_removed_is_not_reported_as_removed(tmp_
         subprocess.run(["mount", "--bind", "-o", "ro", snapshots, snapshots], check=True)
         with pytest.raises(SwarmError, match="restic forget was denied access"):
             await restic.forget(await restic.all_snapshots(), keep={})
+
+
+@pytest.mark.long
+async def test_a_snapshot_that_expires_during_a_listing_does_not_fail_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    restic = Restic(Repository(str(tmp_path), "cluster", "password"))
+    await restic.init()
+    (tmp_path / "state").touch()
+    backup = await restic.backup(tmp_path, ["state"])
+    # restic finds the link's name, and then no file.
+    expiring = tmp_path / "cluster/snapshots" / ("a" * 64)
+    expiring.symlink_to(tmp_path / "removed")
+
+    async def run_while_it_expires(*arguments):
+        result = await run_restic(*arguments)
+        expiring.unlink(missing_ok=True)
+        return result
+
+    monkeypatch.setattr(client, "run_restic", run_while_it_expires)
+    assert await restic.snapshots() == [backup]
 
 
 @pytest.mark.long
