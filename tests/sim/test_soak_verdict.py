@@ -1,7 +1,10 @@
 """The soak's verdict tells leaks from sawteeth, noise and things that fill up to a bound."""
 
 import json
+import os
+import socket
 from collections.abc import Iterable
+from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
@@ -10,6 +13,7 @@ from lib.soak.journal import Journal, read_journal
 from lib.soak.removed_fixes import REMOVED_FIXES
 from lib.soak.report import report
 from lib.soak.rules import MIB, rule_of
+from lib.soak.sampler import expected_connections
 from lib.soak.verdict import Outcome, Reading, Rule, judge, judge_series
 from lib.source_checks.source import ROOT
 
@@ -95,6 +99,14 @@ def test_a_managers_watch_history_explains_growth_only_while_it_fills(events_max
         for cycle in CYCLES
     ]
     assert [finding.outcome for finding in judge(readings, rule_of)] == [outcome]
+
+
+def test_only_two_connections_of_each_node_are_expected():
+    with socket.create_server(("127.0.0.1", 0)) as server, ExitStack() as clients:
+        address = server.getsockname()
+        for source in ["127.0.0.2", *["127.0.0.3"] * 5]:
+            clients.enter_context(socket.create_connection(address, source_address=(source, 0)))
+        assert expected_connections(os.getpid(), address[1]) == 1 + 2
 
 
 def record(path: Path, values: Iterable[int], **required: int) -> Journal:

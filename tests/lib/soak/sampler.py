@@ -17,6 +17,7 @@ from lib.soak.verdict import Reading
 from pyswarm.deploy.lab.cgroups import cgroup_paths
 from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.deploy.lab.topology import cgroup_parent
+from pyswarm.proto.ports import API_PORT
 from pyswarm.worker.supervisor.daemons import MODULES
 
 _DAEMONS = {module: name for name, module in MODULES.items()} | {"pyswarm.worker.node": "pyswarmd"}
@@ -24,6 +25,9 @@ _STATE = "lib/pyswarm"
 _SPLIT_FOLDERS = ("lib", _STATE, f"{_STATE}/runtime", f"{_STATE}/manager", f"{_STATE}/worker", "log", "log/pyswarm")
 """Each entry of these is measured by itself, so that a large folder does not hide a small one's growth."""
 _REPORT_SECONDS = 30.0
+_TCP_ESTABLISHED = "01"
+_CONNECTIONS_PER_NODE = 2
+"""One for its session, which moves when a manager reboots, and one for relayed streams, which closes when idle."""
 
 
 class Sampler:
@@ -62,11 +66,13 @@ class Sampler:
         report = _ask_probe(host, pid, status) if has_probe else {}
         status = _status(pid)  # the probe has trimmed the heap
         descriptors = _descriptors(pid)
+        connections = expected_connections(pid, API_PORT) if name == "pyswarm-manager" else 0
+        open_files = descriptors.total() - connections
         memory_kib = sum(int(status[key].split()[0]) for key in ("RssAnon", "RssShmem", "VmSwap"))
-        gauges = {"memory": memory_kib * 1024, "open files": descriptors.total(), "threads": int(status["Threads"])}
+        gauges = {"memory": memory_kib * 1024, "open files": open_files, "threads": int(status["Threads"])}
         history_events = report.get("history_events", 0)
         self._add(host.name, name, gauges | report.get("gauges", {}), life=life, history_events=history_events)
-        self.details[f"{host.name} {name}"] = {"files": descriptors} | {
+        self.details[f"{host.name} {name}"] = {"files": descriptors, "expected connections": connections} | {
             key: report[key] for key in ("coroutines", "garbage") if key in report
         }
         if host.name == LEADER:
@@ -118,6 +124,17 @@ def _descriptors(pid: int) -> Counter[str]:
         with suppress(FileNotFoundError):
             kinds[re.sub(r"\d+", "", link.readlink().name)] += 1
     return kinds
+
+
+def expected_connections(pid: int, port: int) -> int:
+    """Count the connections to a port in a process's network namespace, up to what a node needs for each address."""
+    by_address = Counter[str]()
+    for table in Path(f"/proc/{pid}/net").glob("tcp*"):
+        for line in table.read_text().splitlines()[1:]:
+            _, local, remote, state, *_ = line.split()
+            if state == _TCP_ESTABLISHED and local.endswith(f":{port:04X}"):
+                by_address[remote.partition(":")[0]] += 1
+    return sum(min(count, _CONNECTIONS_PER_NODE) for count in by_address.values())
 
 
 def _ask_probe(host: LabHost, pid: int, status: Mapping[str, str]) -> dict[str, Any]:
