@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from pyswarm.common.restic import commands
-from pyswarm.common.restic.failures import RepositoryMissing, explain_failure, is_permanent_failure
+from pyswarm.common.restic.failures import RepositoryMissing, SnapshotVanished, explain_failure, is_permanent_failure
 from pyswarm.common.restic.output import ResticSnapshot, parse_error_line
 from pyswarm.common.restic.repository import Repository, check_credentials, check_target_url, parse_credentials
 from pyswarm.common.restic.retention import expired_snapshots
@@ -139,6 +139,14 @@ def test_errors_contain_no_secrets() -> None:
 def test_a_read_error_is_not_a_missing_repository(cause: str) -> None:
     lines = [f"Fatal: unable to open config file: {cause}", "Is there a repository at the following location?"]
     assert not isinstance(explain_failure(S3, "snapshots", 1, lines), RepositoryMissing)
+
+
+@pytest.mark.parametrize(
+    ("cause", "has_vanished"), [("The specified key does not exist.", True), ("dial tcp: no such host", False)]
+)
+def test_a_snapshot_has_vanished_only_if_the_store_says_so(cause: str, has_vanished: bool) -> None:
+    line = f"Load(<snapshot/48a87887f7>, 0, 0) returned error, retrying after 1.3s: {cause}"
+    assert isinstance(explain_failure(S3, "snapshots", None, [line]), SnapshotVanished) == has_vanished
 
 
 def test_a_missing_bucket_is_a_missing_repository_although_restic_retries() -> None:
