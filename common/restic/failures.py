@@ -83,7 +83,9 @@ _DAMAGED: Final = re.compile(
     re.I,
 )
 _UNREADABLE_SNAPSHOT: Final = re.compile(r"(?:could not|failed to) load snapshot ([0-9a-f]{8})")
-_VANISHED_SNAPSHOT: Final = re.compile(rf"^Load\(<snapshot/.{{0,600}}(?:{_ABSENT.pattern})")
+_VANISHED_SNAPSHOT: Final = re.compile(
+    r"^Load\(<snapshot/.{0,600}(?:no such file or directory|specified (?:key|blob) does not exist|BlobNotFound)"
+)
 _NOT_REMOVED: Final = re.compile(r"unable to remove .{1,200} from the repository")
 _CONTAINER_TOKEN: Final = re.compile(r"(?:^|[?&])sr=c(?:&|$)")
 _QUERY: Final = re.compile(r"\?[^\s\"]+")
