@@ -5,10 +5,10 @@ import re
 import subprocess
 import sys
 import tomllib
-import zipfile
 from pathlib import Path
 
 import pytest
+from lib.installation.wheels import make_wheel
 from lib.source_checks.source import ROOT
 
 from pyswarm.deploy.package.bundle.runtime import LINUX_MARKER
@@ -40,12 +40,9 @@ def test_the_nodes_requirements_have_only_the_marker_that_a_build_on_macos_remov
 
 def write_wheel(folder: Path, name: str, version: int, metadata: str) -> str:
     """Return the wheel's entry in a lock file."""
-    wheel, info = folder / f"{name}-{version}-py3-none-any.whl", f"{name}-{version}.dist-info"
-    with zipfile.ZipFile(wheel, "w") as archive:
-        archive.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{metadata}\n")
-        archive.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
-        archive.writestr(f"{info}/RECORD", "")
-    return f"{name}=={version} --hash=sha256:{hashlib.sha256(wheel.read_bytes()).hexdigest()}\n"
+    content = make_wheel(name, str(version), metadata=metadata)
+    (folder / f"{name}-{version}-py3-none-any.whl").write_bytes(content)
+    return f"{name}=={version} --hash=sha256:{hashlib.sha256(content).hexdigest()}\n"
 
 
 @pytest.mark.long

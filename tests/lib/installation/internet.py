@@ -3,14 +3,12 @@
 They run in a network namespace of their own. Only the machine's stub resolver knows their names, as with a VPN.
 """
 
-import io
 import select
 import socket
 import socketserver
 import ssl
 import subprocess
 import threading
-import zipfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler
@@ -21,6 +19,7 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 from cryptography import x509
+from lib.installation.wheels import make_wheel
 from lib.pki.imported_cas import make_ca
 from lib.vm.vm_node import until
 
@@ -146,16 +145,7 @@ class _Proxy(BaseHTTPRequestHandler):
 
 
 def _wheel() -> bytes:
-    files = {
-        "greeting.py": "TEXT = 'hello from the index'\n",
-        "greeting-1.0.dist-info/METADATA": "Metadata-Version: 2.1\nName: greeting\nVersion: 1.0\n",
-        "greeting-1.0.dist-info/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-        "greeting-1.0.dist-info/RECORD": "",
-    }
-    with zipfile.ZipFile(content := io.BytesIO(), "w") as archive:
-        for name, text in files.items():
-            archive.writestr(name, text)
-    return content.getvalue()
+    return make_wheel("greeting", "1.0", files={"greeting.py": "TEXT = 'hello from the index'\n"})
 
 
 def _shell(namespace: Path, script: str) -> None:
