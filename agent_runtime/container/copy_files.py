@@ -26,6 +26,7 @@ from pyswarm.agent_runtime.image.layers.decompression import decompressed
 from pyswarm.agent_runtime.image.layers.extract import CopyOptions, extract
 from pyswarm.agent_runtime.image.layers.pack_files import pack
 from pyswarm.agent_runtime.image.layers.safe_paths import BadLayer
+from pyswarm.agent_runtime.image.layers.tar_reader import entries, opened_tar
 from pyswarm.agent_runtime.kernel import numbers as n
 from pyswarm.agent_runtime.kernel.calls import close_all
 from pyswarm.agent_runtime.kernel.descriptors import closing_descriptor
@@ -63,7 +64,7 @@ class FileCopier:
 
     async def write(self, request: pb.WriteFilesRequest, chunks: AsyncIterator[bytes]) -> None:
         """Extract a tar (`request.data`, then `chunks`) into a directory of a container. The whole archive is received
-        before anything is written.
+        and checked before anything is written.
 
         Raises NotFound, InvalidArgument (not a tar, or it would replace a directory), FailedPrecondition,
         ResourceExhausted.
@@ -227,9 +228,26 @@ def _unpack(
     if not os.fstat(archive.fileno()).st_size:
         return  # Go's tar reader, and so dockerd, takes no bytes for an archive without entries
 
+    _check_archive(archive, request.path)
+    archive.seek(0)
     options = CopyOptions(request.replaces_kinds, _user_of(record, root) if request.as_its_user else None, ids)
     with decompressed(archive) as tar, ids.creating_files():
         extract(tar, root, into=request.path, copying=options)
+
+
+def _check_archive(archive: IO[bytes], directory: str) -> None:
+    """Read an archive to its end, so that a truncated one replaces no file with its first half.
+
+    gRPC sometimes reports a cancelled upload as one that has ended. Raises InvalidArgument.
+    """
+    try:
+        with decompressed(archive) as stream, opened_tar(stream) as tar:
+            for _ in entries(tar):
+                pass
+    except BadLayer as error:
+        raise InvalidArgument(
+            f"cannot copy to {directory}: {error.message}", remedy="Nothing was copied. Use an intact tar archive."
+        ) from error
 
 
 def _user_of(record: ContainerRecord, root: int) -> tuple[int, int] | None:

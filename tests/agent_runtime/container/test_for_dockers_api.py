@@ -4,6 +4,7 @@ import io
 import tarfile
 import time
 from pathlib import Path
+from random import Random
 from typing import Any, Literal
 
 import pytest
@@ -41,6 +42,18 @@ async def test_compressed_archives_are_unpacked_in_a_container_that_has_never_ru
         await put(shared_host, "/", tar_of("torn", bytes(range(256)) * 99, "w:xz")[:60])
     await shared_host.live("c")
     assert await shared_host.lines("c") == list(modes)
+
+
+@pytest.mark.parametrize("mode", ["w", "w:gz"])
+async def test_an_archive_that_ends_within_a_file_replaces_nothing(shared_host: RuntimeHost, mode: Mode) -> None:
+    await shared_host.create_standalone("c", "cat", "/settings")
+    await put(shared_host, "/", tar_of("settings", b"earlier\n"))
+    archive = tar_of("settings", Random(0).randbytes(1 << 20), mode)
+    with pytest.raises(InvalidArgument, match="cannot copy to /") as refusal:
+        await put(shared_host, "/", archive[: len(archive) // 2])
+    await shared_host.live("c")
+    assert (await shared_host.stub.StatFile(pb.FileRequest(id="c", path="/settings"))).size_bytes == len("earlier\n")
+    assert refusal.value.remedy.startswith("Nothing was copied")
 
 
 async def test_files_are_copied_into_the_mounts_of_a_created_read_only_container(
