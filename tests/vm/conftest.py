@@ -15,7 +15,7 @@ from lib.vm import vm_image
 from lib.vm.machine import Machine
 from lib.vm.pair import CabledMachine, one_machine, two_machines
 from lib.vm.storage_machine import StorageMachine
-from lib.vm.uml_kernel import library
+from lib.vm.uml_workarounds import install_uml_workarounds
 from lib.vm.vm_node import ARCHIVE, ROOTFS, TOOL, TREE
 
 from pyswarm.deploy.lab.images import BUSYBOX
@@ -27,18 +27,6 @@ _COMMANDS = ("sh", "sleep", "cat", "echo", "id", "true", "mkdir", "chmod", "yes"
 _MODULES = ("overlay", "bridge", "veth", "vxlan", "nft_chain_nat", "nft_masq", "nft_ct", "nft_compat")
 _OF_THIS_MACHINE = sorted({TREE, Path(sys.base_prefix).resolve()} - {Path("/usr")})
 """The clone, and the Python it has."""
-_WAKE_SPAWNER = """
-cat > /etc/systemd/system/wake-spawner.service << 'END'
-[Unit]
-Before=pyswarmd.service
-[Service]
-ExecStart=sh -c 'while sleep 3; do pkill -CHLD -f spawner/main.py; done'
-[Install]
-WantedBy=pyswarmd.service
-END
-systemctl --quiet enable wake-spawner
-"""
-"""User-mode Linux names the wrong function in /proc/PID/wchan, so pyswarmd would kill an idle spawner as blocked."""
 
 
 @pytest.fixture(scope="session")
@@ -56,15 +44,13 @@ def given() -> Iterator[Path]:
 def machine(given: Path) -> Iterator[Machine]:
     """One machine of user-mode Linux. It has a cluster of its own and the image `TOOL`."""
     disk = vm_image.debian()
-    stand_in = library(Path(vm_image.__file__).with_name("no_nftables.c"), given, "-Wl,-soname,libnftables.so.1")
     with tempfile.TemporaryDirectory(prefix="pyswarm-vm-") as folder:
         machine = Machine(disk, Path(folder))
         try:
             machine.switch_on()
             for shown in (given, *_OF_THIS_MACHINE):
                 machine.show(shown)
-            machine.shell(f"install -m 755 {stand_in} /usr/local/lib/libnftables.so.1; ldconfig")
-            machine.shell(_WAKE_SPAWNER)
+            install_uml_workarounds(machine, given)
             _install(machine, given)
             machine.check("pyswarm", "init", "--advertise-addr", vm_image.ADDRESS)
             machine.check("pyswarm", "image", "load", "-i", ARCHIVE)

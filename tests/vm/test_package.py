@@ -28,7 +28,7 @@ from lib.labs import release
 from lib.runtime.own_node import IMAGE
 from lib.vm import vm_image
 from lib.vm.machine import Machine
-from lib.vm.uml_kernel import library
+from lib.vm.uml_workarounds import install_uml_workarounds
 from lib.vm.vm_node import TREE, until
 
 pytestmark = pytest.mark.vm
@@ -64,15 +64,13 @@ def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def node(packages: BuiltPackages, clone: Path) -> Iterator[Machine]:
-    no_nftables = Path(vm_image.__file__).with_name("no_nftables.c")
-    stand_in = library(no_nftables, packages.folder, "-Wl,-soname,libnftables.so.1")
     with tempfile.TemporaryDirectory(prefix="pyswarm-vm-") as folder:
         machine = Machine(vm_image.debian(), Path(folder))
         try:
             machine.switch_on()
             for shown in {packages.folder, clone, TREE, Path(sys.base_prefix).resolve()} - {Path("/usr")}:
                 machine.show(shown)
-            machine.shell(f"install -m 755 {stand_in} /usr/local/lib/libnftables.so.1; ldconfig")
+            install_uml_workarounds(machine, packages.folder)
             yield machine
         finally:
             machine.cut_power()
