@@ -152,7 +152,7 @@ def test_a_reboot_waits_for_containers_and_for_nothing_else(machine: Machine, da
     if daemons == "stopped":
         machine.check("systemctl", "stop", "pyswarmd")
 
-    assert machine.reboot() < GOING_DOWN_SECONDS
+    assert machine.reboot() < GOING_DOWN_SECONDS, machine.check("journalctl", "--boot=-1", "--lines=150")
 
     assert machine.check("cat", f"{VOLUMES}/diary-{daemons}/_data/end") == "done\n"
     until("the node is ready", lambda: "Ready" in machine.run("pyswarm", "node", "ls").output)
