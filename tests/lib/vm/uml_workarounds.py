@@ -8,7 +8,7 @@ from lib.vm.uml_kernel import library
 _WAKE_SPAWNER = """
 cat > /etc/systemd/system/wake-spawner.service << 'END'
 [Unit]
-Before=pyswarmd.service
+DefaultDependencies=no
 [Service]
 ExecStart=sh -c 'while sleep 3; do pkill -CHLD -f spawner/main.py; done'
 [Install]
@@ -16,7 +16,11 @@ WantedBy=multi-user.target
 END
 systemctl --quiet enable --now wake-spawner
 """
-"""The kernel names the wrong function in /proc/PID/wchan, so pyswarmd would kill an idle spawner as blocked."""
+"""The kernel names the wrong function in /proc/PID/wchan, so pyswarmd would kill an idle spawner as blocked.
+
+Without default dependencies the unit outlives pyswarmd at a shutdown. It must not name pyswarmd.service, which systemd
+would then list even after pyswarm is uninstalled.
+"""
 
 
 def install_uml_workarounds(machine: Machine, shared_folder: Path) -> None:
