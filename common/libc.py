@@ -5,6 +5,7 @@ Standard library only (the spawner imports it). It can be imported on any system
 """
 
 import ctypes
+import errno
 import os
 import sys
 from collections.abc import Iterable, Mapping, Sequence
@@ -33,7 +34,13 @@ _OpaqueStruct = ctypes.c_uint64 * 64
 
 
 def pidfd_open(pid: int) -> int:
-    return _syscall(_SYS_PIDFD_OPEN, pid, 0)
+    """Raises ProcessLookupError if no process has this pid, even if a thread has."""
+    try:
+        return _syscall(_SYS_PIDFD_OPEN, pid, 0)
+    except OSError as error:
+        if error.errno in (errno.ENOENT, errno.EINVAL):  # a thread's id; older kernels report EINVAL
+            raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH)) from error
+        raise
 
 
 def pidfd_send_signal(pidfd: int, number: int) -> None:

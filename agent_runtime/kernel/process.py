@@ -4,7 +4,6 @@ PIDs are reused, so a process is identified by its PID and its start time. Stand
 """
 
 import array
-import errno
 import fcntl
 import os
 import select
@@ -19,8 +18,6 @@ _PIDFD_GET_INFO = 0xC040FF0B  # _IOWR(0xFF, 11, struct pidfd_info in its first s
 _PIDFD_INFO_EXIT = 1 << 3
 # mask, cgroup id, eleven ids of the process and its credentials, exit status
 _INFO = struct.Struct("=QQ11Ii")
-_NO_PROCESS = (errno.ESRCH, errno.ENOENT, errno.EINVAL)
-"""Errors for a PID that is unused, or now belongs to a thread of another process (EINVAL on older kernels)."""
 
 
 class ProcessId(NamedTuple):
@@ -44,9 +41,7 @@ def open_pidfd(process: ProcessId) -> int | None:
     """Return a pidfd of exactly this process, or None if it was reaped or its pid was reused."""
     try:
         descriptor = libc.pidfd_open(process.pid)
-    except OSError as error:
-        if error.errno not in _NO_PROCESS:
-            raise
+    except ProcessLookupError:
         return None
     # Checked after opening: the pid cannot be reused while we hold the descriptor.
     if start_ticks(process.pid) != process.start_ticks:
