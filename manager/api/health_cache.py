@@ -35,14 +35,29 @@ class HealthCache:
 
     def assessor(self, snapshot: Snapshot, *, now: float) -> CachedAssessor:
         version, entries = self._latest
-        events = self._store.events_between(version, snapshot.version)
-        entries = {} if events is None else entries.copy()
-        for event in events or ():
+        if snapshot.version < version:
+            return CachedAssessor(Assessor(snapshot, now=now), {})
+
+        entries = self._still_valid(entries, version)
+        self._latest = snapshot.version, entries
+        return CachedAssessor(Assessor(snapshot, now=now), entries)
+
+    def _still_valid(self, entries: _Entries, version: int) -> _Entries:
+        """Return the entries of `version` that no change of a service, its tasks or their nodes has outdated."""
+        # Not the listing's snapshot: that of a scoped user lacks the other stacks' tasks.
+        cluster = self._store.view
+        events = self._store.events_between(version, cluster.version)
+        if events is None:
+            return {}
+
+        service_ids, node_ids = set(), set()
+        for event in events:
             match event.object:
                 case Task(service_id=service_id) | Service(id=service_id):
-                    entries.pop(service_id, None)
-                case Node():
-                    entries.clear()
-        if snapshot.version >= version:
-            self._latest = snapshot.version, entries
-        return CachedAssessor(Assessor(snapshot, now=now), entries)
+                    service_ids.add(service_id)
+                case Node(id=node_id):
+                    node_ids.add(node_id)
+        service_ids.update(task.service_id for node_id in node_ids for task in cluster.tasks_of_node(node_id))
+
+        entries = entries.copy()  # another listing may be adding to them
+        return {id: entry for id, entry in entries.items() if id not in service_ids}

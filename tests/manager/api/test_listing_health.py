@@ -8,16 +8,19 @@ from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
+from pyswarm.manager.api.access.view import view_of
 from pyswarm.manager.api.health_cache import HealthCache
 from pyswarm.manager.api.listing import ServiceListEncoder
 from pyswarm.manager.api.public import public
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.store.changes import Change, Create
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.transition import Event
+from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.reasons import ReasonCode
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import control_pb2 as pb
 
@@ -28,6 +31,10 @@ class RecordingWorld(World):
     def __init__(self) -> None:
         super().__init__()
         self._events: list[tuple[int, Event]] = []
+
+    @property
+    def view(self) -> Snapshot:
+        return self.snapshot
 
     def events_between(self, after_version: int, version: int) -> list[Event]:
         return [event for at, event in self._events if after_version < at <= version]
@@ -72,6 +79,32 @@ async def test_a_settled_service_is_assessed_only_once(monkeypatch: pytest.Monke
     await api.writer.write([Create(a_service("other", version=0))])
     monkeypatch.delattr(Assessor, "assess")
     assert cache.assessor(api.store.view, now=600).health(web, desired=1) is first
+
+
+def listed_world() -> tuple[RecordingWorld, HealthCache, ServiceHealth]:
+    """Return a cluster whose one replica serves, and a cache that has its health."""
+    world = RecordingWorld()
+    cache, web = HealthCache(world), world.create(a_service_spec(replicas=1))
+    world.run_for(100)
+    return world, cache, cache.assessor(world.snapshot, now=world.clock.now()).health(web, desired=1)
+
+
+def test_the_loss_of_a_node_keeps_the_health_of_the_services_on_other_nodes() -> None:
+    world, cache, first = listed_world()
+    idle = next(node for node in world.snapshot.nodes() if not world.snapshot.tasks_of_node(node.id))
+    world.set_state(idle.id, NodeState.DOWN)
+    assert cache.assessor(world.snapshot, now=world.clock.now()).health(world.service("web"), desired=1) is first
+
+
+def test_a_scoped_listing_does_not_hide_the_loss_of_a_node_from_the_next_one() -> None:
+    world, cache, first = listed_world()
+    world.set_state(world.running("web")[0].node_id, NodeState.DOWN)
+    now = world.clock.now()
+
+    cache.assessor(view_of(world.snapshot, Rights(UserRole.VIEWER, scope=Scope(("shop",)))), now=now)
+
+    after = cache.assessor(world.snapshot, now=now).health(world.service("web"), desired=1)
+    assert (first.serving, after.serving) == (1, 0)
 
 
 async def test_a_scoped_user_learns_no_name_of_another_stack_and_a_worker_no_health() -> None:
