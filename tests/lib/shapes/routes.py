@@ -1,6 +1,8 @@
 """Shapes for the checks of routes, the proxy's planner, and connection draining."""
 
 from functools import partial
+from math import inf
+from unittest.mock import patch
 
 from lib.routes.route_api import PROXY, certificate_secret, routed
 from lib.shapes.parts import NOW, Work, nodes_for, reconciled, replicas, shape, snapshot_of
@@ -9,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.core.references.proxy_network import prepare_proxy_network, with_proxy_network
+from pyswarm.manager.features.routes import checks
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
 from pyswarm.manager.features.routes.checks import check_routes
 from pyswarm.manager.features.routes.proxy_plan import plan_proxy
@@ -26,7 +29,9 @@ def _services(size: int) -> list[Service]:
 
 @shape(check_routes, "each host of a domain has its own stack")
 def _(size: int) -> Work:
-    return partial(check_routes, snapshot_of([PROXY]), list(map(Create, _services(size))))
+    work = partial(check_routes, snapshot_of([PROXY]), list(map(Create, _services(size))))
+    # The benchmark's sizes are past the limits, which would end the work early.
+    return patch.multiple(checks, HOSTS_MAX=inf, ROUTE_BYTES_MAX=inf)(work)
 
 
 @shape(plan_proxy, "each host has a certificate")
