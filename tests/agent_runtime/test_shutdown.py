@@ -1,6 +1,7 @@
 """Host shutdown: containers are stopped gracefully, whatever state the daemons are in."""
 
 import asyncio
+import os
 import signal
 import sys
 
@@ -44,6 +45,60 @@ async def test_containers_without_daemons_get_the_stop_signal_and_are_killed_aft
     assert {each.error for each in ended.values()} == {SHUTDOWN_REASON}
     if has_spawner:
         assert [ended[name].exit_code for name in ("finishes", "deaf")] == [0, 128 + signal.SIGKILL]
+    assert await host.lines("finishes") == ["begun", "finishing"]
+
+
+async def exit_without_daemon(host: RuntimeHost) -> int:
+    """Let the container `finishes` exit with 0 after the daemon has stopped. Return the spawner's pid."""
+    started = await host.start("finishes", "sh", "-c", FINISHES)
+    await host.follow_until("finishes", "begun")
+    await host.kill_daemon(signal.SIGTERM)
+    os.kill(started.pid, signal.SIGTERM)
+    await host.gone(started.pid, reaped=True)
+    spawner = host.spawner_pid()
+    assert spawner is not None
+    return spawner
+
+
+async def test_a_container_that_exited_earlier_keeps_its_result_and_leaves_no_spawner(host: RuntimeHost) -> None:
+    spawner = await exit_without_daemon(host)
+
+    await end_containers(host, 30)
+
+    await host.gone(spawner)
+    await host.start_daemon()
+    ended = await host.get("finishes")
+    assert (ended.exit_code, ended.error) == (0, "")
+    assert await host.lines("finishes") == ["begun", "finishing"]
+
+
+async def test_the_spawner_exits_on_sigterm_once_no_container_runs(host: RuntimeHost) -> None:
+    """systemd would wait 90 seconds for it, if the containers were not stopped in time."""
+    deaf = await host.start("deaf", "sleep", "1000000")
+    spawner = await exit_without_daemon(host)
+
+    os.kill(spawner, signal.SIGTERM)
+    await asyncio.sleep(0.2)
+    assert host.spawner_pid() == spawner
+    os.kill(deaf.pid, signal.SIGKILL)
+
+    await host.gone(spawner)
+    await host.start_daemon()
+    assert [(await host.get(name)).exit_code for name in ("finishes", "deaf")] == [0, 128 + signal.SIGKILL]
+
+
+async def test_a_new_daemon_makes_the_spawner_forget_a_sigterm(host: RuntimeHost) -> None:
+    await host.start("deaf", "sleep", "1000000")
+    spawner = host.spawner_pid()
+    assert spawner is not None
+    os.kill(spawner, signal.SIGTERM)
+    await host.kill_daemon(signal.SIGTERM)
+    await host.start_daemon()
+    await host.stop("deaf", 0)
+
+    assert await exit_without_daemon(host) == spawner
+
+    await host.start_daemon()
     assert await host.lines("finishes") == ["begun", "finishing"]
 
 

@@ -2,7 +2,7 @@
 
 It clones containers from start programs, writes each one's exit record before reporting the exit, and holds their
 output pipes open, so that no output is lost while no daemon is reading. It makes no decisions: the program defines the
-container. It exits when it has neither containers nor a daemon.
+container. It exits when it has neither containers nor a daemon. After SIGTERM, only running containers count.
 
 Its mount namespace holds only a tiny file system, because cloning copies the mount table, and so that a child that has
 not pivoted yet cannot reach the host's files. Standard library only.
@@ -131,17 +131,31 @@ class Spawner:
         self._by_pid: dict[int, _Container] = {}
         self._reports: dict[int, _Container] = {}
         self._has_had_daemon = False
+        self._is_terminating = False
+        """Whether SIGTERM has arrived since the last daemon connected."""
         self._poll = select.epoll()
         self._poll.register(listener, select.EPOLLIN)
         self._wakeup, wakeup_write = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         signal.set_wakeup_fd(wakeup_write, warn_on_full_buffer=False)
         self._poll.register(self._wakeup, select.EPOLLIN)
         # Use handlers, not SIG_IGN: ignored signals would stay ignored in every container.
-        for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGPIPE):
+        for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP, signal.SIGPIPE):
             signal.signal(number, lambda *_: None)
+        signal.signal(signal.SIGTERM, self._on_sigterm)
+
+    def _on_sigterm(self, *_: object) -> None:
+        self._is_terminating = True
+
+    def _is_needed(self) -> bool:
+        if self._daemon is not None or not self._has_had_daemon:
+            return True
+        if self._is_terminating:
+            # At a shutdown no daemon will come for the last output of exited containers, and systemd would wait 90 s.
+            return any(not container.exited for container in self._containers.values())
+        return bool(self._containers)
 
     def run(self) -> None:
-        while self._containers or self._daemon or not self._has_had_daemon:
+        while self._is_needed():
             events = self._poll.poll(None if self._has_had_daemon else _FIRST_DAEMON_SECONDS)
             if not events and not self._has_had_daemon:
                 return  # the daemon that started us died before connecting
@@ -165,6 +179,7 @@ class Spawner:
             return
         self._disconnect()  # a new daemon takes over from one that is still closing
         self._daemon, self._has_had_daemon = connection, True
+        self._is_terminating = False
         self._poll.register(connection, select.EPOLLIN)
         hello = {"event": "hello", "version": protocol.VERSION, "pid": os.getpid()}
         ids = [child.id for child in self._containers.values() if child.directory is not None and not child.is_held]
