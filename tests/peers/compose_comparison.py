@@ -68,7 +68,9 @@ class _Comparison:
         return self._owner(other) if kind == "service" else key
 
     def _process(self, key: str, service: Json, container: ContainerSpec) -> Iterator[str]:
-        variables = dict(entry.replace(LITERAL_BRACES, "{{").partition("=")[::2] for entry in container.env)
+        entries = (entry.replace(LITERAL_BRACES, "{{").partition("=") for entry in container.env)
+        # A name without "=" unsets the variable, which Compose shows as null.
+        variables = {name: value if equals else None for name, equals, value in entries}
         expected = service.get("environment") or {}
         for name in sorted({*variables, *expected}):
             yield from _compare(f"{key}: variable {name}", expected.get(name), variables.get(name))
