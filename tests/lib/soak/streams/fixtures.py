@@ -54,6 +54,9 @@ def create_fixtures(lab: Lab) -> set[Need]:
     pyswarm("run", "-di", f"--name={NAME}", "--restart=always", "--network=none", IMAGE)
     pyswarm("tag", IMAGE, PUSHED_IMAGE)
     pyswarm("image", "push", "--cluster", PUSHED_IMAGE)
+    # Its spare copies move at each reboot. A host that gained the large layer late in a soak would seem to leak.
+    for name in lab.hosts:
+        cluster.pyswarm("pull", IMAGE, on=name, timeout_seconds=_SECONDS)
     fill = f"cd /data; head -c 3000000 {LARGE_FILE} > large; touch $(printf '%0100d ' $(seq 100))"
     pyswarm("run", "--rm", "--network=none", f"--volume={NAME}:/data", IMAGE, "sh", "-ec", fill)
     has_room = shutil.disk_usage(NodePaths(host.state).state).free > _POOL_DISK_BYTES
