@@ -104,9 +104,10 @@ class BridgedMachine(VolatileMachine):
 
     def copy_source(self) -> None:
         """Copy the clone's packages as they are now. A running machine uses them after a restart of pyswarmd."""
-        for package in PACKAGES:
-            compileall.compile_dir(TREE / package, quiet=1)
-        subprocess.run(["tar", "-cf", self._shared / "source.tar", "-C", TREE, *PACKAGES], check=True)
+        folders = ("toplevel", *PACKAGES)
+        for folder in folders:
+            compileall.compile_dir(TREE / folder, quiet=1)
+        subprocess.run(["tar", "-cf", self._shared / "source.tar", "-C", TREE, *folders], check=True)
         patches = "; ".join(f"echo '{line}' >> {file}" for file, line in _OVERRIDES.items())
         if self._process is None:
             self._on_disk(f"cd .{TREE}; tar -xf {self._shared}/source.tar; {patches}")
