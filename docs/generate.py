@@ -46,9 +46,9 @@ _COMMANDS = """# Commands
 `pyswarm --context NAME COMMAND` manages a cluster [from another machine](../guides/remote-access.md). On a manager,
 `pyswarm --host HOST COMMAND`, or `PYSWARM_HOST`, connects to another manager. Commands that act on a
 node's containers, images, volumes or daemons must run on that node, except that `exec`, `attach`, `cp`, `top`
-and `logs` also [reach tasks on other nodes](../guides/exec.md).
+and `logs` also [reach tasks on other nodes](exec.md).
 
-`pyswarm deploy` has [its own guide](../guides/deploying.md).
+`pyswarm deploy` has [its own guide](deployments.md).
 
 The exit status is 0 on success, 1 on failure, 125 for a usage error and 130 after Ctrl-C. `exec` exits with the
 program's status.
@@ -313,7 +313,7 @@ def _field_rows(fields: Fields) -> Iterator[str]:
 
 _ALERTS = """# Alerts
 
-The leader detects these problems for [`pyswarm alerts` and notifications](../guides/alerts.md), and
+The leader detects these problems for [`pyswarm alerts` and notifications](../guides/monitoring.md), and
 [`pyswarm metrics --rules`](../guides/metrics.md) prints them for Prometheus. The columns "leader" and "Prometheus" say
 how long a problem must last until its alert fires there. A dash means that it is not detected there.
 
@@ -323,7 +323,7 @@ how long a problem must last until its alert fires there. A dash means that it i
 
 _CONDITIONS: Mapping[str, str] = {
     "PyswarmSlowFsync": f"The p99 of a manager's journal writes is over {catalogue.SLOW_FSYNC_SECONDS * 1000:g} ms.",
-    "PyswarmNodeImpaired": "A node has a [condition](../guides/node-conditions.md), or cannot reach its peers.",
+    "PyswarmNodeImpaired": "A node has a [condition](node-lifecycle.md), or cannot reach its peers.",
     "PyswarmDiskAlmostFull": f"A node's disk is over {catalogue.DISK_RATIO_MAX:.0%} full. Run the command there.",
     "PyswarmReplicasMissing": "Replicas of a service are not ready or in a [crash loop](service-states.md). "
     "One that has completed is not missing.",

@@ -1,6 +1,6 @@
 # The suites for one subject each. The Makefile includes this file, and docs/testing.md describes them.
 
-# The procedures of docs/guides/operating-managers.md after 120 days, on new disks and full ones; needs the git history.
+# The procedures of docs/guides/managers.md after 120 days, on new disks and full ones; needs the git history.
 .PHONY: walks
 walks: test-prerequisites
 	@$(PYTEST) -q tests/e2e/test_documented_procedures.py $(OPTIONS)

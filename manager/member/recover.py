@@ -3,7 +3,7 @@
     echo '{"raft_id": "…", "advertise_addr": "10.0.0.1"}' | python -m pyswarm.manager.member.recover --root ROOT
 
 A one-shot command that pyswarmd runs for `pyswarm init --force-new-cluster`, with the manager stopped
-(docs/guides/operating-managers.md). The cluster id, certificate authority, services, tasks and workers are preserved;
+(docs/guides/managers.md). The cluster id, certificate authority, services, tasks and workers are preserved;
 the other managers are removed and their certificates refused. The previous state is kept as a backup until the next
 recovery that removes a manager.
 """

@@ -1,4 +1,4 @@
-"""Run the documented procedures: those of docs/guides/operating-managers.md, and the commands of first-cluster.md.
+"""Run the documented procedures: those of docs/guides/managers.md, and the commands of first-cluster.md.
 
 The procedures run after 120 days without power, on reinstalled disks and on full ones. Each test has its own lab and
 takes a minute or two, so they have a separate target: `make walks`.

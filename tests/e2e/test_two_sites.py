@@ -1,4 +1,4 @@
-"""A cluster across two clouds, as in docs/guides/two-clouds.md: behind NAT, and with new addresses every morning."""
+"""A cluster across two clouds, as in docs/guides/several-sites.md: behind NAT, and with new addresses every morning."""
 
 import http.client
 import json

@@ -92,7 +92,7 @@ def _require_manager(deployment: Deployment) -> None:
     if not any(machine.role is Role.MANAGER for machine in deployment.provider.machines()):
         raise DeployError(
             f"{deployment.name} has no manager machine left, so nothing was started",
-            remedy="To save the workers' volumes, start them in the cloud's console. docs/guides/operating-managers.md "
+            remedy="To save the workers' volumes, start them in the cloud's console. docs/guides/managers.md "
             f"explains how to restore a backup; `pyswarm deploy down --name {deployment.name}` deletes everything.",
         )
 

@@ -129,7 +129,7 @@ def last_line(output: str) -> str:
 def no_manager_error(cluster_state: ClusterState) -> DeployError:
     return DeployError(
         f"no manager answers: {cluster_state.query_error}",
-        remedy="`pyswarm deploy logs` shows their logs; docs/guides/operating-managers.md explains how to recover.",
+        remedy="`pyswarm deploy logs` shows their logs; docs/guides/managers.md explains how to recover.",
     )
 
 

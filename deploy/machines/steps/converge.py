@@ -201,7 +201,7 @@ def _require_manager_to_join(deployment: Deployment, current: ClusterState) -> N
             f"{deployment.name} has no manager machine left, and a new one would have no cluster to join",
             remedy="Save the workers' volumes first; start stopped workers in the cloud's console. Then "
             f"`pyswarm deploy down --name {deployment.name}` deletes everything, and `up` creates a new cluster. "
-            "docs/guides/operating-managers.md explains how to restore a backup.",
+            "docs/guides/managers.md explains how to restore a backup.",
         )
 
 

@@ -1,7 +1,7 @@
 """Run one seed of a cluster whose managers are overloaded, and that then loses a worker and a zone.
 
 While the load lasts, no node fails, so none may be marked down (invariants.py). The cluster must settle soon after it
-ends, and dead nodes must then be replaced at the pace that docs/guides/node-conditions.md states.
+ends, and dead nodes must then be replaced at the pace that docs/reference/node-lifecycle.md states.
 """
 
 import asyncio
