@@ -325,7 +325,7 @@ _CONDITIONS: Mapping[str, str] = {
     "PyswarmSlowFsync": f"The p99 of a manager's journal writes is over {catalogue.SLOW_FSYNC_SECONDS * 1000:g} ms.",
     "PyswarmNodeImpaired": "A node has a [condition](node-lifecycle.md), or cannot reach its peers.",
     "PyswarmDiskAlmostFull": f"A node's disk is over {catalogue.DISK_RATIO_MAX:.0%} full. Run the command there.",
-    "PyswarmReplicasMissing": "Replicas of a service are not ready or in a [crash loop](service-states.md). "
+    "PyswarmReplicasMissing": "Replicas of a service are not ready or in a [crash loop](services.md). "
     "One that has completed is not missing.",
     "PyswarmRouteDown": "No task serves a route, also because its service is scaled to 0 or matches no node.",
     "PyswarmUpdateRolledBack": "An update was rolled back automatically. Ends with the service's next change, "

@@ -23,7 +23,7 @@ class HealthState(StrEnum):
 
 
 class HealthReason(StrEnum):
-    """Why a service or one of its slots is in its state. docs/reference/service-states.md describes each."""
+    """Why a service or one of its slots is in its state. docs/reference/services.md describes each."""
 
     READY = "ready"
     RESTARTED = "restarted"

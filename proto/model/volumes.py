@@ -132,7 +132,7 @@ class VolumeSnapshot(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class SyncDevice(Struct, frozen=True, omit_defaults=True, gc=False):
-    """The DRBD device that holds a volume with `standby: sync` (docs/reference/synchronous-standby.md).
+    """The DRBD device that holds a volume with `standby: sync` (docs/reference/volume-replication.md).
 
     `number` is unique among the devices in use, and gives the minor number and the port. While `is_in_sync`, the
     primary has no permission to write without the standby. `counter` rises whenever it gets that permission.

@@ -1,1 +1,1 @@
-"""Devices: the DRBD-replicated file systems of volumes with `standby: sync` (docs/reference/synchronous-standby.md)."""
+"""Devices: the DRBD-replicated file systems of volumes with `standby: sync` (docs/reference/volume-replication.md)."""

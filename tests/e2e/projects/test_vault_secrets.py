@@ -1,4 +1,4 @@
-"""The recipe "Read secrets from a vault" of docs/guides/secrets-and-configs.md, with the real Vault."""
+"""The recipe "Read secrets from a vault" of docs/guides/secrets.md, with the real Vault."""
 
 import base64
 import json
@@ -17,7 +17,7 @@ from lib.source_checks.source import ROOT
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
-_GUIDE = (ROOT / "docs/guides/secrets-and-configs.md").read_text()
+_GUIDE = (ROOT / "docs/guides/secrets.md").read_text()
 _RECIPE = _GUIDE.partition("## Read secrets from a vault")[2].partition("\n## ")[0].replace("\n   ", "\n")
 COMPOSE_FILE, SCRIPT, COMMANDS = re.findall(r"```\w+\n(.*?)```", _RECIPE, re.DOTALL)
 
