@@ -47,7 +47,7 @@ build: $(VENV)/.ready  ## Install what a node needs into .venv
 .PHONY: help
 help:  ## List these targets
 	@sed -n 's/^\([a-z0-9%-]*\):.*## /\1\t/p' Makefile | sed 's/%/NAME/' | expand -t 18
-	@echo; echo 'Suites for one subject (docs/testing.md):'
+	@echo; echo 'Suites for one subject (docs/contributing/testing.md):'
 	@sed -n 's/^\.PHONY: //p' tests/suites.mk | sed 's/$$(DIRECTORY_SUITES)/$(DIRECTORY_SUITES)/' | xargs | fold -s -w 100
 
 # Created again when it no longer works, as when its Python was removed. It names the interpreter by its real path, so that
@@ -112,7 +112,7 @@ $(VENV)/.ready-for-long-tests: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.r
 	@$(PIP_INSTALL) --no-compile -r requirements.lock
 	@touch $@
 
-# A tarball and a .deb for each of ARCH, the archive for Windows workers, wheels and an sdist: docs/guides/installing.md.
+# A tarball and a .deb for each of ARCH, the archive for Windows workers, wheels and an sdist: docs/reference/installing.md.
 # Compilers and the bundled parts are fetched into build/package. Python 3.13 always gets wheels.
 ARCH = amd64 arm64
 WHEELS = 3.11 3.12
@@ -123,7 +123,7 @@ package: build  ## Build the .deb files, tarballs and wheels in dist/; ARCH=amd6
 update-pins: build  ## Pin the newest Python, OpenSSL and restic for the packages
 	@$(PY) -m pyswarm.deploy.package.bundle.update_pins
 
-# Needs RELEASE_URL and SIGNING_KEY: docs/guides/releasing.md.
+# Needs RELEASE_URL and SIGNING_KEY: docs/contributing/releasing.md.
 .PHONY: release
 release:  ## Build and sign a release of this commit in dist/VERSION
 	@release/build.sh
@@ -155,7 +155,7 @@ lab: lab-prerequisites build  ## Start a cluster of five hosts on this machine
 lab-down: build  ## Stop that cluster and delete its data
 	@pyswarm lab down --if-exists
 
-# --- tests; docs/testing.md describes each target
+# --- tests; docs/contributing/testing.md describes each target
 
 # The wrapper removes what an interrupted run leaves on the machine.
 PYTEST = $(PY) tests/run_with_cleanup.py $(PY) -m pytest
@@ -232,7 +232,7 @@ test-soak: test-prerequisites  ## Check that nothing grows in a simulated year; 
 test-soak-short: test-prerequisites
 	@$(PY) tests/e2e/soak.py --short $(OPTIONS)
 
-# A node in a virtual machine with Debian, systemd and cgroup v2 alone: docs/guides/virtual-machine.md. Not part of `make test`.
+# A node in a virtual machine with Debian, systemd and cgroup v2 alone: docs/contributing/virtual-machine.md. Not part of `make test`.
 VM_PACKAGES = drbd-utils kmod mmdebstrap qemu-system-x86 qemu-system-arm
 .PHONY: vm-test
 vm-test: test-prerequisites  ## Test a node under systemd in a virtual machine

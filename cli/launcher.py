@@ -1,7 +1,7 @@
 """The `pyswarm` console script: run `main.py` with less work at the interpreter's start and exit.
 
 This changes the whole process, so programs that embed the CLI call `main.main` instead. See
-docs/decisions/164-command-start-up.md.
+docs/contributing/decisions/command-start-up.md.
 """
 
 import atexit

@@ -25,7 +25,7 @@ PAGES = BUILD / "pages"
 RENAMED = {
     ROOT / "README.md": "index.md",
     ROOT / "CHANGELOG.md": "changelog.md",
-    ROOT / "CONTRIBUTING.md": "contributing.md",
+    ROOT / "CONTRIBUTING.md": "contributing/index.md",
     ROOT / "SECURITY.md": "security.md",
     DOCS / "README.md": "contents.md",
 }
@@ -76,7 +76,7 @@ def read_navigation(contents: str, pages: list[Path]) -> Navigation:
     """Make a tab of each `##` heading, a section of each `###`, and an entry of each link in a table's first column."""
     tabs: Navigation = []
     tab = section = tabs
-    decisions = [page for page in pages if page.parent == DOCS / "decisions"]
+    decisions = [page for page in pages if page.parent == DOCS / "contributing/decisions"]
     decisions.sort(key=lambda page: page.name != "README.md")
     listed = {DOCS / "README.md"}
     for line in contents.splitlines():

@@ -177,7 +177,7 @@ class Node:
         return self._pools[record.node_id]
 
     async def call_supervisor(self, op: str, *, timeout_seconds: float = 10.0, **arguments: Any) -> dict[str, Any]:
-        """Return pyswarmd's reply (docs/reference/internal-interfaces.md), or raise the error that it contains."""
+        """Return pyswarmd's reply (docs/contributing/internal-interfaces.md), or raise the error that it contains."""
         return await call_supervisor(self.paths, {"op": op, **arguments}, timeout_seconds=timeout_seconds)
 
     async def close(self) -> None:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make release`: build and sign a release of HEAD. docs/guides/releasing.md describes the settings.
+# `make release`: build and sign a release of HEAD. docs/contributing/releasing.md describes the settings.
 #
 #     RELEASE_URL=URL SIGNING_KEY=FINGERPRINT [VERSION=X.Y.Z] release/build.sh [FOLDER]
 #

@@ -15,7 +15,7 @@ version='@VERSION@'
 min_glibc=2.34
 home=/opt/pyswarm
 sources=/etc/apt/sources.list.d/pyswarm.sources
-from_source='To run a node on the Python of this machine, install from source: docs/guides/installing.md.'
+from_source='To run a node on the Python of this machine, install from source: docs/reference/installing.md.'
 
 main() {
   case "$*" in
@@ -52,7 +52,7 @@ main() {
 }
 
 check_machine() {
-  [ "$(uname -s)" = Linux ] || fail "a node needs Linux. On $(uname -s), install the client: docs/guides/installing.md."
+  [ "$(uname -s)" = Linux ] || fail "a node needs Linux. On $(uname -s), install the client: docs/reference/installing.md."
   machine=$(uname -m)
   case $machine in
     x86_64) architecture=amd64 tarball_sha256='@SHA256_x86_64@' ;;

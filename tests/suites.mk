@@ -1,4 +1,4 @@
-# The suites for one subject each. The Makefile includes this file, and docs/testing.md describes them.
+# The suites for one subject each. The Makefile includes this file, and docs/contributing/testing.md describes them.
 
 # The procedures of docs/guides/managers.md after 120 days, on new disks and full ones; needs the git history.
 .PHONY: walks

@@ -1,4 +1,4 @@
-# Builds a release for each tag, and attaches it to a draft release on GitHub. docs/guides/releasing.md names the
+# Builds a release for each tag, and attaches it to a draft release on GitHub. docs/contributing/releasing.md names the
 # variables and the secret. This workflow has not been run on GitHub yet.
 name: Release
 

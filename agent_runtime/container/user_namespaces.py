@@ -1,7 +1,7 @@
 """Give a container a range of the node's IDs, and show it the owners of its mounts within that range.
 
 The start program sets the container up as the node's root, and enters the user namespace last
-(`bundle/compiler/compile.py`). docs/decisions/247-user-namespaces.md has the reasons.
+(`bundle/compiler/compile.py`). docs/contributing/decisions/user-namespaces.md has the reasons.
 """
 
 import errno

@@ -1,8 +1,8 @@
 """Decide how long a command watches a running task before it reports success (pure).
 
 The managers' assessment says whether a service serves now. A program without a health check counts as running from its
-first instruction, though, and may still crash while it loads. docs/decisions/229-deploy-checks.md has the reasons for
-these times.
+first instruction, though, and may still crash while it loads. docs/contributing/decisions/deploy-checks.md has the
+reasons for these times.
 """
 
 import math

@@ -1,7 +1,7 @@
 """Socket handover between pyswarmd and `pyswarm-engine`, and the engine's part of `config.toml`.
 
 Both processes hold the listening sockets, so either can be killed: clients wait in the backlog for the next engine, and
-the next pyswarmd fetches the sockets over the `HANDOVER` socket (docs/reference/internal-interfaces.md).
+the next pyswarmd fetches the sockets over the `HANDOVER` socket (docs/contributing/internal-interfaces.md).
 Standard library only, to keep pyswarmd small.
 """
 

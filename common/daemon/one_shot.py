@@ -2,7 +2,7 @@
 
     {"ok": true, …}    or    {"ok": false, "code": "…", "message": "…", "remedy": "…"} and exit status 1
 
-The response always has this form (docs/reference/internal-interfaces.md). An internal error also prints its
+The response always has this form (docs/contributing/internal-interfaces.md). An internal error also prints its
 traceback to standard error.
 """
 

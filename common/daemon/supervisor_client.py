@@ -1,4 +1,4 @@
-"""Client for this node's pyswarmd socket: newline-delimited JSON (docs/reference/internal-interfaces.md).
+"""Client for this node's pyswarmd socket: newline-delimited JSON (docs/contributing/internal-interfaces.md).
 
 The CLI and the engine use `call_supervisor`, which raises errors for the user. Daemons use the rest, and continue
 while pyswarmd is down.

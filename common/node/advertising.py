@@ -1,7 +1,7 @@
 """Interpret `--advertise-addr`, and decide when a node's advertise address has changed.
 
 worker/agent/address_watch.py looks for changes, and pyswarmd applies them. The reasons are in
-docs/decisions/254-changing-addresses.md.
+docs/contributing/decisions/changing-addresses.md.
 """
 
 import socket

@@ -2,8 +2,8 @@
 
 `paths.runtime` becomes a symbolic link to the data root, so that every program and every stored path follows it. Data
 is never moved or hidden: a change that would do so is an error in `config.toml`, and the node keeps its last settings
-(docs/decisions/153-data-root-and-log-defaults.md). A link that the administrator made is left alone unless `data-root`
-is set.
+(docs/contributing/decisions/data-root-and-log-defaults.md). A link that the administrator made is left alone unless
+`data-root` is set.
 """
 
 import os

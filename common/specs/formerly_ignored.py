@@ -1,7 +1,7 @@
 """Service keys that `docker stack deploy` and pyswarm's first release ignore with a warning (pure).
 
 Stack files with these keys must therefore keep deploying. Such a key is applied where a node allows it, and
-otherwise dropped with a warning (docs/decisions/090-what-services-may-have.md).
+otherwise dropped with a warning (docs/contributing/decisions/formerly-ignored-keys.md).
 """
 
 from collections.abc import Collection, Iterable

@@ -2,7 +2,7 @@
 
 Protobuf keeps unknown fields through copies, so they would reach the leader, an agent or the runtime, which may know
 them and assume that this manager has checked them. Servicers check the declared fields.
-docs/decisions/260-unknown-fields.md has the design.
+docs/contributing/decisions/unknown-fields.md has the design.
 """
 
 from collections.abc import AsyncIterator, Iterable

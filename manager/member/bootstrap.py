@@ -2,7 +2,7 @@
 
     echo '{"advertise_addr": "10.0.0.1"}' | python -m pyswarm.manager.member.bootstrap --root ROOT
 
-pyswarmd runs it for `pyswarm init` (docs/reference/internal-interfaces.md). Writes `certificates/`, the
+pyswarmd runs it for `pyswarm init` (docs/contributing/internal-interfaces.md). Writes `certificates/`, the
 manager's keys and `manager/bootstrap.msgpack` (the objects of the first Raft entry), and prints one JSON object. With
 `autolock`, that object includes the unlock key, which is never written to disk: pyswarmd passes it to the manager.
 """

@@ -1,4 +1,7 @@
-"""Where tasks have data: one record for each volume or host path and node. See docs/design/data-locations.md."""
+"""Where tasks have data: one record for each volume or host path and node.
+
+See docs/contributing/design/data-locations.md.
+"""
 
 from enum import IntEnum
 

@@ -1,6 +1,6 @@
 """Declare what the rest of pyswarm must know about a field of a service's spec, and find the fields that a spec uses.
 
-The declaration is part of the field's annotation. docs/guides/extending.md lists what is derived from it.
+The declaration is part of the field's annotation. docs/contributing/extending.md lists what is derived from it.
 """
 
 from collections.abc import Callable, Mapping, Sequence

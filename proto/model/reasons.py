@@ -2,7 +2,7 @@
 
 Code branches on `StateReason.code`, never on the sentence. A state stores the sentence too, for users, Docker's API and
 older peers. Text that no code reads needs no entry here. Read a state's reason through `common/rules/state_reasons.py`,
-which also covers states that have only text. See docs/decisions/207-reason-codes.md.
+which also covers states that have only text. See docs/contributing/decisions/reason-codes.md.
 """
 
 import re

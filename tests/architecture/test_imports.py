@@ -90,7 +90,7 @@ def test_the_rules_see_imports_inside_functions() -> None:
 
 
 def test_few_imports_are_inside_functions() -> None:
-    """Only a whole feature is loaded on first use (decision 226)."""
+    """Only a whole feature is loaded on first use (docs/contributing/decisions/loading-on-first-use.md)."""
     deferred = 0
     for file in product_files():
         indented = [n.lineno for n in nodes_of(file) if isinstance(n, ast.Import | ast.ImportFrom) and n.col_offset]

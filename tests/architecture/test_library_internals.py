@@ -1,4 +1,7 @@
-"""Each use of a library's or Python's internals is in `lib/source_checks/internals_register.py` (decision 197)."""
+"""Each use of a library's or Python's internals is in `lib/source_checks/internals_register.py`.
+
+See docs/contributing/decisions/library-internals.md.
+"""
 
 import ast
 import re

@@ -29,7 +29,7 @@ def test_every_stored_kind_has_a_row_in_the_table_of_what_accumulates() -> None:
     assert set(re.findall(r"`(\w+)`", "".join(cells))) == set(KINDS_BY_NAME), "give its bound in growth.md"
 
 
-@pytest.mark.parametrize("page", sorted((ROOT / "docs/design").glob("*.md")), ids=lambda p: p.name)
+@pytest.mark.parametrize("page", sorted((ROOT / "docs/contributing/design").glob("*.md")), ids=lambda p: p.name)
 def test_a_design_page_names_only_existing_code(page: Path) -> None:
     """Paths start at the repository's root. A name without a path must occur in a file that the page names."""
     spans = set(re.findall(r"`([\w./:]+)`", page.read_text()))

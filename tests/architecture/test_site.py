@@ -7,19 +7,19 @@ from lib.source_checks.source import ROOT
 
 SITE = run_path(str(ROOT / "docs/build_site.py"))
 DOCS = ROOT / "docs"
-CONTENTS = "## Internals\n| [Decisions](decisions/README.md) | see [testing](testing.md) |\n"
+CONTENTS = "## Internals\n| [Decisions](contributing/decisions/README.md) | see [testing](contributing/testing.md) |\n"
 
 
 def test_a_new_decision_needs_no_entry_in_the_navigation() -> None:
-    pages = [DOCS / "decisions/999-new.md", DOCS / "decisions/README.md"]
+    pages = [DOCS / "contributing/decisions/new.md", DOCS / "contributing/decisions/README.md"]
     assert SITE["read_navigation"](CONTENTS, pages) == [
-        {"Internals": [{"Decisions": ["decisions/README.md", "decisions/999-new.md"]}]}
+        {"Internals": [{"Decisions": ["contributing/decisions/README.md", "contributing/decisions/new.md"]}]}
     ]
 
 
 def test_a_page_that_no_first_column_lists_fails_the_build() -> None:
-    with pytest.raises(SystemExit, match=r"the navigation lacks docs/testing\.md"):
-        SITE["read_navigation"](CONTENTS, [DOCS / "decisions/README.md", DOCS / "testing.md"])
+    with pytest.raises(SystemExit, match=r"the navigation lacks docs/contributing/testing\.md"):
+        SITE["read_navigation"](CONTENTS, [DOCS / "contributing/decisions/README.md", DOCS / "contributing/testing.md"])
 
 
 def test_code_stays_inside_its_numbered_step() -> None:

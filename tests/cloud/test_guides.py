@@ -32,7 +32,7 @@ def reader(tmp_path: Path, cloud: str, python_version: str, client: str) -> Guid
         reader.install(guide_commands(f"{cloud}.md")[0], folder=reader.clone)
     else:
         reader.imitate_macos(folder=tmp_path)
-        (line,) = guide_commands("installing.md", heading="## The client for a cloud")
+        (line,) = guide_commands("../reference/installing.md", heading="## The client for a cloud")
         reader.install(line.replace("REPOSITORY_URL", reader.clone.as_uri()), folder=tmp_path)
         shutil.rmtree(reader.clone)
 

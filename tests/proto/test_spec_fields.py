@@ -1,4 +1,4 @@
-"""Every field of a service's spec has a complete declaration (docs/guides/extending.md)."""
+"""Every field of a service's spec has a complete declaration (docs/contributing/extending.md)."""
 
 from collections.abc import Iterable
 

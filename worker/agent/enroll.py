@@ -2,7 +2,7 @@
 
     echo '{"token": "SWMTKN-1-…", "remote": "10.0.0.1:2377"}' | python -m pyswarm.worker.agent.enroll --root ROOT
 
-pyswarmd runs it for `pyswarm join` (docs/reference/internal-interfaces.md). It writes only `certificates.new/`, and
+pyswarmd runs it for `pyswarm join` (docs/contributing/internal-interfaces.md). It writes only `certificates.new/`, and
 only on success; it prints one JSON object with the node's ids and role, or the error with its remedy.
 """
 

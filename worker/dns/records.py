@@ -1,7 +1,8 @@
 """The records that the worker sends to `pyswarm-names`, and their file format (pure).
 
 One record per line, as a JSON array that begins with its kind. A record replaces the previous one for the same object.
-Fields may be added at the end: a reader ignores those that it does not know. See docs/reference/internal-interfaces.md.
+Fields may be added at the end: a reader ignores those that it does not know. See
+docs/contributing/internal-interfaces.md.
 """
 
 import json

@@ -3,7 +3,7 @@
     echo '{"op": "leave", "has_agent_left": true}' | python -m pyswarm.worker.docker.one_shot --root ROOT
 
 Any other `op` enrols the node, with the options and the result of `agent/enroll.py`.
-See docs/reference/internal-interfaces.md.
+See docs/contributing/internal-interfaces.md.
 """
 
 import asyncio

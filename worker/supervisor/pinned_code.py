@@ -2,7 +2,7 @@
 
 pyswarmd copies the installation when it starts, and puts the copy first on `PYTHONPATH`, which the daemons and their
 child processes inherit. It has imported all of its own modules by then. It then watches the installation, and reports
-when a restart is required. See docs/decisions/231-one-version-per-daemon.md.
+when a restart is required. See docs/contributing/decisions/one-version-per-daemon.md.
 """
 
 import asyncio

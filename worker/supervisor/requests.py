@@ -1,4 +1,4 @@
-"""Requests on pyswarmd's socket: one class per operation (docs/reference/internal-interfaces.md).
+"""Requests on pyswarmd's socket: one class per operation (docs/contributing/internal-interfaces.md).
 
 Unknown fields are ignored, because a newer CLI may send more than this pyswarmd understands.
 """

@@ -1,4 +1,7 @@
-"""pyswarmd's unix socket server: one JSON object per line in each direction (docs/reference/internal-interfaces.md)."""
+"""pyswarmd's unix socket server: one JSON object per line in each direction.
+
+See docs/contributing/internal-interfaces.md.
+"""
 
 import asyncio
 import json

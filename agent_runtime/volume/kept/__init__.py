@@ -1,1 +1,4 @@
-"""Kept files: what a merge or the end of a private copy would otherwise lose (docs/decisions/233-kept-files.md)."""
+"""Kept files: what a merge or the end of a private copy would otherwise lose.
+
+See docs/contributing/decisions/kept-files.md.
+"""

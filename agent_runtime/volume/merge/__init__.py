@@ -2,5 +2,5 @@
 
 `plan.py` decides what changes, `losses.py` how the earlier files are kept, and `undo.py` what a rollback restores.
 `files.py` reads and changes the volume, `folder.py` makes that repeatable, and `merger.py` serves the agent.
-docs/decisions/232-merged-folders.md has the reasons.
+docs/contributing/decisions/merged-folders.md has the reasons.
 """

@@ -1,6 +1,6 @@
 """Parse a project's tree into a stack, with Compose's meaning of each key.
 
-docs/decisions/212-restart-defaults.md gives the reasons for the default restart policy and update settings.
+docs/contributing/decisions/restart-defaults.md gives the reasons for the default restart policy and update settings.
 """
 
 from collections.abc import Iterable, Mapping

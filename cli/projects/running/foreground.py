@@ -1,6 +1,6 @@
 """Decide what `up --abort-on-container-exit` deploys, when it ends, and with which status (pure).
 
-commands/projects/foreground.py carries it out. docs/decisions/235-compose-verbs.md gives the reasons.
+commands/projects/foreground.py carries it out. docs/contributing/decisions/compose-verbs.md gives the reasons.
 """
 
 from collections.abc import Collection, Mapping, Sequence

@@ -1,6 +1,6 @@
 """Which address and packet size a tunnel uses when one of its ends is behind 1:1 NAT (pure).
 
-docs/decisions/253-nat.md has the reasons.
+docs/contributing/decisions/nat.md has the reasons.
 """
 
 from ipaddress import ip_address

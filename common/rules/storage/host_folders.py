@@ -1,6 +1,6 @@
 """Which host paths of a Compose project are protected as its data, and what `up` has found there (pure).
 
-docs/decisions/234-host-folders.md describes how the client, the managers and the agents work together.
+docs/contributing/decisions/host-folders.md describes how the client, the managers and the agents work together.
 """
 
 import posixpath

@@ -1,7 +1,7 @@
 """Which services have persistent replicas, and what such a replica keeps from one task to the next (pure).
 
 A Compose project has them by default, without a field in its specs. A project that an earlier release deployed thus
-needs no update, and no older client can drop the setting. See docs/decisions/264-persistent-replicas.md.
+needs no update, and no older client can drop the setting. See docs/contributing/decisions/persistent-replicas.md.
 """
 
 import re

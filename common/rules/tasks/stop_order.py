@@ -1,6 +1,6 @@
 """Stop order (`depends_on`): which services stop before which, and how long that may take (pure).
 
-Removals, drains and a node's shutdown share this rule. docs/decisions/265-stop-order.md gives the reasons.
+Removals, drains and a node's shutdown share this rule. docs/contributing/decisions/stop-order.md gives the reasons.
 """
 
 from collections import Counter

@@ -1,4 +1,4 @@
-# Guard the system's Python for the virtual environment in $home: docs/decisions/199-distribution-upgrades.md.
+# Guard the system's Python for the virtual environment in $home: docs/contributing/decisions/distribution-upgrades.md.
 #
 #     check-python missing        a command cannot start: print the cause and the remedy
 #     check-python before-dpkg    apt's hook: refuse to remove that Python

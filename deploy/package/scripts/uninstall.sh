@@ -14,6 +14,6 @@ if [ -e "$home/uninstall" ]; then
   [ -e /etc/needrestart/needrestart.conf ] || rmdir /etc/needrestart/conf.d /etc/needrestart 2> /dev/null || true
   unload_units
 elif [ -e /usr/local/bin/pyswarmd ] || [ -S /run/pyswarm/pyswarmd.sock ]; then
-  fail "this machine's pyswarm is not from a tarball. docs/guides/installing.md says how to remove it."
+  fail "this machine's pyswarm is not from a tarball. docs/reference/installing.md says how to remove it."
 fi
 if [ "$*" = --purge ]; then purge; fi

@@ -1,4 +1,4 @@
-"""Relay exec, attach, cp, top, port forwards, builds and loads to agents. docs/reference/relay.md has the design.
+"""Relay exec, attach, cp, top, port forwards, builds and loads to agents. docs/contributing/relay.md has the design.
 
 servicer.py     the gRPC handlers
 relay.py        the relaying manager's side of a call, from the request to the last output

@@ -2,7 +2,7 @@
 
 A copy of a disk has everything that the original has, so the only proof is that the machine which holds the session
 is still alive. A newcomer that may be another machine therefore waits until the holder either responds or times out.
-The waiting is done in serving/identity_guard.py; the reasons are in docs/decisions/144-cloned-machines.md.
+The waiting is done in serving/identity_guard.py; the reasons are in docs/contributing/decisions/cloned-machines.md.
 """
 
 from dataclasses import dataclass

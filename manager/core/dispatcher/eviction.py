@@ -2,7 +2,7 @@
 
 Slow managers look like dead nodes, and replacing those nodes' tasks slows the managers further. Two observations tell
 the cases apart: a dead node's heartbeats never arrive, not even late, and nodes rarely die together. liveness.py makes
-the observations; the reasons for the figures are in docs/decisions/160-evictions.md.
+the observations; the reasons for the figures are in docs/contributing/decisions/evictions.md.
 """
 
 import math

@@ -1,7 +1,8 @@
-"""Supervise a manager's loops, so that one that fails stops neither the others nor the manager (decision 230).
+"""Supervise a manager's loops, so that one that fails stops neither the others nor the manager.
 
 A loop handles no errors of its own, except to isolate one object from the others (failures.py). The runner calls it
 again after an error, so whatever must last for the whole term belongs to an object that is created outside the call.
+See docs/contributing/decisions/leader-loops.md.
 """
 
 import asyncio

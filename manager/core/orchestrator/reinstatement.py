@@ -3,7 +3,7 @@
 A node that is down receives no assignments, so it has not seen that its tasks are to stop. The dispatcher writes these
 changes in the entry that marks the node ready, before it sends any. This is the only case in which a desired state
 decreases. The pending replacement is deleted in the same entry, which conflicts with its placement, so only one of the
-two tasks wins. See docs/design/reinstatement.md.
+two tasks wins. See docs/contributing/design/reinstatement.md.
 """
 
 from collections import defaultdict

@@ -1,7 +1,8 @@
 """Stop a service and start it again (pure).
 
 Being stopped is no part of the spec, so the replica count, the autoscaler's count and the rollback targets stay as they
-are. The stopped tasks stay in their slots, with their logs. docs/decisions/235-compose-verbs.md gives the reasons.
+are. The stopped tasks stay in their slots, with their logs. docs/contributing/decisions/compose-verbs.md gives the
+reasons.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """Keep the `DataLocation` records of a service's volumes and host paths up to date with its tasks (pure).
 
 A task is listed in a record from its assignment until its end, and the dispatcher does not send it before that. Once it
-may have written, its slot is listed too, and stays. See docs/design/data-locations.md.
+may have written, its slot is listed too, and stays. See docs/contributing/design/data-locations.md.
 """
 
 from collections import defaultdict

@@ -1,7 +1,7 @@
 """Which stack owns a volume, and the records that remember it after its services are gone (pure).
 
 A volume belongs to the stack of the first service that mounts it for writing. The leader records that
-(leader/volume_owners.py). docs/decisions/204-ownership-and-dependents.md gives the reasons for the rules.
+(leader/volume_owners.py). docs/contributing/decisions/ownership-and-dependents.md gives the reasons for the rules.
 """
 
 from collections import defaultdict

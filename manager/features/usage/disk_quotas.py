@@ -1,6 +1,7 @@
-"""Compare what the nodes hold for each scope with its disk quota (pure; decision 258).
+"""Compare what the nodes hold for each scope with its disk quota (pure).
 
 disk_meter.py asks the nodes. While a user's record has the excess, manager/api/access/quotas.py refuses growth.
+See docs/contributing/decisions/measured-disk-quotas.md.
 """
 
 from collections import Counter

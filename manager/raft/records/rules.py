@@ -18,7 +18,7 @@ from msgspec import Struct
 
 
 class Rules(Struct, frozen=True, kw_only=True):
-    """True enables the fix. The labels S1 to S17 refer to the defects listed in docs/reference/consensus.md."""
+    """True enables the fix. The labels S1 to S17 refer to the defects listed in docs/contributing/consensus.md."""
 
     # -- entries (follower.py, appends.py, progress.py)
 

@@ -1,7 +1,8 @@
-"""A pytest plugin that puts each test in exactly one tier, so that `-m TIER` selects it. docs/testing.md has the tiers.
+"""A pytest plugin that puts each test in exactly one tier, so that `-m TIER` selects it.
 
 The closest marker counts: a parameter's, then the test's, then its file's. A test without one is `quick`. A file that
 can have no selected test is not imported, because it may need packages that only its own tier installs.
+See docs/contributing/testing.md.
 """
 
 import ast
@@ -93,5 +94,5 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatu
     if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and config.option.markexpr:
         terminalreporter.write_line(
             f"No test there matches -m '{config.option.markexpr}'. Tests are below tests/, and `.venv/bin/pytest PATH` "
-            "runs those of all tiers: docs/testing.md#tiers."
+            "runs those of all tiers: docs/contributing/testing.md#tiers."
         )

@@ -1,6 +1,7 @@
 """The register of what the product relies on beyond the public interfaces of Python and its libraries.
 
-`architecture/test_library_internals.py` compares it with the source. See docs/decisions/197-library-internals.md.
+`architecture/test_library_internals.py` compares it with the source. See
+docs/contributing/decisions/library-internals.md.
 """
 
 from typing import NamedTuple

@@ -1,6 +1,6 @@
 """The agent's side of relayed streams: exec, attach, cp, top, port forwards, builds and loads for clients of a manager.
 
-The node opens no port: it dials the manager that the leader names. docs/reference/relay.md has the design.
+The node opens no port: it dials the manager that the leader names. docs/contributing/relay.md has the design.
 
     dialer.py       holds the connections to managers, and serves the streams; imports builds.py on first use
     outbox.py       combines waiting output into larger messages

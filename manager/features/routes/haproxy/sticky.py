@@ -1,4 +1,4 @@
-"""The rules that keep a client on one task (pure). Decision 214 explains the design.
+"""The rules that keep a client on one task (pure). docs/contributing/decisions/sticky-sessions.md explains the design.
 
 Each task is a server whose cookie is a digest of the task's id. The list lags behind the cluster by a reload. Until
 then the proxy's node refuses connections to a task that is not serving, and HAProxy retries with another task, or with

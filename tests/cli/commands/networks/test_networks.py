@@ -262,7 +262,7 @@ def test_an_external_network_that_is_missing_is_named_with_its_line(pyswarm: Any
 
 
 def test_the_manual_states_that_multicast_and_broadcast_are_not_carried() -> None:
-    differences = (ROOT / "docs" / "guides" / "differences.md").read_text()
+    differences = (ROOT / "docs" / "reference" / "differences.md").read_text()
     (row,) = [line for line in differences.splitlines() if line.startswith("| multicast and broadcast |")]
     assert "not carried" in row
     assert "`tasks.SERVICE`" in row, "what to use instead"
