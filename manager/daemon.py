@@ -75,6 +75,7 @@ from pyswarm.manager.member.initial_objects import initial_objects_file, read_in
 from pyswarm.manager.member.leaders_ca import LeaderCAClient
 from pyswarm.manager.member.recover import undo_interrupted_replace
 from pyswarm.manager.member.root_trust import ManagerTrust
+from pyswarm.manager.migrations.loop import migrate
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.tls import raft_ssl_contexts
@@ -490,6 +491,7 @@ class ManagerDaemon:
             Loop("manager-addresses", lambda _: follow_addresses(engine.watch_members(), writer)),
             Loop("dead-nodes", partial(remove_dead_nodes, store, writer, engine, clock)),
             Loop("store-format", lambda _: raise_format(engine, store, writer, ping=self._ping)),
+            Loop("store-format", lambda _: migrate(store, writer)),
             Loop("root-rotation", lambda _: drive_root_rotation(store, writer, SYSTEM_ENTROPY)),
         ]
         for feature in self._features:

@@ -20,7 +20,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.fields import name_finder
 from pyswarm.proto.model.spec import spec_fields
 
-FORMAT: Final = 7
+FORMAT: Final = 8
 """The format that this version reads and writes."""
 
 AUDIT_FORMAT: Final = 3
@@ -148,6 +148,8 @@ SINCE: Final[Mapping[str, int]] = {
     "Task.identity": 7,
     "Task.keeps_files": 7,
     "Task.node_failures": 7,
+    "Service.deferred_defaults": 8,
+    "Service.keeps": 8,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.

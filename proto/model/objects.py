@@ -10,6 +10,7 @@ from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.attempts import Booking, EarlierAttempts, NodeFailure
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
+from pyswarm.proto.model.keeps import Keeps
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.networks import (
     DataPath,
@@ -156,6 +157,10 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     """For as long: the slots that were removed after a later version had written their data, with that version."""
     identities: tuple[Identity, ...] = ()
     """Those of its persistent replicas, by slot. The service holds their addresses."""
+    keeps: Keeps | None = None
+    """Decided with each spec. None until the store has format 8, so read it with `keeps_of`."""
+    deferred_defaults: tuple[str, ...] = ()
+    """The new defaults that an upgrade has left to its next deploy (common/rules/deferred_defaults.py)."""
 
     @property
     def stack(self) -> str:

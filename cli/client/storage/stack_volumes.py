@@ -4,13 +4,15 @@ import asyncio
 from collections.abc import Collection, Sequence
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import asdict
+
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
 from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.client.storage.node_storage import QUERY_TIMEOUT_SECONDS
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.rules.storage.folder_volumes import OLDER_MANAGERS, OLDER_MANAGERS_REMEDY, is_folder_volume
-from pyswarm.common.specs.storage.replica_volumes import ReplicaVolume
 from pyswarm.proto.errors import NoLeader, SwarmError, Unreachable
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 
@@ -125,7 +127,7 @@ async def image_volumes_on_nodes(client: ControlClient, image: str, services: Se
 
 async def adopt_volume(client: ControlClient, service_id: str, volume: ReplicaVolume) -> bool:
     """Give an anonymous volume of each replica a name, and return whether any has one. Raises SwarmError."""
-    request = pb.AdoptStackVolumeRequest(service=service_id, **volume._asdict())
+    request = pb.AdoptStackVolumeRequest(service=service_id, **asdict(volume))
     with requiring_upgraded_managers("a manager runs an older version"):
         return bool((await _stub(client).AdoptStackVolume(request, timeout=QUERY_TIMEOUT_SECONDS)).is_adopted)
 

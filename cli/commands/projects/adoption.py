@@ -17,8 +17,9 @@ from pyswarm.cli.progress.follow import follow, prepare_goal
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.common.printable import escape_line
 from pyswarm.common.specs.storage.image_volumes import uncovered_targets
-from pyswarm.common.specs.storage.replica_volumes import ReplicaVolume, with_replica_volume
+from pyswarm.common.specs.storage.replica_volumes import with_replica_volume
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec, named_containers
 from pyswarm.proto.model.states import FailureAction, UpdateOrder

@@ -25,11 +25,11 @@ from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clients.image_offers import ResolvedImage
 from pyswarm.common.clients.image_pinning import ALWAYS, CHANGED, NEVER
-from pyswarm.common.specs.storage.replica_volumes import ReplicaVolume
 from pyswarm.common.values.image_reference import is_pinned_from
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of
 from pyswarm.proto.v1 import runtime_pb2

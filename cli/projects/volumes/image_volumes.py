@@ -24,11 +24,12 @@ from pyswarm.common.concurrency.dedicated_task import run_together
 from pyswarm.common.printable import escape_message
 from pyswarm.common.rules.node_support.windows import is_windows_path
 from pyswarm.common.specs.storage.image_volumes import uncovered_targets
-from pyswarm.common.specs.storage.replica_volumes import ReplicaVolume, can_name, with_replica_volume
+from pyswarm.common.specs.storage.replica_volumes import can_name, with_replica_volume
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount
 from pyswarm.common.values.image_reference import parse_reference, pinned, without_digest
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import (
     ContainerSpec,

@@ -1,20 +1,51 @@
-"""Which services have persistent replicas, and what such a replica keeps from one task to the next (pure).
+"""Decide what a service's replicas keep from one task to the next (pure).
 
-A Compose project has them by default, without a field in its specs. A project that an earlier release deployed thus
-needs no update, and no older client can drop the setting. See docs/contributing/decisions/persistent-replicas.md.
+The managers store the result with each spec, whichever interface has sent it. The keys of stack files, flags and labels
+are only its spellings.
 """
 
 import re
 from typing import Final
 from zlib import crc32
 
-from pyswarm.common.rules.storage.mount_claims import has_exclusive_mount
-from pyswarm.proto.model.objects import PROJECT_LABEL
-from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.common.rules.storage.host_data import may_hold_data
+from pyswarm.common.rules.storage.host_folders import protected_folders
+from pyswarm.common.rules.storage.mount_claims import Scope, claims_of, has_exclusive_mount, slot_values
+from pyswarm.common.specs.storage.failover import always_fails_over
+from pyswarm.proto.model.keeps import Keeps, ReplicaVolume
+from pyswarm.proto.model.objects import PROJECT_LABEL, Service
+from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 from pyswarm.proto.model.states import Persistence, UpdateOrder
 
 _LABEL_CHARACTERS_MAX: Final = 63
 _HOSTNAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?", re.IGNORECASE)
+
+
+def keeps_of(service: Service) -> Keeps:
+    """Return the stored value, or during an upgrade the one that will be stored."""
+    return service.keeps or decide_keeps(service.spec)
+
+
+def decide_keeps(spec: ServiceSpec, named_volumes: tuple[ReplicaVolume, ...] = ()) -> Keeps:
+    """`named_volumes` are the anonymous volumes that the managers have named for this service so far."""
+    return Keeps(
+        named_volumes=named_volumes,
+        folders=bool(protected_folders(spec)) and not always_fails_over(spec),
+        files=is_persistent(spec),
+        identity=keeps_identity(spec),
+        is_sole_writer=_is_sole_writer(spec),
+    )
+
+
+def _is_sole_writer(spec: ServiceSpec) -> bool:
+    """Whether a replica writes storage that other nodes may reach, and that no other replica writes."""
+    if spec.mode.replicated is None or always_fails_over(spec) or spec.update_config.order is UpdateOrder.START_FIRST:
+        return False
+
+    mounts = mounts_of(spec.task_template)
+    of_all_slots = () if spec.replicas_max == 1 else claims_of(mounts, slot_values(spec.name))
+    own = (claim for claim in claims_of(mounts, slot_values(spec.name, 1)) if claim not in of_all_slots)
+    return any(claim.scope is Scope.CLUSTER or (claim.host_path and may_hold_data(claim.host_path)) for claim in own)
 
 
 def is_persistent(spec: ServiceSpec) -> bool:

@@ -1,20 +1,11 @@
 """The named volumes that stand for anonymous volumes and `VOLUME`s, one for each replica (pure)."""
 
-from typing import NamedTuple
-
 from msgspec.structs import replace
 
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec, named_containers
 from pyswarm.proto.model.states import MountType
-
-
-class ReplicaVolume(NamedTuple):
-    """`container` is a name in the task. `source` may have a placeholder for the slot."""
-
-    container: str
-    target: str
-    source: str
 
 
 def can_name(spec: ServiceSpec, volume: ReplicaVolume) -> bool:

@@ -36,6 +36,7 @@ from pyswarm.manager.core.references.proxy_network import (
     with_proxy_network,
     without_proxy_network,
 )
+from pyswarm.manager.core.tasks.keeps import with_first_keeps, with_keeps
 from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
 from pyswarm.manager.core.tasks.removals import record_removals
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
@@ -52,6 +53,7 @@ from pyswarm.proto.errors import (
 )
 from pyswarm.proto.model.objects import (
     AS_SENT_BYTES_MAX,
+    PROJECT_LABEL,
     AsSent,
     CronStatus,
     Hold,
@@ -89,7 +91,7 @@ def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service
     _check_backup_targets(snapshot, spec, None)
     runs_immediately = spec.mode.is_job and spec.schedule is None
     job_status = JobStatus(iteration=1) if runs_immediately else JobStatus()
-    return Service(
+    service = Service(
         id=new_id(),
         spec=spec,
         spec_version=1,
@@ -99,6 +101,7 @@ def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service
         hold=Hold() if spec.depends_on else None,
         virtual_addresses=allocate_virtual_ips(snapshot, spec, None),
     )
+    return with_first_keeps(snapshot, service)
 
 
 def created_service(snapshot: Snapshot, service: Service) -> tuple[Change, ...]:
@@ -142,7 +145,9 @@ def update_service(
         spec = with_defaults(snapshot, spec, is_edit=True, is_rollback=rollback)
     if is_on_proxy_network and has_routes_after(snapshot, (spec,)):
         spec = with_proxy_network_kept(service, spec)
-    if (as_sent is not None or has_login) and spec == service.spec and not rollback:
+    if service.deferred_defaults and not rollback and _is_deploy(service, spec, as_sent):
+        service = replace(service, deferred_defaults=())
+    elif (as_sent is not None or has_login) and spec == service.spec and not rollback:
         if as_sent is not None and not service.is_stopped:
             return record_repeated_update(snapshot, service.id, version, is_repeated=True)
         return Plan((Update(started(service)),) if service.is_stopped else (), why=f"service {spec.name} is unchanged")
@@ -150,6 +155,14 @@ def update_service(
     as_sent = _storable(snapshot, as_sent)
     changed = changed_service(pending, started(service), spec, rollback=rollback, as_sent=as_sent)
     return Plan(_completed(snapshot, (*changed, *restored, *network), hooks), why=f"service {spec.name} was updated")
+
+
+def _is_deploy(service: Service, spec: ServiceSpec, as_sent: AsSent | None) -> bool:
+    """Whether an update brings the deferred defaults. Scaling does not, and a project gets them only from `up`."""
+    if PROJECT_LABEL in spec.labels:
+        return False
+    is_resent = as_sent is not None and spec == service.spec and not spec.mode.is_job
+    return is_resent or spec.task_template != service.spec.task_template
 
 
 def with_proxy_network_kept(service: Service, spec: ServiceSpec) -> ServiceSpec:
@@ -355,7 +368,7 @@ def changed_service(
         runs=() if runs_again else service.runs,
         cron=service.cron if keeps_schedule else CronStatus(forced=_last_force_update(service)),
     )
-    changed = with_retained_virtual_ips(snapshot, changed, stored=service)
+    changed = with_keeps(with_retained_virtual_ips(snapshot, changed, stored=service))
     revisions = (Create(revision_for(snapshot, changed)),) if affects_tasks else ()
     return (Update(changed), *revisions, *scale_changes(snapshot, changed))
 

@@ -149,7 +149,7 @@ def apply_stack(
         networks,
         to_remove=to_remove,
         recreated=options.recreated_services,
-        starts=True,
+        is_deploy=True,
         new_id=new_id,
         hooks=hooks,
     )
@@ -288,13 +288,13 @@ def _plan_deploy(
     *,
     to_remove: Collection[Service],
     recreated: Collection[str] = (),
-    starts: bool = False,
+    is_deploy: bool = False,
     new_id: NewId,
     hooks: Sequence[Hooks],
 ) -> tuple[list[Change], list[StackChange], Snapshot]:
     """Return the changes, the outcome to show to the user, and the resulting snapshot.
 
-    A deploy `starts` the stopped services among `specs`. A rollback leaves them stopped.
+    Unlike a rollback, a deploy starts the stopped services among `specs`, and brings them their deferred defaults.
     """
     changes: list[Change] = []
     outcome: list[StackChange] = []
@@ -329,7 +329,7 @@ def _plan_deploy(
             new_service_id,
             keeps_proxy=keeps_proxy,
             recreates=requested.name in recreated,
-            starts=starts,
+            is_deploy=is_deploy,
         )
         changes += step
         outcome.append(stack_change)
@@ -387,7 +387,7 @@ def _service_step(
     *,
     keeps_proxy: bool,
     recreates: bool,
-    starts: bool,
+    is_deploy: bool,
 ) -> tuple[tuple[Change, ...], StackChange]:
     if requested.labels.get(STACK_LABEL) != name:
         raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}, {STACK_LABEL}")
@@ -405,8 +405,8 @@ def _service_step(
     spec = _with_force_update(spec, existing.spec.task_template.force_update + recreates)
     if keeps_proxy:
         spec = with_proxy_network_kept(existing, spec)
-    if starts and existing.is_stopped:
-        existing = started(existing)
+    if is_deploy and (existing.is_stopped or existing.deferred_defaults):
+        existing = replace(started(existing), deferred_defaults=())
         if existing.spec == spec:
             return (Update(existing),), StackChange(existing.id, spec.name, "updated")
     if existing.spec == spec:

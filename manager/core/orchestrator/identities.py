@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.storage.persistence import keeps_identity, replica_hostname
+from pyswarm.common.rules.storage.persistence import keeps_of, replica_hostname
 from pyswarm.common.rules.tasks.slot_history import attempts_by_slot
 from pyswarm.manager.core.allocator.hosts import address_for
 from pyswarm.manager.core.allocator.network_usage import networks_of
@@ -111,7 +111,7 @@ class _IdentityTable:
         """A slot that was scaled away keeps only a host name that it could not get again."""
         snapshot, service = self._snapshot, self._service
         tasks = current_tasks(snapshot, service)
-        if keeps_identity(service.spec):
+        if keeps_of(service).identity:
             slots = {task.slot for task in tasks}
         else:
             slots = {task.slot for task in tasks if task.identity is not None and not task.state.is_terminal}
@@ -122,7 +122,7 @@ class _IdentityTable:
             if slot in slots:
                 addresses = {id: address for id, address in identity.addresses.items() if id in network_ids}
                 self._by_slot[slot] = replace(identity, addresses=addresses)
-            elif keeps_identity(service.spec) and identity.hostname != self._new_identity(slot).hostname:
+            elif keeps_of(service).identity and identity.hostname != self._new_identity(slot).hostname:
                 self._by_slot[slot] = replace(identity, addresses={})
             else:
                 del self._by_slot[slot]
@@ -148,7 +148,7 @@ class _IdentityTable:
 
 
 def _assigns_identities(snapshot: Snapshot, service: Service) -> bool:
-    return keeps_identity(service.spec) and can_store(snapshot, "Service.identities")
+    return keeps_of(service).identity and can_store(snapshot, "Service.identities")
 
 
 def _needs_adoption(service: Service, tasks: Sequence[Task], *, has_identity: bool) -> bool:

@@ -9,7 +9,7 @@ compares `is_steady` with the full decision in every round.
 from collections.abc import Sequence
 from typing import Final
 
-from pyswarm.common.rules.storage.persistence import keeps_identity
+from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.manager.core.tasks.placement import is_eligible
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.core.tasks.task_data import mounted_storage
@@ -93,7 +93,7 @@ def _needs_full_reconcile(service: Service) -> bool:
         or spec.move_config.rebalances
         or follows_volumes(spec.task_template)
         or bool(mounted_storage(spec, spec.task_template, 1))
-        or keeps_identity(spec)
+        or keeps_of(service).identity
         or bool(service.identities)
         or service.hold is not None
         or service.is_stopped

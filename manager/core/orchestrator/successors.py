@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.container_files import has_had_files
 from pyswarm.common.rules.storage.mount_claims import data_mounts
-from pyswarm.common.rules.storage.persistence import is_persistent
+from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.served_ports import runs_as_worker
 from pyswarm.common.rules.tasks.slot_history import age_key
@@ -23,7 +23,8 @@ from pyswarm.proto.model.states import TaskState
 
 def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Collection[Task]) -> Task:
     """`others` are the slot's current tasks, as they will be in the commit that creates `task`."""
-    if is_persistent(service.spec) and can_store(snapshot, "Task.keeps_files"):
+    keeps = keeps_of(service)
+    if keeps.files and can_store(snapshot, "Task.keeps_files"):
         task = replace(task, keeps_files=True)
     if not others:
         return task
@@ -37,7 +38,7 @@ def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Colle
         earlier_attempts(service, predecessors, task),
         drained_node_id=_drained_node_id(snapshot, predecessors),
         data_changed_at=_data_changed_at(snapshot, service, predecessors, task),
-        follows_worker=is_persistent(service.spec) and _follows_worker(predecessors, task),
+        follows_worker=keeps.files and _follows_worker(predecessors, task),
     )
     if task.keeps_files and (source := _files_source(snapshot, service, predecessors, task)):
         # A replica that was asked to move uses its files only if it comes back to their node.

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.network.floating_address import floating_reports
 from pyswarm.common.rules.storage.host_data import host_data_paths
-from pyswarm.common.rules.storage.persistence import is_persistent
+from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.manager.api.explain.preview import ServicePreview, forecast
 from pyswarm.manager.core.orchestrator.moves.drain import starts_first
@@ -74,7 +74,7 @@ def _effects(service: Service, preview: ServicePreview) -> Iterator[str]:
         yield "is interrupted while its cluster volumes switch to their standby"
     elif not preview.kept and not starts_first(service):
         yield "is interrupted, because its task stops before its replacement starts"
-    if placed and is_persistent(service.spec):
+    if placed and keeps_of(service).files:
         yield "moves, and loses its files outside volumes"
 
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from pyswarm.proto.codec.messages import NOT_SENT, check_match, check_understood, from_message, sent_values, to_message
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model import attempts, confinement, networks, objects, resources, spec, states, strict
+from pyswarm.proto.model import attempts, confinement, keeps, networks, objects, resources, spec, states, strict
 from pyswarm.proto.model.attempts import Booking, NodeFailure
 from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.fields import plain_fields
@@ -70,7 +70,7 @@ ONLY_STORED = (
 )
 RECORDS: dict[str, type[Struct]] = {
     name: cls
-    for module in (resources, confinement, networks, spec, attempts, objects)
+    for module in (resources, confinement, networks, spec, attempts, keeps, objects)
     for name, cls in vars(module).items()
     if inspect.isclass(cls)
     and issubclass(cls, Struct)

@@ -41,6 +41,7 @@ from pyswarm.manager.core.orchestrator.updates.working_version import proven_at
 from pyswarm.manager.core.references.networks import restore_removed_networks, with_networks
 from pyswarm.manager.core.references.payloads import with_references
 from pyswarm.manager.core.references.proxy_network import as_requested, prepare_proxy_network
+from pyswarm.manager.core.tasks.keeps import with_keeps
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
 from pyswarm.manager.store.changes import Change, Create, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -363,6 +364,7 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
         working_version=service.fallback_version or service.spec_version + 1,
         update_status=UpdateStatus(UpdateState.ROLLBACK_STARTED, started_at=now, message=why),
     )
+    rolled_back = with_keeps(rolled_back)
 
     expected = [Expect("network", network.id, network.version) for network in networks_of(snapshot, spec.task_template)]
     _, *others = checked(hooks, snapshot, (Update(rolled_back), *restored, *proxy_network))

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.folder_volumes import COPY_DAYS, is_folder_volume, restore_command
-from pyswarm.common.specs.storage.replica_volumes import ReplicaVolume, with_replica_volume
+from pyswarm.common.specs.storage.replica_volumes import with_replica_volume
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.manager.api.access.checks import authorize, check_may_write_volume, check_request, check_stack_request
@@ -33,6 +33,7 @@ from pyswarm.manager.features.volumes.local.stack_volumes import stack_volumes
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.volumes import VolumeCopy

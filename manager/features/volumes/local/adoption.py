@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.mount_claims import slot_values
 from pyswarm.common.rules.tasks.slot_history import slot_key
-from pyswarm.common.specs.storage.replica_volumes import ReplicaVolume, can_name, with_replica_volume
+from pyswarm.common.specs.storage.replica_volumes import can_name, with_replica_volume
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.task_data import has_run
@@ -21,6 +21,7 @@ from pyswarm.manager.core.volumes.relocation import adopt_volume
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import STACK_LABEL, Node, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.v1.runtime_pb2 import AdoptVolumeRequest

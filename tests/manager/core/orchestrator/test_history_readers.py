@@ -7,11 +7,11 @@ from msgspec.structs import replace
 
 from pyswarm.cli.projects.steps import outdated_steps
 from pyswarm.cli.records import TaskList
-from pyswarm.common.specs.storage.replica_volumes import ReplicaVolume
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.operations.cluster_images import needed_images
 from pyswarm.manager.features.volumes.local.adoption import plan_adoptions
 from pyswarm.manager.store.changes import Create
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import ClusterImage
 from pyswarm.proto.model.spec import ContainerSpec, Dependency, Mount, RestartPolicy
 from pyswarm.proto.model.states import MountType, RestartCondition, StartCondition, TaskState

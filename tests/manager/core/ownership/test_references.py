@@ -48,7 +48,7 @@ WITHOUT_NEED = {
     "records about a volume, which volume_owners.py reads": """
         DataLocation.name_on_node ManagedVolume.name Storage.name VolumeHome.volumes VolumeHome.written_volumes""",
     "they repeat another reference of the same object": """
-        Identity.addresses OperationVolume.volume_id VirtualAddress.network_id""",
+        Identity.addresses OperationVolume.volume_id ReplicaVolume.source VirtualAddress.network_id""",
     "`restore --as` reads only the original's backups": "OperationVolume.source_volume_id",
     "a permission, which may name what does not exist": "UserSpec.networks",
 }
@@ -136,6 +136,7 @@ RebootStep: node_id hostname request_id instance_id
 RebootWindow: time_zone
 Removal: stack depends_on dependent_ids replica_addresses
 RemovedUser: name key_ids
+ReplicaVolume: container target
 EarlierAttempts: drained_node_id files_task_id files_node_id
 LackedFolder: node_id path
 Revision: service_id service_name
@@ -147,7 +148,7 @@ RouteOptions: redirect allow backend inherit
 Scale: reason
 SecretReference: variable
 SecretSpec: name labels template_driver
-Service: pulled_images removed_slots
+Service: pulled_images removed_slots deferred_defaults
 ServiceSpec: name labels member_group
 StoredLogin: registry repository
 Storage: stack

@@ -1,0 +1,16 @@
+"""New defaults that could stop a running service or cost money, and so wait for its next deploy (pure).
+
+The migration lists them in `Service.deferred_defaults`. Until then, the plan, `why` and an alert show these texts.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from pyswarm.proto.model.objects import Service
+
+DESCRIPTIONS: Final[Mapping[str, str]] = {}
+"""By name: what changes. Each continues the phrase "from its next deploy on,"."""
+
+
+def describe_deferred_defaults(service: Service) -> list[str]:
+    return [f"from its next deploy on, {DESCRIPTIONS[name]}" for name in service.deferred_defaults]

@@ -1,0 +1,19 @@
+"""Store with a service what its replicas keep (pure). common/rules/storage/persistence.py has the rule."""
+
+from msgspec.structs import replace
+
+from pyswarm.common.rules.storage.persistence import decide_keeps
+from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Service
+
+
+def with_first_keeps(snapshot: Snapshot, service: Service) -> Service:
+    return replace(service, keeps=decide_keeps(service.spec)) if can_store(snapshot, "Service.keeps") else service
+
+
+def with_keeps(service: Service) -> Service:
+    """Decide again, for a new spec. A service without the value is left to the migration."""
+    if service.keeps is None:
+        return service
+    return replace(service, keeps=decide_keeps(service.spec, service.keeps.named_volumes))
