@@ -12,7 +12,9 @@ import pytest
 from pyswarm.cli.examples import EXAMPLES, example_of
 from pyswarm.cli.main import cli
 
-TOUR = Path(__file__).parents[2] / "docs/guides/first-cluster.md"
+GUIDES = Path(__file__).parents[2] / "docs/guides"
+FIRST_GUIDES = (GUIDES / "first-cluster.md").read_text() + (GUIDES / "from-docker.md").read_text()
+TOUR = "".join(re.findall(r"(?ms)^```(?:sh|console)\n(.*?)^```", FIRST_GUIDES)).replace("$ pyswarm", "pyswarm")
 
 
 def leaves(group: click.Group, path: str = "") -> Iterator[tuple[str, click.Command]]:
@@ -51,7 +53,7 @@ def test_each_example_parses(words: str) -> None:
 
 @pytest.mark.long
 def test_the_first_guides_commands_parse() -> None:
-    lines = re.findall(r"^(?:openssl .*\| )?pyswarm (?!lab |deploy ).*", TOUR.read_text(), re.MULTILINE)
+    lines = re.findall(r"^(?:openssl .*\| )?pyswarm (?!lab |deploy ).*", TOUR, re.MULTILINE)
     assert len(lines) > 20
     for line in lines:
         take(line)
@@ -63,7 +65,7 @@ def test_help_ends_with_an_example(pyswarm: Any) -> None:
 
 
 def test_help_shows_every_command_that_the_readme_uses(pyswarm: Any) -> None:
-    used = set(re.findall(r"^(?:\S+ )?pyswarm ([a-z-]+)", TOUR.read_text(), re.MULTILINE))
+    used = set(re.findall(r"^(?:\S+ )?pyswarm ([a-z-]+)", TOUR, re.MULTILINE))
     shown = set(re.findall(r"^  ([a-z-]+) ", text := pyswarm.ok("--help"), re.MULTILINE))
     shown |= {name for names in re.findall(r"Also: (.*?)\n\n", text, re.DOTALL) for name in re.split(r",\s+", names)}
     assert len(used) > 10

@@ -1,4 +1,4 @@
-"""Run the documented procedures: those of docs/guides/managers.md, and the commands of first-cluster.md.
+"""Run the documented procedures: those of docs/guides/managers.md, and the first guides' commands.
 
 The procedures run after 120 days without power, on reinstalled disks and on full ones. Each test has its own lab and
 takes a minute or two, so they have a separate target: `make walks`.
@@ -61,9 +61,10 @@ def test_the_tour_of_commands_can_be_typed_in_order(site: Callable[..., Site], t
     example = Path("deploy/examples/site.yaml")
     (tmp_path / example).parent.mkdir(parents=True)
     (tmp_path / example).write_text(as_here((ROOT / example).read_text()))
-    guide = (ROOT / "docs/guides/first-cluster.md").read_text()
-    tour = guide.partition("\n## 2. ")[0] + guide[guide.index("\n## Without a Compose file") :]
-    for line in re.findall(r"^(?:openssl .*\| )?pyswarm .*", as_here(tour), re.MULTILINE):
+    installation = (ROOT / "docs/guides/first-cluster.md").read_text().partition("\n## 2. ")[0]
+    tour = installation + (ROOT / "docs/guides/from-docker.md").read_text().partition("\n## Keep using Docker")[0]
+    commands = "".join(re.findall(r"(?ms)^```sh\n(.*?)^```", tour))
+    for line in re.findall(r"^(?:openssl .*\| )?pyswarm .*", as_here(commands), re.MULTILINE):
         if line.startswith("pyswarm join "):
             for name in ("w1", "w2"):
                 here.join(name, "worker", to="m1")

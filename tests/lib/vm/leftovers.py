@@ -1,4 +1,4 @@
-"""Decide which changes of a workstation are allowed: those that docs/guides/lab.md names, and those of any login."""
+"""Decide which changes of a workstation are allowed: those in docs/reference/labs.md, and those of any login."""
 
 import re
 from fnmatch import fnmatchcase
@@ -41,7 +41,7 @@ def undocumented_leftovers(machine: Machine) -> list[str]:
 
 
 def _documented_paths() -> list[str]:
-    section = (ROOT / "docs/guides/lab.md").read_text().partition("## What remains")[2].partition("\n## ")[0]
+    section = (ROOT / "docs/reference/labs.md").read_text().partition("## What remains")[2].partition("\n## ")[0]
     return [path.replace("~", _HOME) for path in re.findall(r"`([/~][^`]+)`", section)]
 
 

@@ -88,7 +88,7 @@ DIFFERENCES = (
     ),
     Difference("swarm leave$", r"(?<=as a manager\.).*", _WORDS),
     Difference("&& start 2", r'"service nightly: its tasks that share a node write [^"]*"', "we warn of two writers"),
-    # -- what keeps cAdvisor from naming containers, as docs/guides/docker-clients.md says
+    # -- what keeps cAdvisor from naming containers, as docs/reference/docker-api.md says
     Difference("-r .Driver info.json", r"(?<=overlay)(2|fs)$", "our driver is called as that of containerd's store"),
     Difference("^echo version triples", r"[12]$", "pyswarm's version follows Docker's"),
     Difference("^echo id in the cgroup", r"(yes|no)$", "a cgroup is named after the runtime's id"),

@@ -58,9 +58,9 @@ def test_every_command_of_a_tool_succeeded_on_dockerd(scenario: Path):
 
 
 @pytest.mark.parametrize("scenario", sorted(HERE.glob("tools/*.sh")), ids=lambda path: path.stem)
-def test_the_guide_names_the_versions_that_a_tools_scenario_runs_or_replays(scenario: Path):
-    guide = (HERE.parents[2] / "docs/guides/docker-clients.md").read_text()
-    run, _, replayed = guide.partition("never been run")
+def test_the_manual_names_the_versions_that_a_tools_scenario_runs_or_replays(scenario: Path):
+    page = (HERE.parents[2] / "docs/reference/untested.md").read_text()
+    run, _, replayed = page.partition("## Docker's clients")[2].partition("never been run")
     headline = scenario.read_text().splitlines()[0]
     if headline.startswith("# Replays"):
         versions, table = re.findall(VERSION, headline), replayed
