@@ -8,7 +8,7 @@ from typing import Final
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import VolumePolicy
 
-FAILOVER_LABEL: Final = "pyswarm.failover"
+FAILOVER_LABEL: Final = "com.pyswarm.failover"
 SAFE: Final = "safe"
 ALWAYS: Final = "always"
 
