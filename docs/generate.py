@@ -123,7 +123,7 @@ _STACK_FILES = """# Stack file keys
 
 A stack file is a Compose file; its `version` has no effect. Keys follow the Compose specification, except for
 pyswarm's [extensions](#extensions). An ignored key causes a warning, and a refused key stops the deploy before
-anything is changed. [Compose files](../guides/compose-files.md) has examples.
+anything is changed. [Compose files](../guides/compose.md#deploy-a-swarm-stack-file) has examples.
 Privileges and devices need [a node that allows them](container-security.md#what-services-may-have).
 """
 
@@ -175,7 +175,7 @@ _EXTENSIONS: Mapping[str, str] = {
     "readiness": "a health check whose failure keeps new connections away and leaves the task running",
     "drain_delay": "how long a stopping task keeps running after it has left load balancing",
     "move_config": "how tasks may be moved to other nodes, by a drain or a rebalance",
-    "autoscale": "bounds and usage targets by which the number of replicas is [adjusted](../guides/autoscaling.md)",
+    "autoscale": "bounds and usage targets by which the number of replicas is [adjusted](scheduling.md#autoscaling)",
     "volume_policy": "if the node with its volumes is unavailable: `wait`, or start elsewhere with `empty` ones",
     "schedule": "when a job runs: five cron fields and related options",
     "affinities": "services to be near to or away from, as `service!=db` or `service==cache@node.labels.zone`",
@@ -205,7 +205,7 @@ _EXTENSIONS: Mapping[str, str] = {
     "host": "makes an entry of `ports` a [route](../guides/https.md) for this DNS name",
     "exact_path": "the route matches only its `path`, not the paths below it",
     "certificate": "a top-level secret with the route's own key and certificate chain in PEM",
-    "redirect": "a [route option](route-options.md): redirects permanently to this host",
+    "redirect": "a [route option](routes.md#route-options): redirects permanently to this host",
     "basic_auth": "a route option: a top-level secret with users in htpasswd format",
     "allow": "a route option: the addresses and networks of the permitted clients",
     "cors_preflight": "a route option: CORS preflights need no password",

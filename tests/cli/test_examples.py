@@ -59,6 +59,20 @@ def test_the_first_guides_commands_parse() -> None:
         take(line)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "name",
+    ["compose", "secrets", "networks", "https", "placement-and-jobs", "images", "data", "backups", "cluster-volumes"],
+)
+def test_the_commands_of_a_guide_to_deploying_parse(name: str) -> None:
+    guide = (Path(__file__).parents[2] / f"docs/guides/{name}.md").read_text()
+    blocks = "".join(re.findall(r"```(?:sh|console)\n(.*?)```", guide, re.DOTALL))
+    lines = re.findall(r"^ *(?:\$ |.*\| )?(pyswarm .*)", blocks, re.MULTILINE)
+    assert lines
+    for line in lines:
+        take(re.sub(r"compose -p \S+", "compose", line))
+
+
 def test_help_ends_with_an_example(pyswarm: Any) -> None:
     assert pyswarm.ok("ps", "--help").endswith("\n\nExample:\n  pyswarm container ls --all\n")
     assert pyswarm.ok("swarm", "init", "--help").endswith("  pyswarm init --advertise-addr 10.0.0.1\n")

@@ -68,7 +68,7 @@ def has_default_pools(spec: ClusterSpec) -> bool:
 
 def _remedy(network: Network) -> str:
     if network.id == PROXY_NETWORK_ID:
-        return "see Addresses in docs/guides/networks.md: the proxy's network can only be replaced without routes."
+        return "see Addresses in docs/reference/networking.md: the proxy's network can only be replaced without routes."
     removal = f"Then run `pyswarm network rm {network.spec.name}`."
     if STACK_LABEL in network.spec.labels:
         return (

@@ -27,7 +27,7 @@ from pyswarm.proto.model.spec import (
 from pyswarm.proto.model.states import FailureAction, MountType, PublishMode, RestartCondition, UpdateOrder
 
 ROOT = Path(__file__).resolve().parents[3]
-EXAMPLE, GUIDE = ROOT / "deploy" / "examples" / "web.yaml", ROOT / "docs" / "guides" / "compose-files.md"
+EXAMPLE, GUIDE = ROOT / "deploy" / "examples" / "web.yaml", ROOT / "docs" / "guides" / "compose.md"
 
 
 def parse(*texts: str, environment: Mapping[str, str] | None = None) -> StackFile:

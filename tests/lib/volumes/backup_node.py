@@ -23,7 +23,7 @@ from pyswarm.common.restic.repository import CLUSTER_REPOSITORY, Repository, rep
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 
 KEY, REPOSITORY = "PYSWARM-BACKUP-1-key", "volumes/db-1"
-_GUIDE = Path(__file__).parents[3] / "docs/guides/backups.md"
+_GUIDE = Path(__file__).parents[3] / "docs/reference/backup-targets.md"
 
 
 class BackupNode:

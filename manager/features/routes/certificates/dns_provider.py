@@ -184,12 +184,12 @@ def _declared_options(provider: str) -> dict[str, Any]:
         if provider == "route53":
             raise InvalidArgument(
                 "the DNS provider route53 needs the Python package boto3, which the leader lacks",
-                remedy="Install it for pyswarm on every manager, as docs/guides/dns-challenge.md describes.",
+                remedy="Install it for pyswarm on every manager, as docs/reference/routes.md describes.",
             ) from None
         raise InvalidArgument(
             f"dns-lexicon has no provider {provider}, or the leader lacks a Python package that it needs",
             remedy="Give a provider such as azure, cloudflare, ddns (RFC 2136), hetzner or route53. "
-            "docs/guides/dns-challenge.md links to the full list, and says how to add a package.",
+            "docs/reference/routes.md links to the full list, and says how to add a package.",
         ) from None
     return vars(parser.parse_args([]))
 
