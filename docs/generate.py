@@ -43,7 +43,7 @@ _COMMANDS = """# Commands
 `pyswarm COMMAND --help` prints the same text. Docker's short forms are aliases: `init` for `swarm init`, `ps` for
 `container ls`, `rmi` for `image rm`, and so on.
 
-`pyswarm --context NAME COMMAND` manages a cluster [from another machine](../guides/remote-access.md). On a manager,
+`pyswarm --context NAME COMMAND` manages a cluster [from another machine](../guides/users.md). On a manager,
 `pyswarm --host HOST COMMAND`, or `PYSWARM_HOST`, connects to another manager. Commands that act on a
 node's containers, images, volumes or daemons must run on that node, except that `exec`, `attach`, `cp`, `top`
 and `logs` also [reach tasks on other nodes](exec.md).
@@ -314,8 +314,9 @@ def _field_rows(fields: Fields) -> Iterator[str]:
 _ALERTS = """# Alerts
 
 The leader detects these problems for [`pyswarm alerts` and notifications](../guides/monitoring.md), and
-[`pyswarm metrics --rules`](../guides/metrics.md) prints them for Prometheus. The columns "leader" and "Prometheus" say
-how long a problem must last until its alert fires there. A dash means that it is not detected there.
+[`pyswarm metrics --rules`](../guides/monitoring.md#set-up-prometheus) prints them for Prometheus. The columns "leader"
+and "Prometheus" say how long a problem must last until its alert fires there. A dash means that it is not detected
+there.
 
 | alert | severity | problem | leader | Prometheus | run next |
 |---|---|---|---|---|---|
@@ -331,6 +332,15 @@ _CONDITIONS: Mapping[str, str] = {
     "PyswarmUpdateRolledBack": "An update was rolled back automatically. Ends with the service's next change, "
     f"or after {catalogue.ROLLBACK_SECONDS // 3600} hours.",
     "PyswarmCronRunFailed": "The last run of a scheduled job failed. Ends when a run completes or it is suspended.",
+    "PyswarmCronRunOverdue": "A run of a scheduled job is still active when the next is due, and has taken three times "
+    "as long as the longest earlier one. Give the job a time limit.",
+    "PyswarmContainerRestarting": "A standalone container has crashed 4 times in 15 minutes.",
+    "PyswarmDaemonMemoryHigh": "A daemon uses more memory than its node's [reserve](daemons.md#the-systems-reserve). "
+    "If the figure follows the load, raise the reserve. If it only grows, reboot the node and report a bug.",
+    "PyswarmDaemonOpenFilesHigh": "A daemon is running out of file descriptors. If the figure follows the load, raise "
+    "`LimitNOFILE` of `pyswarmd.service`. If it only grows, reboot the node and report a bug.",
+    "PyswarmFeatureFailing": "A manager's loop keeps failing. Undo the last change of the object that the alert names, "
+    "and report the traceback in that manager's log.",
     "PyswarmNodeCertificateExpiring": f"A node's certificate has less than {catalogue.EXPIRY_DAYS} days and "
     f"{catalogue.RENEWAL_RATIO:.0%} of its validity left.",
     "PyswarmRootCAExpiring": f"The root CA has less than {catalogue.EXPIRY_DAYS} days left.",
@@ -373,8 +383,22 @@ def _short_duration(seconds: int) -> str:
 
 _METRICS = f"""# Metrics
 
-[`pyswarm metrics`](../guides/metrics.md) exports these. All names start with `{PREFIX}`.
+[`pyswarm metrics`](../guides/monitoring.md#set-up-prometheus) exports these. All names start with `{PREFIX}`.
 The `task_` metrics need `--per-task`; a global service's `slot` is the node's ID.
+
+- A figure that is not known has no series, rather than the value 0. A service's usage is complete if
+  `service_tasks_sampled` equals `service_replicas_running`.
+- Each node takes a sample of its usage every 5 s, or up to 20 s with 5,000 nodes. A sample that is older than three
+  such periods is left out of sums, and `stats` shows it as `--`. A task's memory excludes its inactive page cache.
+- A service's counters start from 0 with each new leader, and a manager's with its process, so use `rate` or `increase`.
+  Apply `rate` before you add up a route's counters. Only `proxy_task` holds a task's ID, so deploys add no series.
+- `service_oom_kills_total` counts one too many for a task that survives an OOM kill and fails later.
+- The `volume_` metrics cover cluster volumes, and the local volumes that have a backup schedule or were backed up,
+  restored or moved.
+- If `manager_fsync_seconds` rises together with `manager_loop_lag_seconds`, the manager is short of CPU, and its disk
+  may be fine.
+- The exporter also runs on any machine with a context or a viewer's credentials. It then fails over between managers,
+  but reports only `pyswarm_up 0` without a quorum. Each exporter raises its own copy of every alert.
 
 | name | type | labels | meaning |
 |---|---|---|---|

@@ -135,7 +135,7 @@ fuzz: test-prerequisites
 	@FUZZ_EXAMPLES=$(EXAMPLES) $(PYTEST) -q --timeout 0 tests/agent_runtime/image/layers/test_extract_fuzz.py \
 	  tests/agent_runtime/bundle/test_config_validation.py
 
-# `pyswarm deploy` on mocks of AWS and Azure, whose machines are virtual ones here: docs/guides/unattended.md.
+# `pyswarm deploy` on mocks of AWS and Azure, whose machines are virtual ones here: docs/contributing/testing.md.
 .PHONY: cloud-test
 cloud-test: long-prerequisites
 	@deploy/install-prerequisites.sh binutils mmdebstrap qemu-system-x86 openssh-client

@@ -12,7 +12,7 @@ from pyswarm.common.values.hosts import is_dns_name, without_port
 from pyswarm.common.values.network_address import is_public, is_public_ipv4
 from pyswarm.proto.v1.path_checks_pb2 import CheckPathsResponse, PathEnd, PeerObservation
 
-_USE_VPN = "connect the nodes with a VPN (docs/guides/vpn.md)"
+_USE_VPN = "connect the nodes with a VPN (docs/guides/several-sites.md)"
 _ENCRYPT_WITHOUT_VPN = """Without one:
   networks: create them with `--opt encrypted`, or `driver_opts: {encrypted: ""}` in a stack file
   routes: serve HTTPS, and run `pyswarm proxy update --encrypted` on a manager

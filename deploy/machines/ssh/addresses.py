@@ -74,7 +74,7 @@ def choose_addresses(hosts: Sequence[HostAddresses], survey: Survey, *, manager_
     raise DeployError(
         message,
         remedy="Open the ports in docs/reference/ports.md between the machines, or give each address yourself: "
-        "HOST=ADDRESS. Machines that have no public address of their own need a VPN: docs/guides/vpn.md.",
+        "HOST=ADDRESS. Machines that have no public address of their own need a VPN: docs/guides/several-sites.md.",
     )
 
 

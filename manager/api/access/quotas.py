@@ -1,4 +1,4 @@
-"""Measure what a scope uses, and refuse a write that exceeds its quota (pure). See docs/guides/users.md.
+"""Measure what a scope uses, and refuse a write that exceeds its quota (pure). See docs/reference/access.md.
 
 A quota binds every caller, admins included. A write is refused only for a figure that it raises, so a scope that is
 over its quota can still shrink. The check reads objects that the write does not change: callers hold

@@ -48,7 +48,7 @@ def test_two_nodes_behind_one_address_are_pointed_to_the_vpn_guide(advertised: s
     peers = end("m1", PUBLIC, w2=OTHER_PUBLIC), end("w1", OTHER_PUBLIC)
     first, *_ = findings(end("w2", advertised), *peers, seen=OTHER_PUBLIC)
     assert f"w1 and w2 are both behind the address {OTHER_PUBLIC}" in first.message
-    assert "docs/guides/vpn.md" in first.remedy
+    assert "docs/guides/several-sites.md" in first.remedy
 
 
 def test_a_manager_that_advertises_its_private_address_is_named() -> None:

@@ -64,7 +64,7 @@ def test_each_commands_help_ends_with_a_valid_example(name: str):
     command.make_context(name, arguments)
 
 
-@pytest.mark.parametrize("page", ["docs/reference/deployments.md", "docs/guides/aws.md"])
+@pytest.mark.parametrize("page", ["docs/reference/deployments.md", "docs/guides/aws.md", "docs/guides/azure.md"])
 def test_documented_commands_parse(page: str):
     lines = re.findall(r"^pyswarm deploy ([^#<\n]*)", (ROOT / page).read_text().replace("\\\n", ""), re.MULTILINE)
     assert lines

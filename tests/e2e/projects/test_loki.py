@@ -1,4 +1,4 @@
-"""The collector of docs/reference/logs.md: the real rsyslog reads Docker's API on each node, and pushes to a receiver."""
+"""The collector of docs/reference/logs.md: the real rsyslog reads each node's Docker API, and pushes to a receiver."""
 
 import json
 import shutil

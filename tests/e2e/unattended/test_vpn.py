@@ -1,4 +1,4 @@
-"""The steps of docs/guides/vpn.md, over wireguard-go. The only task that serves runs on w1, behind NAT."""
+"""The steps of docs/guides/several-sites.md, over wireguard-go. The only task that serves runs on w1, behind NAT."""
 
 import json
 import subprocess

@@ -1,6 +1,6 @@
 """A lab on a WireGuard network with an MTU of 1,280: the manager is the hub, and each worker is behind its own NAT.
 
-Both workers have the same private address. Only the workers know an endpoint, as in docs/guides/vpn.md.
+Both workers have the same private address. Only the workers know an endpoint, as in docs/guides/several-sites.md.
 """
 
 import subprocess

@@ -23,7 +23,7 @@ PATIENT = """\
 heartbeat-seconds = 0.5
 election-seconds = [3.0, 6.0]
 """
-"""What docs/guides/managers.md advises for thousands of nodes."""
+"""What docs/reference/manager-maintenance.md advises for thousands of nodes."""
 
 READY_SECONDS = 60.0
 LOOK_SECONDS = 0.05

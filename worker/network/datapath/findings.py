@@ -63,7 +63,7 @@ def wrong_address_remedy(own_address: str, route_sources: Mapping[Peer, str]) ->
                 f"{route} to {peer.hostname or 'a peer'} at {peer.address}. "
                 "With a VPN, check that it is up and that both addresses are in it. "
                 "On a node whose address is not, run `pyswarm node update --advertise-addr INTERFACE self` with "
-                "the VPN's interface (docs/guides/vpn.md)."
+                "the VPN's interface (docs/guides/several-sites.md)."
             )
     return ""
 
