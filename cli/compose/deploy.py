@@ -31,6 +31,7 @@ from pyswarm.common.rules.node_support.platforms import parse_platforms
 from pyswarm.common.rules.tasks.member_groups import NO_GROUP
 from pyswarm.common.specs.autoscale import with_setting
 from pyswarm.common.specs.constraint import label_preferences, preference_warnings
+from pyswarm.common.specs.storage.failover import FAILOVER_LABEL, FAILOVER_MODES
 from pyswarm.common.values.units import whole_number
 from pyswarm.proto.model.resources import PIDS_MAX, GenericResource, ResourceRequirements, Resources
 from pyswarm.proto.model.spec import (
@@ -97,6 +98,17 @@ def deployment_of(service: Section, warnings: Warnings) -> ServiceSpec:
         persistence=_persistence(deploy),
         member_group=deploy.text("member_group"),
     )
+
+
+def with_failover_label(labels: dict[str, str], deploy: Section) -> dict[str, str]:
+    """Return the service's labels with the one that stores `deploy.failover`. Raises InvalidStackFile."""
+    mode = deploy.choice("failover", FAILOVER_MODES, "")
+    if not mode:
+        return labels
+    if labels.get(FAILOVER_LABEL, mode) != mode:
+        problem = f"{deploy.path}.failover contradicts the label {FAILOVER_LABEL}"
+        raise failure(deploy.location, problem, "Remove the label, which is the same setting.")
+    return {**labels, FAILOVER_LABEL: mode}
 
 
 def warn_about_member_groups(services: Sequence[Section], specs: Sequence[ServiceSpec], warnings: Warnings) -> None:

@@ -167,7 +167,7 @@ DEPLOY = KnownKeys(
         {"mode", "replicas", "max_concurrent", "labels", "resources", "restart_policy", "placement", "stable_slots"}
     )
     | {"update_config", "rollback_config", "move_config", "schedule", "endpoint_mode", "volume_policy", "autoscale"}
-    | {"time_limit", "persistent", "member_group"}
+    | {"time_limit", "persistent", "member_group", "failover"}
 )
 RESOURCES = KnownKeys(frozenset({"limits", "reservations"}))
 LIMITS = KnownKeys(frozenset({"cpus", "memory", "pids"}))

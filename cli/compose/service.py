@@ -10,7 +10,7 @@ from pyswarm.cli.compose.containers.health import post_start_of
 from pyswarm.cli.compose.containers.host_settings import hosts_of, string_or_list, sysctls_of
 from pyswarm.cli.compose.containers.label_placeholders import expand_label_placeholders
 from pyswarm.cli.compose.dependencies import dependencies_of
-from pyswarm.cli.compose.deploy import deployment_of
+from pyswarm.cli.compose.deploy import deployment_of, with_failover_label
 from pyswarm.cli.compose.document import failure, located
 from pyswarm.cli.compose.endpoints import ports_of
 from pyswarm.cli.compose.file_warnings import Warnings
@@ -43,7 +43,7 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
     deployment = deployment_of(service, warnings)
     main = _main_container(service, context, warnings)
     companions = companions_of(service, main, context, warnings, has_one_task=_has_at_most_one_task(deployment))
-    labels = labels_of(service.section("deploy"), context.stack)
+    labels = with_failover_label(labels_of(service.section("deploy"), context.stack), service.section("deploy"))
     task = replace(
         deployment.task_template,
         container_spec=main,

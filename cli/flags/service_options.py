@@ -22,6 +22,7 @@ from pyswarm.cli.flags.types import (
     COUNT,
     CPUS,
     DURATION,
+    FAILOVER,
     INT,
     PLACEMENT_STRATEGY,
     RATIO,
@@ -192,10 +193,16 @@ MOVE_CONFIG = (
         "rebalances",
     ),
 )
+_FAILOVER_OPTION = Option(
+    "--failover",
+    FAILOVER,
+    "safe waits for a replica's data, and until its old task has stopped writing; always starts it on another node, "
+    "even with empty volumes or as a second writer (default safe)",
+)
 _VOLUME_POLICY_OPTION = Option(
     "--volume-policy",
     VOLUME_POLICY,
-    "What tasks do while the node with their volumes is unavailable: wait, or start with empty volumes (default wait)",
+    "Earlier spelling of --failover: wait is safe, and empty is always",
     "volume_policy",
 )
 _STABLE_SLOTS_OPTION = Option(
@@ -256,7 +263,10 @@ _SHARED: OptionGroups = {
         ),
         Option("--domainname", "TEXT", "Container domain name"),
     ),
-    "Storage": (_VOLUME_POLICY_OPTION,),
+    "Storage": (
+        _FAILOVER_OPTION,
+        _VOLUME_POLICY_OPTION,
+    ),
     "Health checks and graceful stop": HEALTH_OPTIONS,
     "Resources": (*LIMITS, *RESERVATIONS),
     "Scaling and placement": (

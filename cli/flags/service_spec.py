@@ -20,6 +20,7 @@ from pyswarm.cli.flags.values import parse_config, parse_env, parse_mount, parse
 from pyswarm.common.specs.autoscale import manual_scaling_error, parse_autoscale
 from pyswarm.common.specs.constraint import label_preferences
 from pyswarm.common.specs.devices.generic_resources import parse_reservation
+from pyswarm.common.specs.storage.failover import FAILOVER_LABEL
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.resources import ResourceRequirements, Resources
 from pyswarm.proto.model.spec import (
@@ -37,7 +38,7 @@ from pyswarm.proto.model.spec import (
     ServiceSpec,
     TaskSpec,
 )
-from pyswarm.proto.model.states import UpdateOrder
+from pyswarm.proto.model.states import UpdateOrder, VolumePolicy
 
 
 def new_spec(
@@ -241,7 +242,7 @@ def _with_shared_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         placement=with_flags(template.placement, service_options.PLACEMENT, flags),
     )
     return replace(
-        with_flags(spec, service_options.SERVICE, flags),
+        with_flags(_with_failover(spec, flags), service_options.SERVICE, flags),
         task_template=template,
         update_config=with_flags(spec.update_config, service_options.UPDATE_CONFIG, flags),
         rollback_config=with_flags(spec.rollback_config, service_options.ROLLBACK_CONFIG, flags),
@@ -249,6 +250,15 @@ def _with_shared_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         schedule=_schedule(spec.schedule, flags),
         move_config=with_flags(spec.move_config, service_options.MOVE_CONFIG, flags),
     )
+
+
+def _with_failover(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
+    """`--failover` and `--volume-policy` are one setting, so each replaces what the other has stored."""
+    if mode := flags.get("failover"):
+        return replace(spec, labels={**spec.labels, FAILOVER_LABEL: mode}, volume_policy=VolumePolicy.UNSET)
+    if flags.get("volume_policy") is not None:
+        return replace(spec, labels={key: value for key, value in spec.labels.items() if key != FAILOVER_LABEL})
+    return spec
 
 
 def _with_log_driver(current: LogDriver, flags: Flags) -> LogDriver:

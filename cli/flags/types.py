@@ -7,6 +7,7 @@ from typing import Any, Generic, TypeVar
 import click
 
 from pyswarm.common.specs.canary import parse_canary
+from pyswarm.common.specs.storage.failover import FAILOVER_MODES
 from pyswarm.common.values.units import parse_bytes, parse_duration, parse_nano_cpus
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.states import (
@@ -123,6 +124,7 @@ CPUS = Parsed("decimal", parse_nano_cpus)
 COUNT = Parsed("count", _count)
 INT = Parsed("number", _whole_number)
 PLACEMENT_STRATEGY = OneOf("strategy", keywords(PlacementStrategy))
+FAILOVER = OneOf("mode", FAILOVER_MODES)
 VOLUME_POLICY = OneOf("policy", keywords(VolumePolicy))
 STABLE_SLOTS = OneOf("mode", keywords(StableSlots) | {"none": StableSlots.UNSET})
 AVAILABILITY = OneOf("availability", keywords(Availability))

@@ -32,7 +32,12 @@ from pyswarm.common.validation.network_attachments import reference_problems
 from pyswarm.common.validation.resources import requirement_problems
 from pyswarm.common.validation.routes import routes_problems
 from pyswarm.common.validation.user_namespace import user_namespace_problems
-from pyswarm.common.validation.volumes import cluster_use_problems, single_node_problems, task_volume_problems
+from pyswarm.common.validation.volumes import (
+    cluster_use_problems,
+    failover_problems,
+    single_node_problems,
+    task_volume_problems,
+)
 from pyswarm.common.values.cron import check_schedule
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.common.values.ports import is_loopback_ipv4
@@ -100,6 +105,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from companions_problems(template)
     yield from user_namespace_problems(template)
     yield from task_volume_problems(template)
+    yield from failover_problems(spec)
     yield from cluster_use_problems(spec)
     yield from single_node_problems(spec)
     yield from _fs_group_problems(template.fs_group)

@@ -16,12 +16,27 @@ from pyswarm.common.specs.storage.cluster_volumes import (
     is_cluster_mount,
     slot_count,
 )
+from pyswarm.common.specs.storage.failover import ALWAYS, FAILOVER_LABEL, FAILOVER_MODES, SAFE
 from pyswarm.common.specs.storage.volume_options import is_named_volume, is_node_local_volume
 from pyswarm.proto.model.spec import Mount, ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import MountType, VolumePolicy
 
 _TASK_VOLUME_NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,62}")
 """The name becomes part of a path on the node."""
+
+
+def failover_problems(spec: ServiceSpec) -> Iterator[Problem]:
+    mode = spec.labels.get(FAILOVER_LABEL)
+    if mode is None:
+        return
+
+    if mode not in FAILOVER_MODES:
+        yield Problem(f'the label {FAILOVER_LABEL} has the unknown value "{mode}"', f"Use {SAFE} or {ALWAYS}.")
+    elif spec.volume_policy is (VolumePolicy.WAIT if mode == ALWAYS else VolumePolicy.EMPTY):
+        yield Problem(
+            f"the failover mode `{mode}` contradicts the volume policy `{spec.volume_policy.name.lower()}`",
+            "Remove the volume policy, which is an earlier spelling of the same setting.",
+        )
 
 
 def cluster_use_problems(spec: ServiceSpec) -> Iterator[Problem]:

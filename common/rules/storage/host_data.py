@@ -4,9 +4,9 @@ import posixpath
 from typing import Final
 
 from pyswarm.common.rules.storage.mount_claims import Scope, claims_of
+from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import is_node_local_volume
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
-from pyswarm.proto.model.states import VolumePolicy
 
 _SYSTEM_DIRECTORIES: Final = (
     "/dev/",
@@ -39,7 +39,7 @@ def host_data_paths(task: TaskSpec) -> frozenset[str]:
 
 def preferred_host_paths(spec: ServiceSpec) -> frozenset[str]:
     """Return the host paths that make a replica prefer its previous node. Jobs and global services have none."""
-    if spec.mode.is_per_node or spec.mode.is_job or spec.volume_policy is VolumePolicy.EMPTY:
+    if spec.mode.is_per_node or spec.mode.is_job or always_fails_over(spec):
         return frozenset()
     return host_data_paths(spec.task_template)
 

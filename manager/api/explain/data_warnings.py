@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import single_node_volumes
 from pyswarm.manager.api.explain.volume_waits import split_remedies, volume_recovery_steps
 from pyswarm.manager.core.orchestrator.scaling import decide_scaling
@@ -28,11 +29,11 @@ from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import Availability, VolumePolicy
+from pyswarm.proto.model.states import Availability
 
 _START_EMPTY = (
-    "To start it without the data, set `deploy.volume_policy: empty` in its Compose or stack file "
-    "(for `service create` and `service update`, `--volume-policy empty`)."
+    "To start it without the data, set `deploy.failover: always` in its Compose or stack file "
+    "(for `service create` and `service update`, `--failover always`)."
 )
 
 
@@ -65,7 +66,7 @@ def data_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[str
     if destination.duplicate:
         yield from _group_warnings(locations, spec, destination)
     elif destination.split:
-        outcome = "Its tasks start with an empty volume" if _may_start_empty(spec) else "Its tasks will wait"
+        outcome = "Its tasks start with an empty volume" if always_fails_over(spec) else "Its tasks will wait"
         yield (
             f"service {spec.name}: no node has all of its volumes ({locations_text(destination.split)}). {outcome}. "
             "Copy the volumes to one node, or use one job for each node."
@@ -124,7 +125,7 @@ def _obstacle_warnings(
 
     state, remedy = obstacles[0]
     problem = f"the data of volume {name_list(volumes)} is on node {node.name or node.node_id}, which {state}"
-    if _may_start_empty(spec):
+    if always_fails_over(spec):
         yield f"service {spec.name}: {problem}. Its task will start elsewhere with an empty volume. {remedy}"
     else:
         yield f"service {spec.name}: {problem}. Its task will wait for that node. {remedy} {_START_EMPTY}"
@@ -190,7 +191,3 @@ def _obstacle(snapshot: Snapshot, spec: ServiceSpec, volume_node: VolumeNode) ->
     if not satisfies(node, spec.task_template.placement.constraints):
         return _Obstacle("its constraints exclude", "Change the constraints.")
     return None
-
-
-def _may_start_empty(spec: ServiceSpec) -> bool:
-    return spec.volume_policy is VolumePolicy.EMPTY

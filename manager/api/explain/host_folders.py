@@ -7,6 +7,7 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.storage.host_folders import awaited_folder, host_path, protected_folders
+from pyswarm.common.specs.storage.failover import always_fails_over, failover_advice
 from pyswarm.manager.api.explain.host_paths import NODES_QUERIED_MAX
 from pyswarm.manager.api.explain.volume_waits import TASKS_MAX, awaited_volume_nodes
 from pyswarm.manager.core.scheduler.mounts.folder_placement import FolderGroup
@@ -21,7 +22,7 @@ from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.objects import HostFolder, Node, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
-from pyswarm.proto.model.states import Availability, FolderState, VolumePolicy
+from pyswarm.proto.model.states import Availability, FolderState
 from pyswarm.proto.v1 import needs_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
@@ -116,8 +117,8 @@ def _steps(snapshot: Snapshot, spec: ServiceSpec, folder: HostFolder, task_node_
 
 def _start_empty_step(spec: ServiceSpec) -> str:
     return (
-        f"If that data is not needed, start with an empty folder: `pyswarm service update --volume-policy empty "
-        f"{spec.name}`. The next `up` protects the folder again."
+        f"If that data is not needed, start with an empty folder: {failover_advice(spec.name)}. "
+        "A deploy of a file without that key protects the folder again."
     )
 
 
@@ -125,7 +126,7 @@ def _wait_warning(snapshot: Snapshot, spec: ServiceSpec, known: HostFolder, fold
     """`folders` is what the nodes have now, by their ids."""
     node, present = snapshot.node(known.node_id), folders.get(known.node_id)
     needed = known.state or FolderState.EMPTY
-    if spec.volume_policy is VolumePolicy.EMPTY:
+    if always_fails_over(spec):
         return ""
     if present is not None and present.state < needed:
         problem, remedy = f"it is {present.state.name.lower()} there now", "Mount its disk, or restore it"

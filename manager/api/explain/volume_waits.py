@@ -9,6 +9,7 @@ from itertools import islice
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.tasks.task_waits import lost_volumes, waits_for_volume_operation
+from pyswarm.common.specs.storage.failover import failover_advice
 from pyswarm.common.specs.storage.volume_options import single_node_volumes
 from pyswarm.manager.api.explain.verdicts import NodeGroup, node_groups, remedies
 from pyswarm.manager.core.scheduler.mounts.destination import (
@@ -93,8 +94,7 @@ def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Sequence
         advice += remedies(snapshot, revision, (group,))
     advice += [f"Move its volumes to another node, and it follows them: `{move_command(node)}`." for node in present]
     advice.append(
-        "If that data is not needed, start the task elsewhere with empty volumes: "
-        f"`pyswarm service update --volume-policy empty {service}`."
+        f"If that data is not needed, start the task elsewhere with empty volumes: {failover_advice(service)}."
     )
     return tuple(dict.fromkeys(advice))
 

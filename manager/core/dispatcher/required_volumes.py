@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS
 from pyswarm.common.rules.storage.host_folders import data_folders, protected_folders
+from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.core.legacy.volume_homes import nodes_of_homes
@@ -113,4 +114,4 @@ def nodes_with_changed_requirements(event: Event, snapshot: Snapshot) -> set[str
 
 
 def _volume_requirements(service: Service) -> tuple[object, ...]:
-    return service.spec.volume_policy, service.fallback_version, written_directories(service.spec.task_template)
+    return always_fails_over(service.spec), service.fallback_version, written_directories(service.spec.task_template)

@@ -11,6 +11,7 @@ from itertools import islice
 from operator import attrgetter
 
 from pyswarm.common.rules.tasks.slot_health import PAUSED_UPDATES
+from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.manager.core.leader.dirty import placement_fields
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.filters import has_same_reasons, refusal
@@ -206,7 +207,7 @@ class PendingTasks:
     def _on_service_changed(self, old: Service, new: Service) -> None:
         self._may_affect_affinity |= old.spec.labels != new.spec.labels
         is_resumed = old.update_status.state in PAUSED_UPDATES and new.update_status.state.is_in_progress
-        if old.spec.volume_policy is not new.spec.volume_policy or is_resumed:
+        if always_fails_over(old.spec) != always_fails_over(new.spec) or is_resumed:
             self.to_schedule.update({id: None for id, task in self._waiting.items() if task.service_id == new.id})
 
     def _on_task_changed(self, old: Task | None, new: Task | None, id: str, snapshot: Snapshot) -> None:

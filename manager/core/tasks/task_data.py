@@ -7,6 +7,7 @@ from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.common.rules.storage.host_folders import data_folders, project_stack
 from pyswarm.common.rules.storage.mount_claims import slot_values
 from pyswarm.common.rules.tasks.task_ends import is_node_fault, was_withdrawn
+from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, is_named_volume, is_node_local_volume
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.manager.core.tasks.revisions import fallback_revision
@@ -14,7 +15,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, location_id
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
-from pyswarm.proto.model.states import TaskState, VolumePolicy
+from pyswarm.proto.model.states import TaskState
 
 # -- what tasks mount
 
@@ -76,7 +77,7 @@ def mounted_storage(spec: ServiceSpec, template: TaskSpec, slot: int) -> dict[St
         return storage
 
     written_paths = host_data_paths(template)
-    if not spec.mode.is_job and spec.volume_policy is not VolumePolicy.EMPTY:
+    if not spec.mode.is_job and not always_fails_over(spec):
         storage |= {Storage(path, StorageKind.HOST_PATH): True for path in sorted(written_paths)}
     if stack := project_stack(spec):
         storage |= {Storage(path, StorageKind.FOLDER, stack): path in written_paths for path in data_folders(template)}

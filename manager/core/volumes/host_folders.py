@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.host_folders import FOLDER_LABEL, TO_CREATE, project_stack, protected_folders
+from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.task_data import data_node
 from pyswarm.manager.core.volumes.locations import VolumeLocations, location_records, locations_of_service, node_of
@@ -20,7 +21,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, Storage, StorageKind, UseState
 from pyswarm.proto.model.objects import HostFolder, Service
 from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import FolderState, VolumePolicy
+from pyswarm.proto.model.states import FolderState
 
 _LABELLED_STATES = {"empty": FolderState.EMPTY, "filled": FolderState.FILLED}
 
@@ -87,7 +88,7 @@ class ProjectFolders:
     def requirement(self, spec: ServiceSpec, slot: int, path: str, node_id: str) -> HostFolder:
         """Return what a task of the slot must find at `path` on a node (see `Task.required_folders`)."""
         known, is_new = self.find(spec, slot, path), is_to_create(spec, path)
-        if known is None or spec.volume_policy is VolumePolicy.EMPTY:
+        if known is None or always_fails_over(spec):
             may_create = is_new or (known is not None and known.is_created)
             return HostFolder(path, FolderState.MISSING if may_create else FolderState.UNKNOWN, may_create)
         # An agent of 0.4.0 has reported nothing, so only the task's own node may have the folder empty.

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.tasks.task_ends import was_withdrawn
+from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import (
     VOLUMES_OF_LABEL,
     is_cluster_mount,
@@ -31,7 +32,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, UseState
 from pyswarm.proto.model.objects import Revision, Service, Task
 from pyswarm.proto.model.spec import TaskSpec, mounts_of
-from pyswarm.proto.model.states import TaskState, VolumePolicy
+from pyswarm.proto.model.states import TaskState
 
 NAMES_MAX = 3
 """The maximum number of nodes that a message lists by name."""
@@ -251,7 +252,7 @@ def follows_volumes(template: TaskSpec) -> bool:
 def waits_for_data(snapshot: Snapshot, service: Service | None) -> bool:
     """Whether a service's tasks wait for their data, which requires that all managers support volume policies."""
     is_supported = can_store(snapshot, "ServiceSpec.volume_policy")
-    return is_supported and (service is None or service.spec.volume_policy is not VolumePolicy.EMPTY)
+    return is_supported and (service is None or not always_fails_over(service.spec))
 
 
 def is_pinned_to_data(snapshot: Snapshot, service: Service | None) -> bool:

@@ -69,7 +69,7 @@ def _effects(service: Service, preview: ServicePreview) -> Iterator[str]:
         state = f"runs only {serving} of its tasks" if serving else "is down"
         yield f"{state} until the node is back: {_cause(service, preview)}"
     elif keeps_data(template):
-        yield "starts elsewhere with empty volumes, as its volume policy allows"
+        yield "starts elsewhere with empty volumes, as `failover: always` allows"
     elif has_cluster_mount(template):
         yield "is interrupted while its cluster volumes switch to their standby"
     elif not preview.kept and not starts_first(service):

@@ -3,6 +3,7 @@
 import pytest
 
 from pyswarm.cli.compose import parse_stack
+from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.proto.errors import InvalidStackFile
 from pyswarm.proto.model.resources import GenericResource
 from pyswarm.proto.model.spec import MoveConfig, ServiceSpec
@@ -65,6 +66,37 @@ def test_the_move_config_is_read():
     )
     _, db = parse_stack([("shop.yaml", text)], stack="shop", environment={}).services
     assert db.move_config == MoveConfig(2, UpdateOrder.STOP_FIRST, True)
+
+
+@pytest.mark.parametrize(
+    ("deploy", "is_always"),
+    [
+        ("failover: always", True),
+        ("failover: safe", False),
+        ("volume_policy: empty", True),
+        ("labels: {com.pyswarm.failover: always}", True),
+    ],
+)
+def test_each_spelling_of_the_failover_mode_is_read(deploy: str, is_always: bool):
+    text = f"services: {{db: {{image: db:1, deploy: {{{deploy}}}}}}}"
+    (db,) = parse_stack([("shop.yaml", text)], stack="shop", environment={}).services
+    assert always_fails_over(db) is is_always
+
+
+@pytest.mark.parametrize(
+    ("deploy", "problem"),
+    [
+        ("failover: allways", "one of safe, always"),
+        ("labels: {com.pyswarm.failover: 'true'}", 'unknown value "true"'),
+        ("failover: safe, volume_policy: empty", "contradicts the volume policy `empty`"),
+        ("failover: always, volume_policy: wait", "contradicts the volume policy `wait`"),
+        ("failover: safe, labels: {com.pyswarm.failover: always}", "contradicts the label"),
+    ],
+)
+def test_an_unknown_or_contradicted_failover_mode_is_refused(deploy: str, problem: str):
+    text = f"services: {{db: {{image: db:1, deploy: {{{deploy}}}}}}}"
+    with pytest.raises(InvalidStackFile, match=problem):
+        parse_stack([("shop.yaml", text)], stack="shop", environment={})
 
 
 def test_the_volume_policy_is_read():

@@ -1,7 +1,7 @@
 """Book a task on a node that has its data, or say why it waits for that node (pure except for the `NodeTable`).
 
 A task that went elsewhere would find an empty or stale volume. So it waits if the node does not take it, unless its
-service has the volume policy `empty`. destination.py finds the nodes.
+service always fails over. destination.py finds the nodes.
 """
 
 from pyswarm.common.rules.node_names import node_name

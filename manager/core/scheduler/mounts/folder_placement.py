@@ -15,6 +15,7 @@ from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS
 from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.common.rules.storage.host_folders import FOLDER_LABEL, awaited_folder, is_within, protected_folders
 from pyswarm.common.rules.tasks.restart_tracker import tracker_of
+from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import single_node_volumes
 from pyswarm.manager.core.legacy.tasks import with_earlier_attempts
 from pyswarm.manager.core.tasks.task_data import local_volumes
@@ -22,7 +23,7 @@ from pyswarm.manager.core.volumes.host_folders import is_to_create, project_fold
 from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
 from pyswarm.proto.model.objects import HostFolder, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import TaskState, VolumePolicy
+from pyswarm.proto.model.states import TaskState
 
 TRIES_MAX: Final = 3
 """How many other nodes a task tries."""
@@ -86,7 +87,7 @@ class FolderGroup:
 
     @property
     def _may_wait(self) -> bool:
-        return self._spec.volume_policy is not VolumePolicy.EMPTY
+        return not always_fails_over(self._spec)
 
     def node_ids(self) -> Iterator[str]:
         """Yield the nodes that have data of the members, and then those to which their tasks have gone."""

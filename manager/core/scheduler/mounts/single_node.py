@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import single_node_volumes
 from pyswarm.manager.core.scheduler.filters import (
     AGENT_VERSION,
@@ -30,7 +31,6 @@ from pyswarm.proto.model.objects import Node, Revision, Service
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, reservations_of
-from pyswarm.proto.model.states import VolumePolicy
 
 NodesByVolume = Mapping[str, Mapping[str, str]]
 """For each volume, the names by id of the nodes that have it."""
@@ -192,7 +192,7 @@ def data_nodes(
     """
     own_volumes = single_node_volumes(template)
     by_volume = nodes_by_volume(locations, if_used=own_volumes)
-    may_start_empty = service is not None and service.spec.volume_policy is VolumePolicy.EMPTY
+    may_start_empty = service is not None and always_fails_over(service.spec)
     if may_start_empty:
         by_volume = _on_usable_nodes(locations, by_volume)
 

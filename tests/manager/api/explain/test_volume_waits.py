@@ -11,7 +11,7 @@ from pyswarm.proto.model.states import Availability, MountType
 
 WITHOUT = (
     "If that data is not needed, start the task elsewhere with empty volumes: "
-    "`pyswarm service update --volume-policy empty db`."
+    "`pyswarm service update --failover always db` (in its file, `deploy.failover: always`)."
 )
 
 

@@ -90,7 +90,7 @@ def test_the_advice_to_start_without_the_data_also_suits_a_compose_file():
     world.remove("db")
     world.remove_node("n1")
     (warning,) = world.warnings(mounting(LOCAL, name="backup", job=ReplicatedJob()))
-    assert "set `deploy.volume_policy: empty` in its Compose or stack file" in warning
+    assert "set `deploy.failover: always` in its Compose or stack file" in warning
 
 
 def test_making_a_mount_exclusive_on_an_older_agent_is_warned_of():

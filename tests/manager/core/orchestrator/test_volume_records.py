@@ -169,7 +169,7 @@ def test_the_last_working_version_is_known_to_wait_for_its_volume(world: VolumeW
     world.kill("n1")
     world.settle()
 
-    assert "--volume-policy empty" in " ".join(explain_service(world.snapshot, world.service("db"), []).remedies)
+    assert "--failover always" in " ".join(explain_service(world.snapshot, world.service("db"), []).remedies)
 
 
 def test_the_last_working_version_never_starts_beside_a_writer_that_is_slow_to_stop(world: VolumeWorld):

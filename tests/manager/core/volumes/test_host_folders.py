@@ -130,7 +130,7 @@ def test_a_service_waits_for_the_node_of_a_created_folder_although_another_has_c
     world.run(project(found="filled:n2" if is_redeployed else TO_CREATE))
     assert f"which has host folder {PATH} and is drained" in world.wait_reason("db")
     assert "--availability active" in world.remedies()[0]
-    assert "--volume-policy empty" in world.remedies()[-1]
+    assert "--failover always" in world.remedies()[-1]
     world.set_availability("n1", Availability.ACTIVE)
     assert world.nodes_of("db") == ["n1"]
 
