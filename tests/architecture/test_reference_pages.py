@@ -6,7 +6,7 @@ from pathlib import Path
 from runpy import run_path
 
 import pytest
-from lib.source_checks.source import ROOT
+from lib.source_checks.source import ROOT, product_files
 
 from pyswarm.manager.store.kinds import KINDS_BY_NAME
 
@@ -22,6 +22,15 @@ def test_a_generated_page_is_up_to_date(name: str) -> None:
 def test_links_point_to_existing_files(page: Path) -> None:
     links = re.findall(r"\]\(([^)#\s]+)[^)]*\)", page.read_text())
     assert [link for link in links if "://" not in link and not (page.parent / link).exists()] == []
+
+
+def test_messages_help_and_comments_name_only_existing_pages() -> None:
+    scripts = [*(ROOT / "deploy").rglob("*.sh"), *(ROOT / "release").glob("*.sh")]
+    files = [*(ROOT / file for file in product_files()), *scripts, *(ROOT / "proto/v1").glob("*.proto")]
+    page_path = re.compile(r"(?<!/)docs/[\w/-]+\.md")
+    mentions = [(file, page) for file in files for page in page_path.findall(file.read_text())]
+    assert mentions
+    assert [(str(file), page) for file, page in mentions if not (ROOT / page).exists()] == []
 
 
 def test_every_stored_kind_has_a_row_in_the_table_of_what_accumulates() -> None:
