@@ -332,7 +332,8 @@ _CONDITIONS: Mapping[str, str] = {
     "PyswarmRouteDown": "No task serves a route, also because its service is scaled to 0 or matches no node.",
     "PyswarmUpdateRolledBack": "An update was rolled back automatically. Ends with the service's next change, "
     f"or after {catalogue.ROLLBACK_SECONDS // 3600} hours.",
-    "PyswarmCronRunFailed": "The last run of a scheduled job failed. Ends when a run completes or it is suspended.",
+    "PyswarmCronRunFailed": "The last run of a scheduled job failed or was missed. "
+    "Ends when a run completes or it is suspended.",
     "PyswarmCronRunOverdue": "A run of a scheduled job is still active when the next is due, and has taken three times "
     "as long as the longest earlier one. Give the job a time limit.",
     "PyswarmContainerRestarting": "A standalone container has crashed 4 times in 15 minutes.",

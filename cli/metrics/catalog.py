@@ -74,7 +74,7 @@ METRICS: Final[Mapping[str, Definition]] = {
     "service_oom_kills_total": _counter("Processes killed for lack of memory", *_SERVICE),
     "service_update_paused": _gauge("1 if an update or a rollback is paused", *_SERVICE),
     "service_rollback_timestamp_seconds": _gauge("When the last update was rolled back automatically", *_SERVICE),
-    "service_cron_run_failed": _gauge("1 if the last run of a scheduled job that has ended failed", *_SERVICE),
+    "service_cron_run_failed": _gauge("1 if the last run of a scheduled job failed or was missed", *_SERVICE),
     "service_cron_run_overdue_timestamp_seconds": _gauge("From when the active run counts as hung", *_SERVICE),
     "service_tasks_sampled": _gauge("Running tasks with a recent sample, which the usage figures cover", *_SERVICE),
     "service_cpu_cores": _gauge("CPU used by the service's tasks", *_SERVICE),

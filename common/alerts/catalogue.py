@@ -281,7 +281,7 @@ _RULES: Final = (
         "warning",
         "pyswarm_service_cron_run_failed == 1",
         "",
-        "The last run of the scheduled job {service} has failed.",
+        "The last run of the scheduled job {service} has failed or was missed.",
         _WHY_SERVICE,
         hold_seconds=0,
         resolution="The scheduled job {name} is no longer failing.",

@@ -89,7 +89,8 @@ class CronStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     """A cron schedule's progress, stored so that no run time is handled twice, even after a leader change.
 
     `since` is when the schedule took effect, `last_at` the last run time that was handled (seconds since the epoch),
-    `forced` the last manual run, and `message` why the last run time was skipped.
+    and `message` why that run was missed, until another run begins. `forced` follows the spec's `force_update`: a
+    leader of format 7 would take a difference for a request to run the job.
     """
 
     since: float = 0.0

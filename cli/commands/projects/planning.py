@@ -212,7 +212,9 @@ class _DeployPlanner:
         exited = dict.fromkeys(exited_servers(completed, list(after_deploy.values())), "it has exited")
 
         flag = _recreating_flag(self._options)
-        forced = dict.fromkeys(self._selection.named & states.keys(), flag) if flag else {}
+        # Each run of a scheduled job has new containers anyway.
+        recreatable = {name for name in states if after_deploy[name].schedule is None}
+        forced = dict.fromkeys(self._selection.named & recreatable, flag) if flag else {}
 
         # Of several reasons, the last is shown.
         return with_stale_files | outdated | failed | exited | forced

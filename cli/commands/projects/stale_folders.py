@@ -60,7 +60,7 @@ async def restore_files(
     restarted = [
         row
         for row in rows
-        if row.spec.name in stale
+        if (row.spec.name in stale and row.spec.schedule is None)  # a scheduled job would run now
         or (unrestored & folders_without_image(row.spec.task_template) and not row.spec.mode.is_job)
     ]
     for row in restarted:

@@ -18,6 +18,7 @@ from pyswarm.common.rules.tasks.served_ports import PortCheck, PortProblem, desc
 from pyswarm.common.rules.tasks.slot_health import PAUSED_UPDATES, SlotHealth, assess_slot
 from pyswarm.common.rules.tasks.task_ends import exit_cause, exit_of
 from pyswarm.common.rules.tasks.task_waits import wait_reason
+from pyswarm.common.values.human import iso_time
 from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.health import FAILURE_WINDOW_SECONDS, FAILURES_MAX, HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import JobStatus, Service, Task
@@ -121,6 +122,15 @@ def last_ended_run(service: Service) -> JobStatus | None:
     while (run := runs.get(iteration)) is not None and run.is_active:
         iteration -= 1
     return run if iteration else None
+
+
+def describe_missed_run(service: Service) -> str:
+    """Return why a scheduled job has missed its last run; "" if it has not, or if another run has failed since."""
+    cron, run = service.cron, last_ended_run(service)
+    has_failed_since = run is not None and run.state is JobState.FAILED and run.ended_at > cron.last_at
+    if not cron.message or has_failed_since:
+        return ""
+    return f"no run at {iso_time(cron.last_at)}: {cron.message}"
 
 
 class _SortedTasks:
@@ -330,7 +340,13 @@ def _count_failures(service: Service, facts: Assessment, now: float) -> tuple[in
 def _job_health(service: Service, troubled: Sequence[SlotHealth], serving: int, ports: PortCheck) -> ServiceHealth:
     """A job is judged by its current run or, between the runs of a schedule, by its last one."""
     run, schedule = service.job_status, service.spec.schedule
+    if run.is_active and run.message:
+        message = "its run waits for a node that is down"
+        return ServiceHealth(HealthState.DOWN, HealthReason.NODE_LOST, message, run.message, since=run.started_at)
     if schedule is not None and not run.is_active:
+        if missed := describe_missed_run(service):
+            message = "its last run was missed"
+            return ServiceHealth(HealthState.DOWN, HealthReason.JOB_FAILED, message, missed, since=service.cron.last_at)
         run = last_ended_run(service) or JobStatus(ended_at=service.created_at)
         if schedule.suspended or run.state is not JobState.FAILED:
             message = "its schedule is suspended" if schedule.suspended else "it waits for its next run"

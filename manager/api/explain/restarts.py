@@ -43,7 +43,7 @@ def empty_slots(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> 
 
 def restart_limit_fact(service: Service) -> list[str]:
     """Return the limit on restarts, for a service that has one."""
-    policy = service.spec.task_template.restart_policy
+    policy = effective_restart_policy(service)
     return [f"each slot is restarted at most as often as {_limit_text(policy)} allows"] if policy.max_attempts else []
 
 

@@ -22,6 +22,7 @@ from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips, wit
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.defaults import with_defaults
 from pyswarm.manager.core.operations.secrets import with_preconditions
+from pyswarm.manager.core.orchestrator.cron import with_manual_run
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
@@ -123,7 +124,7 @@ def update_service(
 
     Docker's clients, which pass `as_sent`, update all services on each deploy, so an unchanged service keeps its
     previous spec. The same applies to an update that only replaces the registry login (`has_login`).
-    Any update starts a stopped service.
+    Any update starts a stopped service. Raising the `force_update` of a scheduled job is the request to run it now.
     """
     service = _require_service(snapshot, service_id, version)
     if rollback:
@@ -153,8 +154,16 @@ def update_service(
         return Plan((Update(started(service)),) if service.is_stopped else (), why=f"service {spec.name} is unchanged")
     pending, network = prepare_proxy_network(snapshot, (spec,))
     as_sent = _storable(snapshot, as_sent)
-    changed = changed_service(pending, started(service), spec, rollback=rollback, as_sent=as_sent)
+    runs_now = not rollback and _is_run_request(service, spec)
+    changed = changed_service(pending, started(service), spec, rollback=rollback, as_sent=as_sent, runs_now=runs_now)
     return Plan(_completed(snapshot, (*changed, *restored, *network), hooks), why=f"service {spec.name} was updated")
+
+
+def _is_run_request(service: Service, spec: ServiceSpec) -> bool:
+    """A job that was stopped during a run repeats that run when it is started, and needs no other."""
+    is_forced = spec.task_template.force_update > service.spec.task_template.force_update
+    resumes_run = service.is_stopped and service.job_status.is_active
+    return spec.schedule is not None and is_forced and not resumes_run
 
 
 def _is_deploy(service: Service, spec: ServiceSpec, as_sent: AsSent | None) -> bool:
@@ -324,9 +333,18 @@ def check_immutable_fields(service: Service, spec: ServiceSpec) -> None:
 
 
 def changed_service(
-    snapshot: Snapshot, service: Service, spec: ServiceSpec, *, rollback: bool, as_sent: AsSent | None = None
+    snapshot: Snapshot,
+    service: Service,
+    spec: ServiceSpec,
+    *,
+    rollback: bool,
+    as_sent: AsSent | None = None,
+    runs_now: bool = False,
 ) -> tuple[Change, ...]:
-    """Return the changes that give a service another spec: a new revision only if its tasks are affected."""
+    """Return the changes that give a service another spec: a new revision only if its tasks are affected.
+
+    A scheduled job gets the spec with its next run, which `runs_now` begins at once.
+    """
     check_windows_settings(spec)
     _check_format(snapshot, spec)
     _check_root(snapshot, spec)
@@ -344,7 +362,7 @@ def changed_service(
         previous_spec = service.previous_spec or previous_spec
         begins_update &= service.update_status.state is not UpdateState.COMPLETED
     runs_again = is_job and spec.schedule is None and has_changed and spec.task_template.one_off is None
-    keeps_schedule = spec.schedule == service.spec.schedule
+    cron = service.cron if spec.schedule == service.spec.schedule else CronStatus()
     state = UpdateState.ROLLBACK_STARTED if rollback else UpdateState.UNSET
     working_version = service.fallback_version if affects_tasks else service.working_version
     if begins_update:
@@ -366,16 +384,13 @@ def changed_service(
         # dependencies or seed images have changed.
         job_status=JobStatus(iteration=service.job_status.iteration + 1) if runs_again else service.job_status,
         runs=() if runs_again else service.runs,
-        cron=service.cron if keeps_schedule else CronStatus(forced=_last_force_update(service)),
+        cron=replace(cron, forced=spec.task_template.force_update),
     )
+    if runs_now:
+        changed = with_manual_run(changed)
     changed = with_keeps(with_retained_virtual_ips(snapshot, changed, stored=service))
     revisions = (Create(revision_for(snapshot, changed)),) if affects_tasks else ()
     return (Update(changed), *revisions, *scale_changes(snapshot, changed))
-
-
-def _last_force_update(service: Service) -> int:
-    """Return the `force_update` counter as of the last forced run. A job without a schedule ran immediately."""
-    return service.cron.forced if service.spec.schedule is not None else service.spec.task_template.force_update
 
 
 IN_PROGRESS = (UpdateState.UNSET, UpdateState.UPDATING, UpdateState.PAUSED)

@@ -2,8 +2,8 @@
 
 A run begins with a change of the service that also records how far the schedule has been processed, so no scheduled
 time is handled twice, whichever manager leads. Each run is then reconciled as a job (jobs.py). A run that is due while
-an earlier one is active is skipped, runs concurrently, or replaces it. A run that no leader started in time is skipped
-once the window for missed runs is over. Finished runs are retained up to the schedule's history limits.
+an earlier one is active is missed, runs concurrently, or replaces it (run_guard.py). A run that no leader started in
+time is missed once its window is over. Finished runs are retained up to the schedule's history limits.
 """
 
 from collections import defaultdict
@@ -15,9 +15,11 @@ from msgspec.structs import replace
 from pyswarm.common.values.cron import last_run_time, next_run_time
 from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.orchestrator.jobs import plan_run
+from pyswarm.manager.core.orchestrator.run_guard import blocking_run
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.store.changes import Change, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import CronStatus, JobStatus, Service, Task
 from pyswarm.proto.model.spec import CronSchedule
 from pyswarm.proto.model.states import Concurrency, JobState, TaskState
@@ -45,9 +47,11 @@ def reconcile_scheduled(snapshot: Snapshot, service: Service, *, now: float, new
         return Plan((Update(step.service),), step.recheck_at, step.why)
 
     tasks_by_run: defaultdict[int, dict[str, Task]] = defaultdict(dict)
-    for task in current_tasks(snapshot, service):
+    tasks = current_tasks(snapshot, service)
+    for task in tasks:
         tasks_by_run[task.job_iteration][task.id] = task
 
+    unfinished = [task for task in tasks if not task.state.is_terminal]
     changes: list[Change] = []
     recheck_times = [step.recheck_at]
     reasons: list[str] = []
@@ -55,7 +59,9 @@ def reconcile_scheduled(snapshot: Snapshot, service: Service, *, now: float, new
     for run in (*service.runs, service.job_status):
         run_tasks = tasks_by_run.pop(run.iteration, {})
         if run.is_active:
-            plan = plan_run(snapshot, replace(service, job_status=run), run_tasks, now=now, new_id=new_id)
+            plan = plan_run(
+                snapshot, replace(service, job_status=run), run_tasks, all_tasks=unfinished, now=now, new_id=new_id
+            )
             changes += plan.changes
             recheck_times.append(plan.recheck_at)
             runs.append(plan.status)
@@ -63,7 +69,7 @@ def reconcile_scheduled(snapshot: Snapshot, service: Service, *, now: float, new
                 reasons.append(plan.why)
         else:
             changes += _stop_tasks(run_tasks.values(), f"run {run.iteration} has ended")
-            runs.append(run)
+            runs.append(run if run.ended_at or not run.iteration else replace(run, ended_at=now))
 
     # The remaining tasks belong to runs that the service no longer lists.
     for run_tasks in tasks_by_run.values():
@@ -77,12 +83,22 @@ def reconcile_scheduled(snapshot: Snapshot, service: Service, *, now: float, new
     return Plan(tuple(changes), recheck_at, "; ".join(reasons))
 
 
+def with_manual_run(service: Service) -> Service:
+    """Begin a run now, which also makes up for a missed one. Raises FailedPrecondition if another run forbids it."""
+    schedule, name = service.spec.schedule, service.spec.name
+    assert schedule is not None
+    if (active := blocking_run(service)) is not None:
+        raise FailedPrecondition(
+            f"run {active.iteration} of job {name} is still active, and its concurrency is forbid",
+            remedy=f"Wait until it has ended: `pyswarm why {name}` shows what it does. "
+            "To stop it and run the job anew, set `--cron-concurrency replace`.",
+        )
+    return _with_new_run(replace(service, cron=replace(service.cron, message="")), schedule, 0.0)
+
+
 def _advance_schedule(service: Service, schedule: CronSchedule, now: float) -> _ScheduleStep:
     """Advance the schedule to `now`, and start a run if one is due."""
     status = service.cron
-    if service.spec.task_template.force_update > status.forced:
-        forced = replace(service, cron=replace(status, forced=service.spec.task_template.force_update))
-        return _ScheduleStep(_with_new_run(forced, schedule, 0.0, now), None, "the operator runs it by hand")
     if schedule.suspended:
         # Times during the suspension do not count as missed: the schedule restarts when it ends.
         return _ScheduleStep(replace(service, cron=CronStatus(forced=status.forced)), None, "the schedule is suspended")
@@ -104,28 +120,24 @@ def _advance_schedule(service: Service, schedule: CronSchedule, now: float) -> _
     advanced = replace(service, cron=replace(status, last_at=scheduled_at, message=skip_reason))
     if skip_reason:
         return _ScheduleStep(advanced, recheck_at, f"no run: {skip_reason}")
-    return _ScheduleStep(_with_new_run(advanced, schedule, scheduled_at, now), recheck_at, "a run is due")
+    return _ScheduleStep(_with_new_run(advanced, schedule, scheduled_at), recheck_at, "a run is due")
 
 
 def _skip_reason(service: Service, schedule: CronSchedule, scheduled_at: float, now: float) -> str:
     late = now - scheduled_at
     if late > schedule.missed_run_window_seconds:
         return f"it was missed by {late:.0f} s, and the window is {schedule.missed_run_window_seconds:g} s"
-    active = [run.iteration for run in (*service.runs, service.job_status) if run.is_active]
-    if active and schedule.concurrency is Concurrency.FORBID:
-        return f"run {active[0]} was still active"
-    return ""
+    active = blocking_run(service)
+    return "" if active is None else f"run {active.iteration} was still active"
 
 
-def _with_new_run(service: Service, schedule: CronSchedule, scheduled_at: float, now: float) -> Service:
+def _with_new_run(service: Service, schedule: CronSchedule, scheduled_at: float) -> Service:
+    """The reconciler stamps the new run's start, and the end of those that it replaces."""
     number = service.job_status.iteration + 1
     earlier = [run for run in (*service.runs, service.job_status) if run.iteration]
     if schedule.concurrency is Concurrency.REPLACE:
         message = f"run {number} took its place"
-        earlier = [
-            replace(run, state=JobState.FAILED, ended_at=now, message=message) if run.is_active else run
-            for run in earlier
-        ]
+        earlier = [replace(run, state=JobState.FAILED, message=message) if run.is_active else run for run in earlier]
     return replace(
         service,
         runs=_retained_runs(schedule, earlier),

@@ -4,6 +4,7 @@ A job runs to completion: a replicated job until each of its `total_completions`
 `max_concurrent` at once; a global job until every matching node has one. Each change of its spec begins a new
 iteration, and only that iteration's tasks count. A failed task is retried according to the restart policy ("any" means
 on-failure here). A task whose node is lost or drained is run elsewhere at once, which does not count as an attempt.
+run_guard.py has the exceptions, and decides how long a run waits for the tasks of earlier ones.
 A task that is stopped for a move or a restore of its volumes runs again afterwards, whatever the restart policy.
 A run that outlasts its time limit fails, and its tasks are stopped.
 A one-off job never gets a second task, and is removed when its time is up.
@@ -16,7 +17,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.common.rules.tasks.slot_history import SlotKey
+from pyswarm.common.rules.tasks.slot_history import SlotKey, slot_key
 from pyswarm.common.rules.tasks.task_ends import was_interrupted
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.units import format_duration
@@ -24,6 +25,12 @@ from pyswarm.manager.core.health.counts import completed_slots
 from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit, restart_after_node_loss
+from pyswarm.manager.core.orchestrator.run_guard import (
+    awaited_node,
+    describe_node_wait,
+    may_still_run,
+    unfinished_earlier_tasks,
+)
 from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.core.orchestrator.successors import as_successor
 from pyswarm.manager.core.orchestrator.updates.pending_revision import with_current_version
@@ -31,7 +38,6 @@ from pyswarm.manager.core.scheduler.mounts.holds import has_operations, stopping
 from pyswarm.manager.core.tasks.node_support import NodeSupport
 from pyswarm.manager.core.tasks.placement import (
     accepts_new_tasks,
-    has_stopping_task,
     is_drained,
     reason_to_leave,
     satisfies,
@@ -44,6 +50,9 @@ from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStat
 from pyswarm.proto.model.reasons import ReasonCode, StateReason
 from pyswarm.proto.model.spec import EndpointSpec, RestartPolicy
 from pyswarm.proto.model.states import JobState, RestartCondition, TaskState
+
+SCHEDULED_RETRIES = 2
+"""The `max_attempts` of a scheduled job that sets none. Endless retries would keep its later runs from starting."""
 
 ONE_OFF_START_SECONDS = 3600.0
 """A one-off job that has not started within this time is removed: its client may be gone."""
@@ -72,7 +81,7 @@ class RunPlan(Struct, frozen=True):
 def reconcile_job(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId) -> Plan:
     """Return the next changes of one job. Repeated calls on the result converge after a few rounds."""
     tasks = {task.id: task for task in current_tasks(snapshot, service)}
-    run = plan_run(snapshot, service, tasks, now=now, new_id=new_id)
+    run = plan_run(snapshot, service, tasks, all_tasks=tasks.values(), now=now, new_id=new_id)
     changes = run.changes
     if run.status != service.job_status:
         changes = (Update(_with_run(service, run.status)), *changes)
@@ -102,12 +111,24 @@ def _expires_at(service: Service, status: JobStatus, tasks: Iterable[Task]) -> f
     return math.inf if has_started else status.started_at + ONE_OFF_START_SECONDS
 
 
-def plan_run(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], *, now: float, new_id: NewId) -> RunPlan:
-    """Return the changes for the service's current run. Tasks of other runs among `tasks` are shut down."""
+def plan_run(
+    snapshot: Snapshot,
+    service: Service,
+    tasks: Mapping[str, Task],
+    *,
+    all_tasks: Iterable[Task],
+    now: float,
+    new_id: NewId,
+) -> RunPlan:
+    """Return the changes for the service's current run. Tasks of other runs among `tasks` are shut down.
+
+    `all_tasks` are those of all runs.
+    """
     if has_timed_out(service):
         return _plan_timeout(snapshot, service, tasks, service.job_status)
 
-    plan = _plan_slots(snapshot, service, tasks, now, new_id)
+    earlier = unfinished_earlier_tasks(snapshot, service, all_tasks)
+    plan = _plan_slots(snapshot, service, tasks, earlier, now, new_id)
     limit_seconds = service.spec.time_limit_seconds
     if not limit_seconds or plan.status.state is not JobState.RUNNING:
         return plan
@@ -139,7 +160,9 @@ def _plan_timeout(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task
     return RunPlan(changes, status, None, f"job {service.spec.name}, run {status.iteration}: {reason}")
 
 
-def _plan_slots(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], now: float, new_id: NewId) -> RunPlan:
+def _plan_slots(
+    snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], earlier: Sequence[Task], now: float, new_id: NewId
+) -> RunPlan:
     # Stop the tasks that have ended or may not stay.
     conditions = ConditionPolicy(snapshot, service, now=now)
     reconciled = {id: _reconciled_task(snapshot, service, task, conditions) for id, task in tasks.items()}
@@ -150,7 +173,7 @@ def _plan_slots(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task],
     slots = _slots_of_iteration(service, reconciled.values())
     requests = _task_requests(snapshot, service, slots, now)
     start_times = {key: request.not_before for key, request in requests.items() if request.not_before is not None}
-    due = [key for key, at in start_times.items() if at <= now]
+    due = _without_occupied(service, [key for key, at in start_times.items() if at <= now], earlier)
     recheck_times += [at for at in start_times.values() if at > now]
     for key in due[: _free_concurrency(snapshot, service, slots)]:
         task = _new_task(service, key, new_id(), requests[key].why, now)
@@ -162,9 +185,19 @@ def _plan_slots(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task],
     if not slots and not incomplete and _is_unsupported(snapshot, service):
         incomplete.append(_TaskRequest(not_before=None, why="no node has the platform and features that the job needs"))
     status = _status(service, incomplete, now)
+    if status.is_active:
+        status = replace(status, message=describe_node_wait(snapshot, service, (*earlier, *tasks.values())))
 
     why = f"job {service.spec.name}, run {status.iteration}: {_summary(slots, requests)}"
     return RunPlan(tuple(changes), status, min(recheck_times, default=None), why)
+
+
+def _without_occupied(service: Service, keys: list[SlotKey], earlier: Sequence[Task]) -> list[SlotKey]:
+    """Leave out the slots that wait for tasks of `earlier` runs: in a global job, only those on the same nodes."""
+    if not service.spec.mode.is_per_node:
+        return [] if earlier else keys
+    occupied = {slot_key(service, task) for task in earlier}
+    return [key for key in keys if key not in occupied]
 
 
 def _reconciled_task(snapshot: Snapshot, service: Service, task: Task, conditions: ConditionPolicy) -> Task:
@@ -176,6 +209,8 @@ def _reconciled_task(snapshot: Snapshot, service: Service, task: Task, condition
         return task
     if task.state.is_terminal:
         return with_desired_state(task, TaskState.SHUTDOWN, "it has ended")
+    if awaited_node(snapshot, service, task) is not None:
+        return task
 
     may_be_held = has_operations(snapshot) or has_cluster_mount(service.spec.task_template)
     if may_be_held and (hold := stopping_hold(snapshot, task)):
@@ -205,8 +240,12 @@ def _task_requests(
     return {
         key: _task_request(service, slots.get(key), now)
         for key in _open_slots(snapshot, service, slots)
-        if key not in slots or not (slots[key].live or has_stopping_task(snapshot, slots[key].tasks))
+        if key not in slots or not _is_busy(snapshot, service, slots[key])
     }
+
+
+def _is_busy(snapshot: Snapshot, service: Service, slot: Slot) -> bool:
+    return bool(slot.live) or any(may_still_run(snapshot, service, task) for task in slot.tasks)
 
 
 def _open_slots(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> list[SlotKey]:
@@ -256,6 +295,8 @@ def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskReque
 def effective_restart_policy(service: Service) -> RestartPolicy:
     """Return the restart policy. For a job, "any" becomes "on-failure", because a completed task is never restarted."""
     policy = service.spec.task_template.restart_policy
+    if service.spec.schedule is not None and not policy.max_attempts:
+        policy = replace(policy, max_attempts=SCHEDULED_RETRIES, window_seconds=0.0)
     if service.spec.mode.is_job and policy.condition is RestartCondition.ANY:
         return replace(policy, condition=RestartCondition.ON_FAILURE)
     return policy
@@ -266,7 +307,7 @@ def _free_concurrency(snapshot: Snapshot, service: Service, slots: Mapping[SlotK
     job = service.spec.mode.replicated_job
     if job is None or job.max_concurrent == 0:
         return None
-    active = sum(1 for slot in slots.values() if slot.live or has_stopping_task(snapshot, slot.tasks))
+    active = sum(1 for slot in slots.values() if _is_busy(snapshot, service, slot))
     return max(0, job.max_concurrent - active)
 
 

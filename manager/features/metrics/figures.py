@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Final
 
 from pyswarm.common.rules.storage.layer_usage import failed_with_full_layer
-from pyswarm.common.rules.tasks.health import Assessment, last_ended_run
+from pyswarm.common.rules.tasks.health import Assessment, describe_missed_run, last_ended_run
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import ReplicaCounts, service_counts
@@ -138,5 +138,7 @@ def _is_cron_run_failed(service: Service) -> bool | None:
         return None
     if service.spec.schedule.suspended or service.is_stopped:
         return False
+    if describe_missed_run(service):
+        return True
     run = last_ended_run(service)
     return None if run is None else run.state is JobState.FAILED

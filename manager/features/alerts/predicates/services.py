@@ -18,7 +18,7 @@ from pyswarm.common.alerts.catalogue import (
     new_alert,
 )
 from pyswarm.common.rules.storage.layer_usage import describe_layer, fullest
-from pyswarm.common.rules.tasks.health import Assessment, last_ended_run
+from pyswarm.common.rules.tasks.health import Assessment, describe_missed_run, last_ended_run
 from pyswarm.common.rules.tasks.task_waits import task_error
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.health.counts import service_counts
@@ -194,7 +194,9 @@ def _operation_alerts(service: Service, row: pb.ServiceMetrics, assessment: Asse
         message = update.message if update.state is UpdateState.ROLLBACK_STARTED else ""
         cause = _last_error(t for t in assessment.failed if t.spec_version == service.spec_version - 1) or message
         yield service_alert("PyswarmUpdateRolledBack", service, cause=cause, since=row.rolled_back_at)
-    if row.is_cron_run_failed and (run := last_ended_run(service)) is not None:
+    if row.is_cron_run_failed and (missed := describe_missed_run(service)):
+        yield service_alert("PyswarmCronRunFailed", service, cause=missed, since=service.cron.last_at)
+    elif row.is_cron_run_failed and (run := last_ended_run(service)) is not None:
         cause = _last_error(task for task in assessment.failed if task.job_iteration == run.iteration) or run.message
         yield service_alert("PyswarmCronRunFailed", service, cause=cause, since=run.ended_at)
     elif service.spec.schedule is not None and not row.HasField("is_cron_run_failed"):

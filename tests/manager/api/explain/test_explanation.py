@@ -242,7 +242,7 @@ def test_a_schedule_shows_when_it_runs_and_why_it_did_not():
     job = replace(job, cron=CronStatus(since=1.0, last_at=3600.0, message="run 1 was still active"))
     explanation = explain(Snapshot.of(job, a_revision(job), version=1), "backup", [])
     assert explanation.facts[:4] == (
-        "completed: it waits for its next run",
+        "down since 1970-01-01T01:00:00Z: its last run was missed",
         "has not run yet",
         "runs at 0 3 * * * (Europe/Berlin)",
         "next at 1970-01-01T02:00:00Z",

@@ -3,6 +3,7 @@ their limits.
 """
 
 from collections import Counter
+from contextlib import suppress
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
@@ -16,7 +17,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.values.cron import check_schedule, last_run_time, next_run_time
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
-from pyswarm.proto.errors import InvalidArgument
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import JobStatus, Service
 from pyswarm.proto.model.spec import CronSchedule, GlobalJob, ReplicatedJob, ServiceSpec
 from pyswarm.proto.model.states import Availability, Concurrency, JobState, TaskState
@@ -148,6 +149,8 @@ def test_replace_stops_the_active_run():
     service = world.service("backup")
     assert [(run.iteration, run.state) for run in runs(service)] == [(1, JobState.FAILED), (2, JobState.RUNNING)]
     assert runs(service)[0].message == "run 2 took its place"
+    world.dead.clear()
+    until(world, first + MINUTE + 6)
     assert [t.job_iteration for t in world.tasks("backup") if t.is_live] == [2]
 
 
@@ -332,18 +335,17 @@ def test_no_scheduled_time_ever_has_two_runs_and_forbid_never_two_active_ones(sc
                     times[run.scheduled_at] += 1
                     assert at.clock.now() - run.scheduled_at <= window + 1
         if policy is not Concurrency.ALLOW:
-            assert sum(run.is_active for run in runs(service)) <= 1 + len(forced)
+            assert sum(run.is_active for run in runs(service)) <= 1
 
-    forced: list[int] = []
     world.after_round.append(check)
     for what, seconds in script:
         if what == "gap":
             world.clock.advance(seconds)  # there is no leader
         elif what == "force":
-            forced.append(seconds)
             spec = world.service("backup").spec
             number = spec.task_template.force_update + 1
-            world.update(replace(spec, task_template=replace(spec.task_template, force_update=number)))
+            with suppress(FailedPrecondition):
+                world.update(replace(spec, task_template=replace(spec.task_template, force_update=number)))
         else:
             until(world, world.clock.now() + seconds)
     assert all(count == 1 for count in times.values())

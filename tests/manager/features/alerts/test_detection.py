@@ -21,7 +21,7 @@ from pyswarm.manager.features.usage.summary import TASKS_PER_STEP
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.attempts import EarlierAttempts, RestartTracker, TaskExit
 from pyswarm.proto.model.conditions import DISK_READ_ONLY, NodeCondition
-from pyswarm.proto.model.objects import STACK_LABEL, JobStatus, Listeners, TaskStatus, UpdateStatus
+from pyswarm.proto.model.objects import STACK_LABEL, CronStatus, JobStatus, Listeners, TaskStatus, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, RebootPhase, Reboots, RebootState, RebootStep
 from pyswarm.proto.model.spec import ContainerSpec, CronSchedule, ReplicatedJob, RestartPolicy
@@ -275,6 +275,16 @@ async def test_a_failed_cron_run_lasts_through_the_next_run_until_one_completes(
     world.change("job", runs=runs, job_status=JobStatus(3, JobState.RUNNING))
     assert await world.run(15) == {"CronRunFailed"}
     world.change("job", job_status=JobStatus(3, JobState.COMPLETE))
+    assert await world.run(15) == set()
+
+
+async def test_a_missed_cron_run_raises_an_alert_although_the_run_before_it_completed(world: AlertWorld):
+    job = a_service("job", job=ReplicatedJob(), schedule=CronSchedule("0 3 * * *"))
+    missed = CronStatus(since=1.0, last_at=world.now, message="it was missed by 600 s, and the window is 300 s")
+    world.put(replace(job, cron=missed, job_status=JobStatus(1, JobState.COMPLETE)))
+    assert await world.run(15) == {"CronRunFailed"}
+    assert "missed by 600 s" in world.incidents[0].cause
+    world.change("job", cron=replace(missed, message=""), job_status=JobStatus(2, JobState.COMPLETE))
     assert await world.run(15) == set()
 
 
