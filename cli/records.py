@@ -102,11 +102,17 @@ class StackDeploy(Struct, frozen=True):
     logins: Mapping[str, Login] = {}
     retained_services: frozenset[str] = frozenset()
     recreated_services: frozenset[str] = frozenset()
+    restarted_services: frozenset[str] = frozenset()
     unchanged_since: int = 0
     is_undoable: bool = False
     amends: bool = False
     may_open_loopback_ports: bool = False
     joined_names: frozenset[str] = frozenset()
+
+    @property
+    def renewed_services(self) -> frozenset[str]:
+        """The services that get new tasks even if they are unchanged."""
+        return self.recreated_services | self.restarted_services
 
 
 class StackResult(Struct, frozen=True):

@@ -191,10 +191,11 @@ class ControlClient:
         return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
     async def restart_service(self, service: Service) -> Service:
-        """Replace its tasks, as `service update --force` does, except that persistent replicas keep their files."""
-        from pyswarm.common.rules.storage.container_files import restarted  # every command imports this module
-
-        return await self.update_service(service, restarted(service.spec))
+        """Replace its tasks, and keep the files of persistent replicas. A job is run now instead."""
+        spec = to_message(service.spec, types_pb2.ServiceSpec)
+        request = pb.UpdateServiceRequest(id=service.id, version=service.version, spec=spec, restart=True)
+        with requiring_upgraded_managers("a service cannot be restarted until all managers are upgraded"):
+            return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
     async def set_stopped(self, service: Service, *, is_stopped: bool) -> None:
         """Stop the service's tasks or start them again, without changing its spec."""
@@ -451,6 +452,7 @@ def _apply_request(deploy: StackDeploy) -> pb.ApplyStackRequest:
         logins=_login_messages(deploy.logins),
         retained_services=sorted(deploy.retained_services),
         recreated_services=sorted(deploy.recreated_services),
+        restarted_services=sorted(deploy.restarted_services),
         unchanged_since=deploy.unchanged_since,
         is_undoable=deploy.is_undoable,
         amends=deploy.amends,

@@ -84,6 +84,7 @@ def stages_of(
                 services=[spec for spec in deploy.services if spec.name not in later],
                 retained_services=deploy.retained_services | later,
                 recreated_services=frozenset(name for name in deploy.recreated_services if numbers[name] == stage),
+                restarted_services=frozenset(name for name in deploy.restarted_services if numbers[name] == stage),
             )
         )
     return stages

@@ -187,7 +187,7 @@ def _reasons(
             yield "DNS aliases"
         elif field == "env":
             yield f"environment ({change})"
-        elif field != "force_update" and not path.endswith(".platforms"):
+        elif field not in ("force_update", "restarts") and not path.endswith(".platforms"):
             yield _FIELD_NAMES.get(field, field.removesuffix("_seconds").replace("_", " "))
 
 

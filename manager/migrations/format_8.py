@@ -6,6 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.persistence import decide_keeps
+from pyswarm.manager.migrations.restart_counters import revisions_with_restarts, service_with_restarts
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service
@@ -15,8 +16,13 @@ _DEFERRED: Final[Mapping[str, Callable[[Snapshot, Service], bool]]] = {}
 
 
 def convert_services(snapshot: Snapshot) -> list[Update]:
-    """Return one independent write for each service that is not converted yet."""
-    return [Update(_converted(snapshot, service)) for service in snapshot.services() if service.keeps is None]
+    """Return the next independent writes for the services that are not converted yet."""
+    changes: list[Update] = []
+    for service in snapshot.services():
+        if service.keeps is None:
+            revisions = revisions_with_restarts(snapshot, service)
+            changes += map(Update, revisions or [_converted(snapshot, service_with_restarts(service))])
+    return changes
 
 
 def _converted(snapshot: Snapshot, service: Service) -> Service:

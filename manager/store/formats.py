@@ -187,6 +187,7 @@ _DESCRIPTIONS: Final[Mapping[str, str]] = {
     "ServiceSpec.time_limit_seconds": "a job's time limit",
     "Stack.replaced_payloads": "changing the content of a stack's secret or config in a deploy",
     "TaskSpec.one_off": "`compose run`",
+    "TaskSpec.restarts": "restarting a service, unlike `service update --force`,",
     "UserSpec.quota": "a quota",
     "UserSpec.requires_user_namespace": "--require-userns",
     "VolumeOperation.copy_node_id": "restoring a folder's copy from another node",

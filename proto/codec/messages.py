@@ -56,6 +56,7 @@ NOT_SENT: Final[Mapping[str, frozenset[str]]] = {
     "Node": frozenset({"agent_certificate_since", "manager_certificate_since"}),
     "Revision": frozenset({"removal"}),
     "SecretSpec": frozenset({"data"}),
+    "TaskSpec": frozenset({"restarts"}),
     "Task": frozenset({"attempt", "booking", "node_failures"}),
     "Invitation": frozenset({"secret_digest"}),
     "BackupTarget": frozenset({"key"}),

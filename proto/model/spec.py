@@ -419,6 +419,8 @@ class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     fs_group: Annotated[str, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="fs_group")] = ""
     """The id of a group that all containers join and that may write the volumes. A string, to tell 0 from unset."""
     one_off: Annotated[OneOff | None, SpecField(OPERATOR, since=5, agent="one-off-tasks")] = None
+    restarts: Annotated[int, SpecField(OPERATOR, since=8, guarded=False)] = 0
+    """Counts restarts, as `force_update` counts recreations. Only the managers see it."""
 
 
 def containers_of(task: TaskSpec) -> tuple[ContainerSpec, ...]:

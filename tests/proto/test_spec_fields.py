@@ -126,6 +126,7 @@ def test_a_new_field_of_a_task_declares_a_new_agent_feature() -> None:
     """An older agent refuses a task with a field that it does not know, so the scheduler must choose another node."""
     released = {spec_fields()[name].agent for name in RELEASED_SINCE}
     new = in_released_records(UNRELEASED.keys() & defaults_in(TaskSpec).keys())
+    new.remove("TaskSpec.restarts")  # it is not sent
     assert [name for name in new if UNRELEASED[name].agent in released] == []
 
 

@@ -211,7 +211,7 @@ def _check_may_stop(
 
 
 async def _start_again(client: ControlClient, service: Service) -> None:
-    """A forced update is no deployment: the stack's record stays, and `up` keeps the counter."""
+    """A restart is no deployment: the stack's record stays, and the next `up` finds nothing to change."""
     if service.is_stopped:
         await client.set_stopped(service, is_stopped=False)
     else:

@@ -222,7 +222,7 @@ def _as_job(deploy: StackDeploy, deployed: DeployedStack, options: JobOptions) -
     (spec,) = deploy.services
     running = [row.spec for row in deployed.rows if row.running]
     job, warnings = beside_services(job_of(spec, options), running)
-    return replace(deploy, services=[job], recreated_services=frozenset()), warnings
+    return replace(deploy, services=[job], recreated_services=frozenset(), restarted_services=frozenset()), warnings
 
 
 def _absent_dependencies(plan: ProjectPlan, project: Project, service: str) -> list[str]:

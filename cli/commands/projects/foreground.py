@@ -148,7 +148,7 @@ class ForegroundRun:
 
         deploy = replace(with_reruns(deploy, [row.spec for row in rerun]), unchanged_since=0)
         # The managers would take a step's earlier success for this run's, so its dependents get a later stage.
-        changed = deploy.recreated_services | (self._specs.keys() - stack.specs.keys())
+        changed = deploy.renewed_services | (self._specs.keys() - stack.specs.keys())
         return stages_of(deploy, steps=(), changed=changed, unfinished=(), existing=stack.specs)
 
     async def _until_exit(

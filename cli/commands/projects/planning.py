@@ -140,13 +140,14 @@ class _DeployPlanner:
 
         stale = self._stale_volumes(services)
         recreated = self._recreation_reasons(services, stale)
-        deploy = self._deploy_request(services, recreated)
+        restarted = self._restart_reasons(services)
+        deploy = self._deploy_request(services, recreated=recreated, restarted=restarted)
         planned = await self._ask_managers(deploy)
 
         mounts = self._inputs.translation.mounts
         deployed_mounts = self._inputs.deployed_mounts
         conflicts = await find_conflicts(self._client, self._name, mounts, deployed_mounts, self._builds.statuses)
-        summary = await self._summarize_changes(services, planned, recreated, conflicts)
+        summary = await self._summarize_changes(services, planned, restarted | recreated, conflicts)
 
         # Only now is it known which services get new tasks anyway, and so can get the labels that they lack.
         specs = self._builds.specs
@@ -196,7 +197,7 @@ class _DeployPlanner:
         return stale_volumes(with_same_files, self._deployed.tasks, self._inputs.deployed_mounts)
 
     def _recreation_reasons(self, services: Sequence[ServiceSpec], stale: StaleVolumes) -> dict[str, str]:
-        """Return the deployed services whose tasks are replaced even if they are unchanged, with the reason of each."""
+        """Return the deployed services that get new containers even if they are unchanged, with the reason of each."""
         deployed = self._deployed
         states = {spec.name: deployed.states[spec.name] for spec in services if spec.name in deployed.states}
 
@@ -207,26 +208,34 @@ class _DeployPlanner:
         by_name = {row.spec.name: row.service for row in deployed.rows}
         outdated = outdated_steps(completed, list(after_deploy.values()), by_name, deployed.tasks)
 
-        # Compose also starts what has stopped.
-        failed = {name: "it has failed" for name, state in states.items() if state.has_given_up}
-        exited = dict.fromkeys(exited_servers(completed, list(after_deploy.values())), "it has exited")
-
         flag = _recreating_flag(self._options)
         # Each run of a scheduled job has new containers anyway.
         recreatable = {name for name in states if after_deploy[name].schedule is None}
         forced = dict.fromkeys(self._selection.named & recreatable, flag) if flag else {}
 
         # Of several reasons, the last is shown.
-        return with_stale_files | outdated | failed | exited | forced
+        return with_stale_files | outdated | forced
 
-    def _deploy_request(self, services: Sequence[ServiceSpec], recreated: Collection[str]) -> StackDeploy:
+    def _restart_reasons(self, services: Sequence[ServiceSpec]) -> dict[str, str]:
+        """Return the deployed services that have stopped, which Compose also starts, with the reason of each."""
+        deployed = self._deployed
+        states = {spec.name: deployed.states[spec.name] for spec in services if spec.name in deployed.states}
+        completed = [name for name, state in states.items() if state.has_completed]
+        after_deploy = deployed.specs | {spec.name: spec for spec in services}
+
+        failed = {name: "it has failed" for name, state in states.items() if state.has_given_up}
+        return failed | dict.fromkeys(exited_servers(completed, list(after_deploy.values())), "it has exited")
+
+    def _deploy_request(
+        self, services: Sequence[ServiceSpec], *, recreated: Collection[str], restarted: Collection[str]
+    ) -> StackDeploy:
         selection = self._selection
         deployed = self._deployed
 
         # A kept service that is not even scaled is sent only to be started. It stays retained even then, so that
         # the stack's record keeps its entry.
         untouched = {name for name, spec in selection.kept.items() if spec == deployed.specs[name]}
-        started = {*_stopped_services(deployed), *recreated}
+        started = {*_stopped_services(deployed), *recreated, *restarted}
         sent = [spec for spec in services if spec.name not in untouched or spec.name in started]
         retained = deployed.specs.keys() - (selection.selected - untouched) - selection.removed
 
@@ -248,6 +257,7 @@ class _DeployPlanner:
             deploy,
             retained_services=frozenset(retained),
             recreated_services=frozenset(recreated),
+            restarted_services=frozenset(restarted).difference(recreated),
             is_undoable=True,
             may_open_loopback_ports=True,
             amends=continues_update,
@@ -260,7 +270,7 @@ class _DeployPlanner:
             return await self._client.plan_deploy(deploy)
 
     async def _summarize_changes(
-        self, services: Sequence[ServiceSpec], planned: pb.StackPlan, recreated: Mapping[str, str], conflicts: Conflicts
+        self, services: Sequence[ServiceSpec], planned: pb.StackPlan, renewed: Mapping[str, str], conflicts: Conflicts
     ) -> Summary:
         builds = self._builds
         deployed = self._deployed.specs
@@ -269,7 +279,7 @@ class _DeployPlanner:
         if self._options.updates_services:
             file_changes += await find_shipped_changes(self._client, builds.specs, deployed, builds.statuses)
 
-        restarted = {**dict.fromkeys(_stopped_services(self._deployed), "it is stopped"), **recreated}
+        restarted = {**dict.fromkeys(_stopped_services(self._deployed), "it is stopped"), **renewed}
         return Summary(
             self._name,
             tuple(summarize_services(services, planned, deployed, unbuilt=builds.unbuilt, restarted=restarted)),

@@ -238,7 +238,7 @@ class Rollout:
             self._goals[name] = self._goal_of(change.id, name, current)
 
             was_looping = before is not None and before.health.state == HealthState.CRASH_LOOP
-            is_restarted = name in updated or name in self._plan.deploy.recreated_services
+            is_restarted = name in updated or name in self._plan.deploy.renewed_services
             if was_looping and not is_restarted:
                 self._looping.add(name)
 
@@ -306,7 +306,7 @@ class Rollout:
         states = (await read_stack(self._client, self._stack)).states
         sent = {spec.name for spec in stage.services} & states.keys()
         if names := frozenset(goal.name for goal in goals if goal.name in sent and states[goal.name].is_backing_off):
-            await self._apply(replace(stage, recreated_services=names))
+            await self._apply(replace(stage, recreated_services=frozenset(), restarted_services=names))
         for goal in goals:
             self._looping.remove(goal.name)
             self._goals[goal.name] = self._goal_of(goal.service_id, goal.name, states)
@@ -387,7 +387,14 @@ class Rollout:
     async def _check_not_replaced(self, deploy: StackDeploy) -> None:
         """Make sure that the services which have come up are this command's."""
         # With `amends`, the managers also refuse the request if the stack was removed.
-        probe = replace(deploy, unchanged_since=self._version, amends=True, recreated_services=frozenset(), logins={})
+        probe = replace(
+            deploy,
+            unchanged_since=self._version,
+            amends=True,
+            recreated_services=frozenset(),
+            restarted_services=frozenset(),
+            logins={},
+        )
         try:
             await self._client.plan_deploy(probe)
         except OutOfSequence as error:

@@ -24,7 +24,7 @@ async def drop_used_seeds(client: ControlClient, deploy: StackDeploy, data_volum
     seeds = {mount.source: mount.seed_image for mount in mounts if mount.seed_image and mount.source in data_volumes}
     if not seeds:
         return
-    deploy = replace(deploy, recreated_services=frozenset(), prune=False, amends=True)
+    deploy = replace(deploy, recreated_services=frozenset(), restarted_services=frozenset(), prune=False, amends=True)
     try:
         deployed = [row.spec for row in await client.services(stack=deploy.name)]
         names = {spec.name for spec in deploy.services}

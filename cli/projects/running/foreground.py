@@ -89,7 +89,7 @@ def with_reruns(deploy: StackDeploy, ended: Sequence[ServiceSpec]) -> StackDeplo
         deploy,
         services=[*deploy.services, *(spec for spec in ended if spec.name not in sent)],
         retained_services=deploy.retained_services - names,
-        recreated_services=deploy.recreated_services | names,
+        restarted_services=deploy.restarted_services | names,
     )
 
 

@@ -3,8 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
-from msgspec.structs import replace
-
+from pyswarm.manager.core.operations.renewals import with_counters_of
 from pyswarm.manager.core.references.proxy_network import proxy_settings
 from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL, check_unmanaged, is_managed
 from pyswarm.manager.store.changes import Change, Delete, Expect
@@ -50,7 +49,7 @@ def dns_secret_names(snapshot: Snapshot) -> set[str]:
 
 
 def _only_restarts(old: ServiceSpec, new: ServiceSpec) -> bool:
-    return replace(new, task_template=replace(new.task_template, force_update=old.task_template.force_update)) == old
+    return with_counters_of(new, old) == old
 
 
 def _check_dns_secrets(snapshot: Snapshot, spec: ServiceSpec) -> None:

@@ -24,6 +24,7 @@ from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.access.volumes import VolumeRules
 from pyswarm.manager.core.allocator.network_usage import may_still_run
 from pyswarm.manager.core.legacy.tasks import with_working_version
+from pyswarm.manager.core.operations.renewals import with_counters_of
 from pyswarm.manager.core.operations.services import IN_PROGRESS
 from pyswarm.manager.core.ownership.dependents import Dependents
 from pyswarm.manager.core.ownership.references import Dependent, Need, Referent, spec_of_revision
@@ -256,10 +257,9 @@ def _only_scales_or_restarts(old: Service, new: Service) -> bool:
 
 
 def _with_scale_of(spec: ServiceSpec, other: ServiceSpec) -> ServiceSpec:
-    """Return `spec` with the scaling and the restart counter of `other`. A service's kind of mode never changes."""
-    template = replace(spec.task_template, force_update=other.task_template.force_update)
+    """Return `spec` with the scaling and the restart counters of `other`. A service's kind of mode never changes."""
     mode = other.mode if spec.mode.name == other.mode.name else spec.mode
-    return replace(spec, mode=mode, autoscale=other.autoscale, task_template=template)
+    return replace(with_counters_of(spec, other), mode=mode, autoscale=other.autoscale)
 
 
 def _container_name_refusals(old: Service | None, new: Service) -> Iterator[Refusal]:

@@ -113,6 +113,7 @@ class StackMethods(StoreServicer):
         options = DeployOptions(
             retained_services=frozenset(request.retained_services),
             recreated_services=frozenset(request.recreated_services),
+            restarted_services=frozenset(request.restarted_services),
             is_undoable=request.is_undoable,
             amends=request.amends,
             may_open_loopback_ports=request.may_open_loopback_ports,

@@ -33,6 +33,7 @@ from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.hooks import Hooks
 from pyswarm.manager.core.operations import services
 from pyswarm.manager.core.operations.registry_logins import with_service_logins
+from pyswarm.manager.core.operations.renewals import spec_of_update
 from pyswarm.manager.core.operations.service_versions import has_only_progressed
 from pyswarm.manager.core.references.proxy_network import as_requested
 from pyswarm.manager.store.batch import EntryTooLarge
@@ -263,7 +264,7 @@ def service_update_decision(
                 snapshot,
                 service.id,
                 version,
-                spec,
+                spec_of_update(service, spec, is_restart=request.restart),
                 hooks=hooks,
                 rollback=request.rollback,
                 as_sent=as_sent,

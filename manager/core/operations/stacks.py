@@ -20,6 +20,7 @@ from pyswarm.common.rules.storage.mount_claims import data_mounts
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.common.specs.loopback_ports import check_keeps_loopback_ports
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
+from pyswarm.manager.core.operations import renewals
 from pyswarm.manager.core.operations.defaults import with_defaults
 from pyswarm.manager.core.operations.networks import NetworkStep
 from pyswarm.manager.core.operations.payload_removal import remove_payload
@@ -88,6 +89,7 @@ class DeployOptions(Struct, frozen=True):
 
     retained_services: frozenset[str] = frozenset()
     recreated_services: frozenset[str] = frozenset()
+    restarted_services: frozenset[str] = frozenset()
     is_undoable: bool = False
     amends: bool = False
     may_open_loopback_ports: bool = False
@@ -149,6 +151,7 @@ def apply_stack(
         networks,
         to_remove=to_remove,
         recreated=options.recreated_services,
+        restarted=options.restarted_services,
         is_deploy=True,
         new_id=new_id,
         hooks=hooks,
@@ -288,6 +291,7 @@ def _plan_deploy(
     *,
     to_remove: Collection[Service],
     recreated: Collection[str] = (),
+    restarted: Collection[str] = (),
     is_deploy: bool = False,
     new_id: NewId,
     hooks: Sequence[Hooks],
@@ -329,6 +333,7 @@ def _plan_deploy(
             new_service_id,
             keeps_proxy=keeps_proxy,
             recreates=requested.name in recreated,
+            restarts=requested.name in restarted,
             is_deploy=is_deploy,
         )
         changes += step
@@ -387,6 +392,7 @@ def _service_step(
     *,
     keeps_proxy: bool,
     recreates: bool,
+    restarts: bool,
     is_deploy: bool,
 ) -> tuple[tuple[Change, ...], StackChange]:
     if requested.labels.get(STACK_LABEL) != name:
@@ -402,7 +408,9 @@ def _service_step(
             f"a service called {spec.name} already exists and belongs to {owner}",
             remedy="Choose another name for the service or the stack.",
         )
-    spec = _with_force_update(spec, existing.spec.task_template.force_update + recreates)
+    spec = renewals.with_counters_of(spec, existing.spec)
+    if recreates or restarts:
+        spec = renewals.recreated(spec) if recreates else renewals.restarted(spec)
     if keeps_proxy:
         spec = with_proxy_network_kept(existing, spec)
     if is_deploy and (existing.is_stopped or existing.deferred_defaults):
@@ -427,11 +435,6 @@ def _scaling_warnings(snapshot: Snapshot, service: Service, spec: ServiceSpec) -
         f"service {spec.name} is no longer autoscaled, and goes from {current} replicas to {desired}. "
         f"To keep them, set deploy.replicas to {current}.",
     )
-
-
-def _with_force_update(spec: ServiceSpec, force_update: int) -> ServiceSpec:
-    """Keep the service's force-update counter, which stack files do not carry, so that a deploy does not restart it."""
-    return replace(spec, task_template=replace(spec.task_template, force_update=force_update))
 
 
 def _replaced_ids(steps: Sequence[PayloadStep]) -> tuple[str, ...]:

@@ -45,6 +45,7 @@ def proxy_service_spec(snapshot: Snapshot, settings: ProxySpec, container: Conta
             restart_policy=RestartPolicy(delay_seconds=1.0),
             placement=Placement(constraints=settings.constraints),
             force_update=0 if current is None else current.spec.task_template.force_update,
+            restarts=0 if current is None else current.spec.task_template.restarts,
             networks=(PROXY_NETWORK,),
         ),
         mode=ServiceMode(replicated=ReplicatedMode(replicas=max(1, proxy_node_count(snapshot, settings)))),

@@ -167,7 +167,7 @@ class FakeControl(control_pb2_grpc.ControlServicer):
             status = replace(old.update_status, state=state)
             return to_message(self._store(replace(old, update_status=status)), types_pb2.Service)
         spec = from_message(request.spec, ServiceSpec)
-        is_new = spec.task_template != old.spec.task_template
+        is_new = request.restart or spec.task_template != old.spec.task_template
         return to_message(
             self._store(replace(old, spec=spec, previous_spec=old.spec, spec_version=old.spec_version + is_new)),
             types_pb2.Service,

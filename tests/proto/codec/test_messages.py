@@ -140,7 +140,7 @@ def test_only_what_is_listed_stays_in_the_store() -> None:
     of_node = {"agent_certificate_since", "manager_certificate_since"}
     of_nodes = {Node: of_node}
     of_services = {Service: {"logins", "identities"}, Task: {"attempt", "booking", "node_failures"}}
-    of_services |= {objects.Revision: {"removal"}}
+    of_services |= {objects.Revision: {"removal"}, TaskSpec: {"restarts"}}
     of_ca = {RootCA: {"key_pem", "ticket_key_pem"}, RootRotation: {"key_pem"}, ExternalCA: {"key_pem"}}
     of_secrets = {SecretSpec: {"data"}, Invitation: {"secret_digest"}, BackupTarget: {"key"}}
     hidden = {Cluster: of_cluster} | of_secrets | of_ca | of_services | of_nodes

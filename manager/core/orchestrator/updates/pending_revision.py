@@ -10,10 +10,11 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.storage.cluster_volumes import without_cluster_options
 from pyswarm.common.specs.storage.image_mounts import without_seeds
+from pyswarm.manager.core.legacy.restart_steps import with_restarts_apart
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task
-from pyswarm.proto.model.spec import Placement
+from pyswarm.proto.model.spec import Placement, TaskSpec
 from pyswarm.proto.model.states import TaskState
 
 
@@ -51,6 +52,10 @@ def differs_only_in_placement(revision: Revision, service: Service) -> bool:
     """
     if revision.ports != service.ports:
         return False
-    template = without_cluster_options(without_seeds(service.spec.task_template))
-    old = with_in_place_files(without_cluster_options(without_seeds(revision.task_template)), template)
+    template = _comparable(service, service.spec.task_template)
+    old = with_in_place_files(_comparable(service, revision.task_template), template)
     return replace(old, placement=Placement()) == replace(template, placement=Placement())
+
+
+def _comparable(service: Service, template: TaskSpec) -> TaskSpec:
+    return without_cluster_options(without_seeds(with_restarts_apart(service, template)))

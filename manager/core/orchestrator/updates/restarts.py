@@ -2,10 +2,11 @@
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.storage.container_files import without_restarts
+from pyswarm.manager.core.legacy.restart_steps import with_restarts_apart
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task, revision_id
+from pyswarm.proto.model.spec import TaskSpec
 
 
 def is_restarted_with_files(snapshot: Snapshot, service: Service, task: Task) -> bool:
@@ -13,15 +14,20 @@ def is_restarted_with_files(snapshot: Snapshot, service: Service, task: Task) ->
     if not task.keeps_files or task.spec_version == service.spec_version:
         return False
     old, new = snapshot.revision_of(task), snapshot.revision(revision_id(service.id, service.spec_version))
-    if old is None or new is None or old.task_template.force_update == new.task_template.force_update:
+    if old is None or new is None:
         return False
-    return runs_same_containers(service, old, new)
+    before, after = (with_restarts_apart(service, revision.task_template).restarts for revision in (old, new))
+    return before != after and runs_same_containers(service, old, new)
 
 
 def runs_same_containers(service: Service, old: Revision | None, new: Revision) -> bool:
     """Whether only restarts, and changes for which no task is replaced, lie between two revisions of a service."""
     if old is None or old.id == new.id:
         return old is not None
-    spec = replace(service.spec, task_template=without_restarts(new.task_template))
-    old = replace(old, task_template=without_restarts(old.task_template))
+    spec = replace(service.spec, task_template=_without_restarts(service, new.task_template))
+    old = replace(old, task_template=_without_restarts(service, old.task_template))
     return differs_only_in_placement(old, replace(service, spec=spec, ports=new.ports))
+
+
+def _without_restarts(service: Service, template: TaskSpec) -> TaskSpec:
+    return replace(with_restarts_apart(service, template), restarts=0)
