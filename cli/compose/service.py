@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
-from pyswarm.cli.compose.containers.companions import companions_of
+from pyswarm.cli.compose.containers.companions import companion_entries, companions_of
 from pyswarm.cli.compose.containers.container import ContainerContext, container_of, labels_of
 from pyswarm.cli.compose.containers.health import post_start_of
 from pyswarm.cli.compose.containers.host_settings import hosts_of, string_or_list, sysctls_of
@@ -17,6 +17,7 @@ from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import CREDENTIAL_SPEC, LOGGING, SERVICE
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.routes import routes_of
+from pyswarm.cli.compose.volumes import per_node_labels
 from pyswarm.cli.flags.update_order import with_default_order
 from pyswarm.common.rules.node_support.windows import credential_spec_of, parse_isolation
 from pyswarm.common.specs.devices.gpu_reservations import with_gpus_reserved
@@ -44,6 +45,7 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
     main = _main_container(service, context, warnings)
     companions = companions_of(service, main, context, warnings, has_one_task=_has_at_most_one_task(deployment))
     labels = with_failover_label(labels_of(service.section("deploy"), context.stack), service.section("deploy"))
+    containers = [service, *(entry.section for entry in companion_entries(service))]
     task = replace(
         deployment.task_template,
         container_spec=main,
@@ -57,7 +59,7 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
     spec = replace(
         deployment,
         name=stack_service_name(context.stack, name),
-        labels=labels,
+        labels={**labels, **per_node_labels(containers, context.sources.volumes)},
         task_template=with_gpus_reserved(expand_label_placeholders(task, labels, service, warnings)),
         depends_on=dependencies_of(service, stack=context.stack, services=context.services, warnings=warnings),
         endpoint_spec=EndpointSpec(

@@ -23,6 +23,7 @@ from pyswarm.common.specs.canary import canary_problems
 from pyswarm.common.specs.constraint import parse_constraint, parse_preference
 from pyswarm.common.specs.devices.gpu_reservations import task_problems
 from pyswarm.common.specs.log_settings import log_driver_problems
+from pyswarm.common.specs.storage.single_node_labels import single_node_label_problems
 from pyswarm.common.template.spec_texts import ordinal_problems
 from pyswarm.common.validation.companions import companions_problems
 from pyswarm.common.validation.confinement import tuning_problems
@@ -108,6 +109,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from failover_problems(spec)
     yield from cluster_use_problems(spec)
     yield from single_node_problems(spec)
+    yield from single_node_label_problems(spec)
     yield from _fs_group_problems(template.fs_group)
     yield from _restart_problems(template.restart_policy)
     yield from _placement_problems(template.placement)

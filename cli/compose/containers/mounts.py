@@ -121,7 +121,7 @@ def _long_mount(mount: Section, sources: MountSources, warnings: Warnings) -> Mo
     location = mount.location if source_node is None else source_node.location
     if isinstance(source_node, Scalar):
         _check_source(location, f"{mount.path}.source", source_node, len(source_node.text))
-    volume, is_exclusive, is_single_node = None, False, False
+    volume, is_exclusive, is_single_node = DeclaredVolume()[1:]
     if mount_type is MountType.BIND:
         source = _host_path(location, mount.path, source, sources)
     elif mount.text("type") == "cluster":
@@ -193,7 +193,7 @@ def _short_mount(service: Section, node: Node, sources: MountSources, warnings: 
         elif option not in ("ro", "rw", "nocopy", *PROPAGATIONS):
             raise failure(node.location, f'{path}: option "{option}" is not supported', "Use ro, rw, nocopy or rslave.")
     is_directory = _is_absolute(source) or source.startswith((".", "~"))
-    volume, is_exclusive, is_single_node = None, False, False
+    volume, is_exclusive, is_single_node = DeclaredVolume()[1:]
     if is_directory:
         source = _host_path(node.location, path, source, sources)
     elif source:
@@ -206,7 +206,7 @@ def _short_mount(service: Section, node: Node, sources: MountSources, warnings: 
         no_copy="nocopy" in options,
         volume=volume,
         exclusive=is_exclusive and "ro" not in options,
-        single_node=is_single_node,
+        single_node=bool(is_single_node),
     )
     return with_service_propagation(
         parsed, max((opt for opt in options if opt in PROPAGATIONS), key=_permissiveness, default="")

@@ -16,6 +16,8 @@ from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.common.rules.storage.host_folders import DOCKER_ROOT, DOCKER_SOCKETS
 from pyswarm.common.specs.constraint import parse_constraint, preference_warnings
+from pyswarm.common.specs.storage.single_node_labels import SINGLE_NODE_LABEL
+from pyswarm.common.specs.storage.volume_options import is_node_local_volume
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.image_reference import parse_reference
@@ -326,6 +328,11 @@ class Translation:
         machines = task_machines or {volume.machine for volume in volumes.borrowed}
         if volumes.borrowed and len(machines) > 1:
             self._notes.append(f"has volumes with separate data on {', '.join(sorted(machines))}")
+
+        # In Docker each node has a copy. On one machine, that is the only copy.
+        has_local_volumes = any(map(is_node_local_volume, spec.task_template.container_spec.mounts))
+        if has_local_volumes and len(machines) != 1 and service.stack and not spec.mode.is_per_node:
+            spec = replace(spec, labels={SINGLE_NODE_LABEL: "false", **spec.labels})
 
         if spec.mode.is_per_node or not machines:
             return spec

@@ -22,6 +22,8 @@ from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips, wit
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.defaults import with_defaults
 from pyswarm.manager.core.operations.secrets import with_preconditions
+from pyswarm.manager.core.operations.shared_volumes import with_shared_volumes
+from pyswarm.manager.core.operations.volume_options import check_keeps_volume_options
 from pyswarm.manager.core.orchestrator.cron import with_manual_run
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
@@ -55,6 +57,7 @@ from pyswarm.proto.errors import (
 from pyswarm.proto.model.objects import (
     AS_SENT_BYTES_MAX,
     PROJECT_LABEL,
+    STACK_LABEL,
     AsSent,
     CronStatus,
     Hold,
@@ -78,6 +81,7 @@ def create_service(
             remedy=f"Choose another name, or change it with `pyswarm service update {existing.spec.name}`.",
             reason=Reason.NAME_TAKEN,
         )
+    (spec,) = with_shared_volumes(snapshot, [spec])
     pending, network = prepare_proxy_network(snapshot, (spec,))
     service = replace(new_service(pending, spec, new_id), as_sent=_storable(snapshot, as_sent))
     changes = _completed(snapshot, (*created_service(snapshot, service), *network), hooks)
@@ -142,6 +146,9 @@ def update_service(
     pending, restored = restore_removed_networks(snapshot, service, spec) if rollback else (snapshot, ())
     spec = with_networks(pending, with_references(snapshot, spec), is_rollback=rollback)
     check_immutable_fields(service, spec)
+    if not rollback:
+        check_keeps_volume_options(service, spec)
+        (spec,) = with_shared_volumes(snapshot, [spec], is_edit=True)
     if not (rollback and service.update_status.state is UpdateState.PAUSED):  # the defaults may be why it failed
         spec = with_defaults(snapshot, spec, is_edit=True, is_rollback=rollback)
     if is_on_proxy_network and has_routes_after(snapshot, (spec,)):
@@ -248,9 +255,11 @@ def _check_backup_targets(snapshot: Snapshot, spec: ServiceSpec, old: Service | 
 
 
 def uses_shared_resources(spec: ServiceSpec) -> bool:
-    """Whether validating a spec depends on other ports, routes, secrets, configs, networks or cluster volumes."""
+    """Whether validating a spec depends on other ports, routes, secrets, configs, networks or volumes."""
     template = spec.task_template
     mounts = mounts_of(template)
+    if mounts and STACK_LABEL in spec.labels:
+        return True
     if mounts and any(mount.volume is not None and mount.volume.driver == CLUSTER for mount in mounts):
         return True
     endpoint = spec.endpoint_spec

@@ -39,6 +39,7 @@ from pyswarm.manager.core.operations.services import (
     removed_service,
     with_proxy_network_kept,
 )
+from pyswarm.manager.core.operations.shared_volumes import with_shared_volumes
 from pyswarm.manager.core.operations.stack_history import after_deploy, after_undo, with_retained, with_running_versions
 from pyswarm.manager.core.operations.stack_networks import (
     apply_networks,
@@ -53,6 +54,7 @@ from pyswarm.manager.core.operations.stack_payloads import (
     prune_replaced,
     restore_payloads,
 )
+from pyswarm.manager.core.operations.volume_options import check_keeps_volume_options
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.references.networks import with_networks
 from pyswarm.manager.core.references.payloads import with_references
@@ -132,13 +134,15 @@ def apply_stack(
     specs = [with_defaults(snapshot, _with_stable_platforms(snapshot, spec)) for spec in specs]
     if not leaves_networks:
         check_no_implicit_detach(snapshot, name, specs)
-    if not options.may_open_loopback_ports:
-        for spec in specs:
-            if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == name:
+    for spec in specs:
+        if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == name:
+            check_keeps_volume_options(service, spec)
+            if not options.may_open_loopback_ports:
                 check_keeps_loopback_ports(service.spec, spec)
     desired = {service_name.casefold() for service_name in (*(spec.name for spec in specs), *options.retained_services)}
     members = (s for s in snapshot.found_by(Service, "stack", name) if s.spec.task_template.one_off is None)
     to_remove = [s for s in members if s.spec.name.casefold() not in desired] if prune else []
+    specs = with_shared_volumes(snapshot, specs, removed=to_remove)
     if is_one_off := any(spec.task_template.one_off is not None for spec in specs):
         _check_one_off(snapshot, specs, prune=prune)
         payloads = [payload for payload in payloads if newest_payload(snapshot, payload) is None]

@@ -22,7 +22,7 @@ from pyswarm.manager.core.scheduler.filters import (
     missing_resources,
 )
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
-from pyswarm.manager.core.tasks.placement import is_drained, is_lost, satisfies
+from pyswarm.manager.core.tasks.placement import accepts_new_tasks, is_drained, is_lost, satisfies
 from pyswarm.manager.core.tasks.revisions import candidate_revisions, spec_of_revision
 from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.core.volumes.locations import VolumeLocations
@@ -217,13 +217,16 @@ def data_nodes(
 
 
 def _chosen_node_id(locations: VolumeLocations, volume: str, node_ids: Iterable[str]) -> str:
-    """Return the node whose copy the user has chosen, with a constraint on any service of the group; or ""."""
-    group = groups_of(locations).of(volume)
-    if not any(spec.task_template.placement.constraints for spec in group.members):
-        return ""
-    nodes = filter(None, map(locations.snapshot.node, node_ids))
-    allowed_ids = [node.id for node in nodes if group.meets_constraints(node)]
-    return allowed_ids[0] if len(allowed_ids) == 1 else ""
+    """Return the node whose copy the user has chosen, with a constraint on any service of the group; or "".
+
+    Copies that no task has written need no choice.
+    """
+    group, copies = groups_of(locations).of(volume), locations.of(volume)
+    allowed = [node for node in map(locations.snapshot.node, node_ids) if node and group.meets_constraints(node)]
+    if copies is not None and not copies.is_written:
+        return min((node.id for node in allowed if accepts_new_tasks(node)), default="")
+    is_constrained = any(spec.task_template.placement.constraints for spec in group.members)
+    return allowed[0].id if is_constrained and len(allowed) == 1 else ""
 
 
 class SingleNodeFilter:
