@@ -54,6 +54,7 @@ class Container(Struct, frozen=True):
     is_global: bool
     image: str = ""
     spreads: bool = False
+    is_limited_per_node: bool = False
 
 
 class DeclaredMount(Struct, frozen=True, kw_only=True):
@@ -190,7 +191,9 @@ class _Reader:
         is_global = service.section("deploy").text("mode").startswith("global")
         replicas = service.section("deploy").text("replicas") or service.text("scale")
         spreads = is_global or replicas.lstrip("+0") not in ("", "1")
-        return Container(section.path, key, name, section.text("user"), is_global, section.text("image"), spreads)
+        is_limited = bool(service.section("deploy").section("placement").text("max_replicas_per_node").lstrip("+0"))
+        user, image = section.text("user"), section.text("image")
+        return Container(section.path, key, name, user, is_global, image, spreads, is_limited)
 
     def _read_mount(self, container: Container, parent: Section, node: Node) -> DeclaredMount:
         # For the short syntax, an empty table gives each option of the long syntax its default.

@@ -1,6 +1,7 @@
 """Ask the managers which volumes a stack has, and the volumes' nodes which files they have merged."""
 
 import asyncio
+from collections.abc import Iterable
 from typing import Final
 
 from pyswarm.cli.client.control import ControlClient
@@ -10,7 +11,7 @@ from pyswarm.cli.projects.mounts.volume_names import is_data_volume_name
 from pyswarm.common.specs.storage.folder_manifest import AUTHOR_LABEL
 from pyswarm.common.specs.storage.volume_options import is_named_volume
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.spec import mounts_of
+from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 from pyswarm.proto.v1 import runtime_pb2
 
 _ANSWER_SECONDS_MAX: Final = 10.0
@@ -33,7 +34,15 @@ async def fetch_deployed(client: ControlClient, stack: str) -> DeployedMounts:
         for subpath, image in status.images.items():
             merged[volume.name, subpath] = merged.get((volume.name, subpath), frozenset()) | {image}
     names = frozenset(volume.name for volume in volumes)
-    return DeployedMounts(names, mounts, frozenset(mergeable), merged, tuple(locations), frozenset(unanswered))
+    copies = private_copies_of(row.spec for row in services)
+    return DeployedMounts(names, mounts, frozenset(mergeable), merged, tuple(locations), frozenset(unanswered), copies)
+
+
+def private_copies_of(specs: Iterable[ServiceSpec]) -> frozenset[tuple[str, str]]:
+    replicated = (spec for spec in specs if (spec.replicas_max or 0) > 1)
+    return frozenset(
+        (spec.name, mount.target) for spec in replicated for mount in mounts_of(spec.task_template) if mount.writable
+    )
 
 
 async def _status_of(client: ControlClient, stack: str, volume: StackVolume) -> runtime_pb2.FolderStatus | None:

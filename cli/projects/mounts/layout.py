@@ -7,7 +7,7 @@ parent did keeps its own.
 
 import heapq
 import posixpath
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -27,6 +27,7 @@ from pyswarm.cli.projects.mounts.declarations import OVERRIDE_KEY, Container, De
 from pyswarm.cli.projects.mounts.model import DeployedMounts, MountKind
 from pyswarm.cli.projects.mounts.paths import display_path
 from pyswarm.cli.projects.mounts.volume_names import data_volume_name, path_of_volume
+from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import InvalidStackFile
 
 PRIVATE_COPY: Final = "a private copy for each task"
@@ -65,11 +66,9 @@ class Layout(Struct, frozen=True):
         return {mount.container for path in paths for mount in self.mounts.get(path, ()) if mount.is_writable}
 
 
-def lay_out(
-    stack: str, declarations: Declarations, sources: Sources, deployed: DeployedMounts, *, bound: Collection[str]
-) -> Layout:
-    """`bound` are the services that a named volume ties to one node. Raises InvalidStackFile."""
-    return _Planner(stack, declarations, sources, deployed, bound).run()
+def lay_out(stack: str, declarations: Declarations, sources: Sources, deployed: DeployedMounts) -> Layout:
+    """Raises InvalidStackFile."""
+    return _Planner(stack, declarations, sources, deployed).run()
 
 
 def override_remedy(path: str, kind: MountKind) -> str:
@@ -77,10 +76,8 @@ def override_remedy(path: str, kind: MountKind) -> str:
 
 
 class _Planner:
-    def __init__(
-        self, stack: str, declarations: Declarations, sources: Sources, deployed: DeployedMounts, bound: Collection[str]
-    ) -> None:
-        self._bound = bound
+    def __init__(self, stack: str, declarations: Declarations, sources: Sources, deployed: DeployedMounts) -> None:
+        self._private_copies = deployed.private_copies
         self._mergeable = deployed.mergeable
         self._unknown = deployed.unanswered - {mount.source for mount in deployed.mounts}
         self._stack = stack
@@ -228,26 +225,16 @@ class _Planner:
         return failure(location_of(path, self._declarations), cause, remedy)
 
     def _stays_private(self, source: Source, mounts: Sequence[DeclaredMount]) -> bool:
-        """Whether a volume for this source would keep a service from spreading that otherwise could."""
+        """Whether a volume for this source would take a service from nodes on which it must run, or runs already."""
         writers = {mount.container for mount in mounts if mount.is_writable}
-        if writers != {mount.container for mount in mounts} or not any(writer.spreads for writer in writers):
+        if writers != {mount.container for mount in mounts} or not any(map(self._needs_own_copies, mounts)):
             return False  # a container that only reads expects to see what the others write
-        if is_data_directory(source, mounts) or not divide(source, mounts).has_files:
-            return False
-        return any(w.is_global or (w.spreads and not self._has_data(w.service)) for w in writers)
+        return divide(source, mounts).has_files and not is_data_directory(source, mounts)
 
-    def _has_data(self, service: str) -> bool:
-        for path, mounts in self._mounts.items():
-            source = self._sources.by_path.get(path)
-            if source is None or all(mount.container.service != service for mount in mounts):
-                continue
-            if path in self._data or self._declarations.overrides.get(path) in (MountKind.DATA, MountKind.MERGE):
-                return True
-            if any(mount.is_writable for mount in mounts):
-                has_only_files = divide(source, mounts).has_files and not is_data_directory(source, mounts)
-                if not has_only_files or embedded_data(source):
-                    return True
-        return service in self._bound
+    def _needs_own_copies(self, mount: DeclaredMount) -> bool:
+        container = mount.container
+        is_deployed_so = (stack_service_name(self._stack, container.service), mount.target) in self._private_copies
+        return container.is_global or (container.spreads and (container.is_limited_per_node or is_deployed_so))
 
     def _joins(self, parent: DataVolume, source: Source, decision: Decision | None) -> bool:
         """Whether a path inside another's volume is a subpath of it, rather than shipped or a volume of its own."""

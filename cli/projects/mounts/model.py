@@ -17,7 +17,8 @@ class DeployedMounts(Struct, frozen=True):
 
     `mergeable` are the volumes into which files may be merged, and `merged` the images that their nodes have last
     merged, by volume and subpath. `locations` are where the volumes of local paths are, and `unanswered` those of
-    them whose nodes could not be asked.
+    them whose nodes could not be asked. `private_copies` are the services and targets at which several
+    replicas have a copy each.
     """
 
     volumes: frozenset[str] = frozenset()
@@ -26,6 +27,7 @@ class DeployedMounts(Struct, frozen=True):
     merged: Mapping[tuple[str, str], frozenset[str]] = {}
     locations: tuple[StackVolume, ...] = ()
     unanswered: frozenset[str] = frozenset()
+    private_copies: frozenset[tuple[str, str]] = frozenset()
 
 
 class MountKind(StrEnum):

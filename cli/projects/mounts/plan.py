@@ -70,9 +70,7 @@ class _Rewriter:
             self._by_container.setdefault(mount.container.path, []).append(mount)
 
         # Each local path is shipped in an image, lies in a volume, or is left to the node.
-        named = (mount for mount in self._declarations.mounts if mount.syntax is Syntax.NAMED)
-        bound = {mount.container.service for mount in named if self._is_single_node(mount.source)}
-        self._layout = lay_out(project.name, self._declarations, sources, deployed, bound=bound)
+        self._layout = lay_out(project.name, self._declarations, sources, deployed)
         masks = {path: self._masked_paths(path) for path in self._layout.mounts}
         self._shipments = {
             path: shipment_of(sources.by_path[path], self._layout, sources, masks[path], mounts[0].node.location)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import DeployedMounts, Upload, file_images, sources
+from pyswarm.cli.projects.mounts.deployed import private_copies_of
 from pyswarm.cli.projects.mounts.volume_contents import is_seed_image
 from pyswarm.cli.projects.mounts.volume_names import data_volume_name, path_of_volume
 from pyswarm.cli.projects.pipeline import translate_project
@@ -136,7 +137,7 @@ def test_the_authors_files_may_be_given_away_only_if_all_writers_are_alike(folde
     assert SOLE_USER_LABEL not in different.mounts["web:/src"].volume.labels
 
 
-@pytest.mark.parametrize("deploy", [{"mode": "global"}, {"replicas": 3}])
+@pytest.mark.parametrize("deploy", [{"mode": "global"}, {"replicas": 3, "placement": {"max_replicas_per_node": 1}}])
 def test_a_service_that_must_spread_keeps_a_private_copy(folder: Folder, deploy: dict[str, Any]) -> None:
     folder.write({"src/a.py": "x"})
     spreading = {"volumes": ["./src:/src"], "deploy": deploy}
@@ -149,11 +150,19 @@ def test_a_service_that_must_spread_keeps_a_private_copy(folder: Folder, deploy:
     assert folder.plan(web=spreading, top={"x-pyswarm": {"./src": "merge"}}).kinds == ["merge"]
 
 
-@pytest.mark.parametrize("other", ["./uploads:/uploads", "named:/named"])
-def test_replicas_that_other_data_ties_to_a_node_share_their_folder(folder: Folder, other: str) -> None:
-    folder.write({"src/a.py": "x"})
-    web = {"volumes": ["./src:/src", other], "deploy": {"replicas": 3}}
-    assert folder.plan(web=web, top={"volumes": {"named": {}}}).kinds[0] == "merge"
+def test_replicas_share_the_folder_that_they_may_write(folder: Folder) -> None:
+    folder.write({"site/index.html": "x"})
+    planned = folder.plan(web={"volumes": ["./site:/site"], "deploy": {"replicas": 2}})
+    assert (planned.kinds, planned.mounts["web:/site"].single_node) == (["merge"], True)
+    assert not planned.stack.warnings
+
+
+def test_replicas_that_run_with_a_copy_each_keep_it(folder: Folder) -> None:
+    folder.write({"site/index.html": "x"})
+    web = {"volumes": ["./site:/site"], "deploy": {"replicas": 2}}
+    earlier = folder.plan(web=web, top={"x-pyswarm": {"./site": "files"}})
+    deployed = DeployedMounts(private_copies=private_copies_of(earlier.stack.services))
+    assert folder.plan(deployed, web=web, top={}).mounts["web:/site"].writable
 
 
 def test_a_file_that_is_committed_later_is_deployed_and_so_is_its_deletion(folder: Folder) -> None:

@@ -202,13 +202,12 @@ def deploy(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Deploy
         assert result.returncode == 0, result.stderr
         warnings = [line.split(":")[1] for line in result.stderr.splitlines() if "warning" in line.lower()]
         expected = {
-            # Its worker has two replicas and a writable file, and listens on no port.
-            "jobs": [" docker-compose.yml", " service jobs_worker could not be checked"],
+            # Its worker has two replicas, and listens on no port.
+            "jobs": [" service jobs_worker could not be checked"],
             # Its `container_name` is outside the developer's scope.
             "monitoring": [" docker-compose.yaml"],
         }
         assert warnings == expected.get(name, []), result.stderr
-        assert ("./worker.ini is writable, but stays a private copy" in result.stderr) == (name == "jobs")
         deployment = Deployment(developer)
         deployment.check_version(is_edited=False)
         deployment.store("first-deploy")
