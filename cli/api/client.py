@@ -200,13 +200,17 @@ class Client(ResourceClient):
         stack: str,
         file: FilePath,
         *more_files: FilePath,
+        env_files: Sequence[FilePath] = (),
         prune: bool = False,
         wait: bool = True,
     ) -> list[StackChange]:
         """Deploy Compose files or Kubernetes manifests, as `pyswarm stack deploy` does."""
         require_booleans(prune=prune)
+        if isinstance(env_files, str | os.PathLike):
+            raise TypeError(f'expected a list, not {type(env_files).__name__}: write env_files=[".env"]')
+        inputs = Inputs([os.fspath(path) for path in (file, *more_files)], [os.fspath(path) for path in env_files])
         with naming_arguments(DEPLOY_FLAGS):
-            request = read_request(Inputs([os.fspath(path) for path in (file, *more_files)]), stack, None)
+            request = read_request(inputs, stack, None)
             changes, goals, routed = await submit_stack(
                 self._settings, self, request, prune=prune, resolve=ALWAYS, with_logins=False, detach=not wait
             )

@@ -23,7 +23,8 @@ UP_FLAGS: Final = {
 """`{}` stands for any value. A flag for which the method has no argument is given its command."""
 
 DEPLOY_FLAGS: Final = {
-    flag: f"pyswarm stack deploy {flag}" for flag in ("--secrets", "--recursive", "--env-file", "--skip", "--network")
+    "--env-file {}": 'env_files=["{}"]',
+    **{flag: f"pyswarm stack deploy {flag}" for flag in ("--secrets", "--recursive", "--skip", "--network")},
 }
 REMOVE_NODE_FLAGS: Final = {"--force": "force=True"}
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 
 from pyswarm.cli.compose.document import FilePosition, failure
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.interpolation import IgnoredDotEnv, Interpolation
+from pyswarm.cli.compose.interpolation import Interpolation
 from pyswarm.common.platforms import IS_WINDOWS
 
 _BLANKS_AND_COMMENTS = re.compile(r"(?:\s|#[^\n]*+)*")
@@ -95,7 +95,7 @@ def _parse(
         elif name["name"] in environment:
             values[name["name"]] = environment[name["name"]]
         position = _skip(_BLANKS_AND_COMMENTS, text, position)
-    interpolation.warn(IgnoredDotEnv(), warnings)
+    interpolation.warn(warnings)
     return values
 
 

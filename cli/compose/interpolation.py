@@ -13,7 +13,6 @@ Defaults may contain variables. As in Docker, a default is literal if it has a d
 import re
 from collections.abc import Mapping
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.document import (
@@ -36,21 +35,6 @@ _UNSET_REMEDY = "Set it in the environment, or in a file: --env-file .env."
 _NESTING_MAX = 16
 
 
-class IgnoredDotEnv(Struct, frozen=True):
-    """The variables of a `.env` file that Docker Compose would read, but pyswarm ignores. Used only for warnings."""
-
-    file: str = ""
-    values: Mapping[str, str] = {}
-
-    def would_change(self, name: str, used: str = "") -> bool:
-        """Whether the file has a value for a variable, other than the text that was `used` in its place."""
-        return self.values.get(name, "") not in ("", used)
-
-    def warn(self, name: str, location: FilePosition, warnings: Warnings) -> None:
-        predicate = f"is set in {self.file}, which is not read: to use its value, add `--env-file {self.file}`"
-        warnings.add(location, name, predicate, noun="variable")
-
-
 class Interpolation:
     """Substitutes variables from `environment`, and records which ones are unset, or required but missing.
 
@@ -61,21 +45,14 @@ class Interpolation:
         self._environment = environment
         self._is_exact = is_exact
         self.unset: list[tuple[str, FilePosition]] = []
-        self._defaulted: list[tuple[str, FilePosition, str]] = []
         self._missing: list[InvalidStackFile] = []
         self._added_characters = 0
         self._plain_dollars = 0
 
-    def warn(self, unread: IgnoredDotEnv, warnings: Warnings) -> None:
+    def warn(self, warnings: Warnings) -> None:
         """Add the warnings about the variables that were replaced so far."""
-        for name, location, default in self._defaulted:
-            if unread.would_change(name, default):
-                unread.warn(name, location, warnings)
         for name, location in self.unset:
-            if unread.would_change(name):
-                unread.warn(name, location, warnings)
-            else:
-                warnings.add(location, name, "is not set: using an empty string", noun="variable")
+            warnings.add(location, name, "is not set: using an empty string", noun="variable")
 
     def check_required(self) -> None:
         """Raise InvalidStackFile naming all the required variables that have no value."""
@@ -157,13 +134,8 @@ class Interpolation:
         if operator in ("-", ":-"):
             if is_set and value is not None:
                 return value
-            default = self.text(argument, location, depth + 1, is_lenient=True)
-            if value is None:
-                self._defaulted.append((name, location, default))
-            return default
+            return self.text(argument, location, depth + 1, is_lenient=True)
         if operator in ("+", ":+"):
-            if value is None:
-                self._defaulted.append((name, location, ""))
             return self.text(argument, location, depth + 1, is_lenient=True) if is_set else ""
         if operator in ("?", ":?"):
             if is_set and value is not None:

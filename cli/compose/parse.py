@@ -16,7 +16,7 @@ from pyswarm.cli.compose.document import FilePosition, Node, Table, failure, loc
 from pyswarm.cli.compose.endpoints import RestrictedPort, restricted_ports_of
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.fixed_addresses import with_fixed_addresses
-from pyswarm.cli.compose.interpolation import IgnoredDotEnv, Interpolation
+from pyswarm.cli.compose.interpolation import Interpolation
 from pyswarm.cli.compose.known_keys import SERVICE, TOP
 from pyswarm.cli.compose.loader import parse_document
 from pyswarm.cli.compose.merge import merge_tables
@@ -37,7 +37,6 @@ from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec
 
-_NO_DOT_ENV = IgnoredDotEnv()
 _NO_VARIABLES: Mapping[str, str] = {}
 
 
@@ -74,12 +73,11 @@ def parse_stack(
     environment: Mapping[str, str],
     read_text: ReadText = _no_file_access,
     folder: str = "",
-    unread: IgnoredDotEnv = _NO_DOT_ENV,
 ) -> StackFile:
     """Return the services of `stack` that `files`, as (name, text), describe together.
 
     `read_text` reads a service's `env_file`. Relative mount paths are resolved from the absolute path `folder`, and are
-    refused without it. `unread` has the variables of an ignored `.env` file, for warnings.
+    refused without it.
 
     Raises InvalidStackFile, which names file, line and column, and InvalidArgument for the stack's name.
     """
@@ -90,10 +88,10 @@ def parse_stack(
     interpolation = Interpolation(environment)
     documents = _documents(files, interpolation)
     tree = reduce(merge_tables, documents)
-    interpolation.warn(unread, warnings)
+    interpolation.warn(warnings)
     try:
         top = Section(with_fixed_addresses(tree, stack, only_persistent=True), "")
-        return _stack_of(top, stack, environment, unread, read_text, folder, warnings)
+        return _stack_of(top, stack, environment, read_text, folder, warnings)
     except InvalidStackFile as error:
         raise _with_unset_hint(error, interpolation) from error
 
@@ -119,7 +117,6 @@ def parse_tree(
         top,
         stack,
         environment,
-        _NO_DOT_ENV,
         read_text,
         folder,
         Warnings(),
@@ -132,7 +129,6 @@ def _stack_of(
     top: Section,
     stack: str,
     environment: Mapping[str, str],
-    unread: IgnoredDotEnv,
     read_text: ReadText,
     folder: str,
     warnings: Warnings,
@@ -154,7 +150,7 @@ def _stack_of(
     networks = service_networks_of(top, stack=stack, warnings=warnings)
     names = services.table.entries.keys()
     context = StackContext(
-        stack, environment, unread, secrets, configs, sources, read_text, unsets_variables, names, networks.of_service
+        stack, environment, secrets, configs, sources, read_text, unsets_variables, names, networks.of_service
     )
     specs = [_service(services, name, context, warnings) for name in names]
     specs = with_one_shot_restart_defaults(services, without_cycles(services, specs, warnings), warnings)

@@ -130,6 +130,17 @@ async def test_a_job_fails_if_its_stack_is_removed(client: Client, monkeypatch: 
         await client.run_job(IMAGE, stack="s")
 
 
+async def test_deploy_does_not_pass_over_a_dot_env(client: Client, tmp_path: Path) -> None:
+    (tmp_path / ".env").write_text("KEY=private\n")
+    (tmp_path / "s.yaml").write_text(f"services: {{a: {{image: '{IMAGE}', environment: ['K=${{KEY:-changeme}}']}}}}")
+    with pytest.raises(InvalidArgument) as failure:
+        await client.deploy("shop", tmp_path / "s.yaml")
+    assert f'env_files=["{tmp_path}/.env"]' in failure.value.remedy
+
+    await client.deploy("shop", tmp_path / "s.yaml", env_files=[tmp_path / ".env"], wait=False)
+    assert (await client.service("shop_a")).spec.task_template.container_spec.env == ("K=private",)
+
+
 async def test_a_wrong_type_is_refused_with_an_example(client: Client) -> None:
     for option, value in {"networks": "back", "secrets": "key", "env": {"UNSET": None}}.items():
         with pytest.raises(TypeError, match=f"write {option}="):

@@ -2,14 +2,15 @@
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from pathlib import Path
 
 import click
 
 from pyswarm.cli.commands.shared import echo_warnings
+from pyswarm.cli.commands.stacks.unread_dot_env import parse_beside_dot_env
 from pyswarm.cli.compose import StackData, StackFile, parse_dot_env, parse_stack
 from pyswarm.cli.compose.dot_env import Variables
-from pyswarm.cli.compose.interpolation import IgnoredDotEnv
 from pyswarm.cli.compose.loader.limits import CHARACTERS_MAX
 from pyswarm.cli.input_files import read_bytes, read_text
 from pyswarm.cli.records import StackChange
@@ -45,15 +46,14 @@ def parse_texts(
     """Parse what `read_named_texts` has read, and print its warnings. Raises InvalidStackFile, InvalidArgument,
     OSError.
     """
-    parsed = parse_stack(
-        texts,
-        stack=name,
-        environment=environment,
-        read_text=relative_reader(files),
-        folder=str(_base_directory(files).absolute()),
-        # With `--env-file`, Docker Compose does not read `.env` either.
-        unread=IgnoredDotEnv() if has_env_files else _ignored_dot_env(_base_directory(files) / ".env", environment),
-    )
+    directory, read_text = _base_directory(files), cache(relative_reader(files))
+
+    def parse(variables: Mapping[str, str]) -> StackFile:
+        folder = str(directory.absolute())
+        return parse_stack(texts, stack=name, environment=variables, read_text=read_text, folder=folder)
+
+    # With `--env-file`, Docker Compose does not read `.env` either.
+    parsed = parse(environment) if has_env_files else parse_beside_dot_env(parse, environment, directory / ".env")
     echo_warnings(parsed.warnings)
     return parsed
 
@@ -85,16 +85,6 @@ def echo_changes(changes: Sequence[StackChange]) -> None:
             click.echo(f"{change.kind.title()} {change.name} is kept{reason}")
         elif change.kind != "network":  # an existing network is never changed
             click.echo(f"{change.kind.title()} {change.name} is {change.action}")
-
-
-def _ignored_dot_env(path: Path, environment: Mapping[str, str]) -> IgnoredDotEnv:
-    """Return the variables in the `.env` file that pyswarm ignores. It is not an input, so errors are ignored."""
-    try:
-        # `.env` may also be a virtual environment, or a pipe that a password manager fills.
-        text = read_text(str(path)) if path.is_file() else ""
-        return IgnoredDotEnv(str(path), parse_dot_env(str(path), text, environment))
-    except (InvalidArgument, OSError):
-        return IgnoredDotEnv()
 
 
 def _read_named_text(file: str) -> tuple[str, str]:

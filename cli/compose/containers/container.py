@@ -12,7 +12,6 @@ from pyswarm.cli.compose.containers.privileges import with_privileges
 from pyswarm.cli.compose.containers.variables import ReadText, secret_variables_of, variables_of
 from pyswarm.cli.compose.document import failure, located
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.interpolation import IgnoredDotEnv
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, configs_used, secrets_used
 from pyswarm.common.specs.storage.storage_options import parse_layer_limit
@@ -24,14 +23,12 @@ from pyswarm.proto.model.spec import SWITCHES, ContainerSpec
 class ContainerContext(Struct, frozen=True):
     """The context needed to resolve a container's keys.
 
-    `environment` supplies the variables that the file lists without a value, and `unread` has those of a `.env` file
-    that was not loaded. `secrets`, `configs` and `sources` are what the file declares. `read_text` reads the files it
-    names.
+    `environment` supplies the variables that the file lists without a value. `secrets`, `configs` and `sources` are
+    what the file declares. `read_text` reads the files it names.
     """
 
     stack: str
     environment: Mapping[str, str]
-    unread: IgnoredDotEnv
     secrets: DeclaredPayloads
     configs: DeclaredPayloads
     sources: MountSources
@@ -46,9 +43,7 @@ def container_of(section: Section, resources: Section, context: ContainerContext
         image=section.text("image"),
         command=command,
         args=args,
-        env=variables_of(
-            section, context.environment, context.unread, context.read_text, warnings, unsets=context.unsets_variables
-        ),
+        env=variables_of(section, context.environment, context.read_text, warnings, unsets=context.unsets_variables),
         dir=section.text("working_dir"),
         user=section.text("user"),
         groups=section.texts("group_add"),

@@ -9,7 +9,6 @@ from typing import NamedTuple
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.dot_env import parse_dot_env
 from pyswarm.cli.compose.file_warnings import Warnings
-from pyswarm.cli.compose.interpolation import IgnoredDotEnv
 from pyswarm.cli.compose.known_keys import ENV_FILE, SECRET_VARIABLE
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import DeclaredPayloads, declared_name
@@ -33,7 +32,6 @@ class _Variable(NamedTuple):
 def variables_of(
     container: Section,
     environment: Mapping[str, str],
-    unread: IgnoredDotEnv,
     read_text: ReadText,
     warnings: Warnings,
     *,
@@ -61,8 +59,6 @@ def variables_of(
             variables[name] = variable
         elif name in variables:
             continue  # the earlier value stays
-        elif unread.would_change(name):
-            unread.warn(name, location, warnings)
         else:
             warnings.add(location, name, "is not set: leaving it out", noun="variable")
     for name, _, location, file in variables.values():
@@ -95,7 +91,7 @@ def with_env_files_inlined(container: Section, environment: Mapping[str, str], r
     table, location = container.table, container.location
     if not _uses_long_syntax(table.entries.get("env_file")):
         return table
-    values = variables_of(container, environment, IgnoredDotEnv(), read_text, Warnings())
+    values = variables_of(container, environment, read_text, Warnings())
     variables: Node
     if secrets := _secret_entries(container):
         pairs = (text.partition("=") for text in values)

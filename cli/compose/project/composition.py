@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.dot_env import Variables, parse_dot_env_exactly
-from pyswarm.cli.compose.interpolation import IgnoredDotEnv, Interpolation
+from pyswarm.cli.compose.interpolation import Interpolation
 from pyswarm.cli.compose.known_keys import KnownKeys
 from pyswarm.cli.compose.loader.documents import parse_project_file
 from pyswarm.cli.compose.project.env_files import with_own_environment
@@ -89,7 +89,7 @@ def _prepared(document: Document, scope: _Scope, sources: Sources) -> Document:
     tree = interpolation.tree(without_keys(document.tree, unused))
     assert isinstance(tree, Table)
     interpolation.check_required()
-    interpolation.warn(IgnoredDotEnv(), sources.warnings)
+    interpolation.warn(sources.warnings)
     sources.count(tree, tree.location)
     if scope.directory != "." and isinstance(overrides := tree.entries.get(_MOUNT_OVERRIDES), Table):
         entries = {joined(scope.directory, path): kind for path, kind in overrides.entries.items()}
