@@ -1,6 +1,6 @@
 """`pyswarm node update`, `promote`, `demote` and `rm`."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import click
 from msgspec import Struct
@@ -11,6 +11,7 @@ from pyswarm.cli.client.local.local_only import require_inside_node
 from pyswarm.cli.client.nodes.node_loss import change_request, predict_cost
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
+from pyswarm.cli.commands.confirmation import confirm, is_typed_at_shell, yes_option
 from pyswarm.cli.commands.following import background_wait, run_and_follow
 from pyswarm.cli.commands.membership.readdress import AddressChange, close_ports, readdress
 from pyswarm.cli.commands.nodes.roles import wait_for_roles
@@ -27,7 +28,7 @@ from pyswarm.cli.flags.labels import parse_labels
 from pyswarm.cli.flags.types import AVAILABILITY, ROLE, TIMEOUT
 from pyswarm.cli.flags.waiting import is_wait_requested, wait_options
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.cluster.node_loss import cost_warnings, demotion_note
+from pyswarm.cli.view.cluster.node_loss import cost_warnings, demotion_note, stops_service
 from pyswarm.cli.view.services.moved_files import moved_files_notice
 from pyswarm.common.node.addresses import machine_addresses
 from pyswarm.common.node.advertising import advertise_options
@@ -47,7 +48,8 @@ _role_wait_options = wait_options("the role takes effect")
 @click.option(
     "--availability",
     type=AVAILABILITY,
-    help="Availability of the node. Tasks that a drain moves lose their files outside volumes",
+    help="Availability of the node. At a shell prompt, a drain asks first if a service would stay down. "
+    "Tasks that a drain moves lose their files outside volumes",
 )
 @click.option(
     "--drain-timeout",
@@ -80,6 +82,7 @@ _role_wait_options = wait_options("the role takes effect")
     "--raft-port", type=click.IntRange(1, 65535), metavar="PORT", help="New Raft port; only for this machine's own node"
 )
 @click.option("--close-former-ports", is_flag=True, help="Stop serving the ports that this manager had before")
+@yes_option
 @click.argument("name", metavar="NODE")
 @pass_settings
 def update(
@@ -95,6 +98,7 @@ def update(
     manager_addr: Sequence[str],
     raft_port: int | None,
     close_former_ports: bool,
+    yes: bool,
     name: str,
 ) -> None:
     wait = is_wait_requested(detach)
@@ -131,7 +135,10 @@ def update(
         needs_drain = drain_timeout is not None or (wait and role is None)
         if needs_drain and not change.drains:
             raise click.UsageError("--wait and --drain-timeout require --availability drain")
-        writing = _write_spec(settings, name, change, waits_for_role=not detach, waits_for_drain=wait)
+
+        asks = change.drains and not yes and is_typed_at_shell()
+        shown = _confirm_drain(settings, name, change) if asks else ()
+        writing = _write_spec(settings, name, change, shown, waits_for_role=not detach, waits_for_drain=wait)
         run_and_follow(writing, status_command=f"pyswarm node ps {name}")
 
     click.echo(name)
@@ -167,13 +174,38 @@ class _SpecChange(Struct, frozen=True, kw_only=True):
         return spec
 
 
+def _confirm_drain(settings: Settings, name: str, change: _SpecChange) -> list[str]:
+    """Ask whether to go on if a service would or may stay down. Return the warnings that the question has shown."""
+
+    async def predict() -> NodeLossReport | None:
+        async with connect(settings) as client:
+            node = await client.node(name)
+            if node.spec.availability is Availability.DRAIN:
+                return None
+            return await predict_cost(client, change_request({node.id: change.apply(node.spec)}))
+
+    report = run(predict())
+    if report is None or not stops_service(report.losses[0]):
+        return []
+
+    warnings = list(cost_warnings(report))
+    confirm("\n".join([f"If node {name} is drained:", *(f"  {warning}" for warning in warnings)]), yes=False)
+    return warnings
+
+
 async def _write_spec(
-    settings: Settings, name: str, change: _SpecChange, *, waits_for_role: bool, waits_for_drain: bool
+    settings: Settings,
+    name: str,
+    change: _SpecChange,
+    shown_warnings: Collection[str],
+    *,
+    waits_for_role: bool,
+    waits_for_drain: bool,
 ) -> None:
     async with connect(settings) as client:
         # Ask first: a demoted manager soon stops answering.
         connected_id = "" if change.role is None else (await client.info()).node_id
-        node = await update_node_spec(client, name, change.apply)
+        node = await update_node_spec(client, name, change.apply, shown_warnings)
 
         if change.role is not None and waits_for_role:
             errors = await _wait_for_role(client, [node], change.role, connected_id)
@@ -268,7 +300,9 @@ def _role_message(name: str, before: Node, role: Role) -> str:
     return f"Manager {name} demoted in the swarm."
 
 
-async def update_node_spec(client: ControlClient, name: str, change: Callable[[NodeSpec], NodeSpec]) -> Node:
+async def update_node_spec(
+    client: ControlClient, name: str, change: Callable[[NodeSpec], NodeSpec], shown_warnings: Collection[str] = ()
+) -> Node:
     """Apply `change` to the node's spec, write it if it differs, and return the node as it was before."""
 
     async def write(current: Node) -> Node:
@@ -278,7 +312,7 @@ async def update_node_spec(client: ControlClient, name: str, change: Callable[[N
             report = await predict_cost(client, change_request({current.id: spec}))
             files_notice = await _files_notice(client, current, report)
             await client.update_node(current, spec)
-            echo_warnings(cost_warnings(report))
+            echo_warnings(warning for warning in cost_warnings(report) if warning not in shown_warnings)
             if files_notice:
                 echo_stderr(files_notice)
             is_demotion = current.spec.role is Role.MANAGER and spec.role is Role.WORKER

@@ -54,6 +54,11 @@ def loss_summary(loss: NodeLoss) -> str:
     return "; ".join([*quorum, *(f"{label}: {group_nodes_text(group)}" for label, group in names.items())])
 
 
+def stops_service(loss: NodeLoss) -> bool:
+    """Whether a service would stay down, or may."""
+    return any(service.outcome not in _RUNNING for service in loss.services)
+
+
 def cost_warnings(report: NodeLossReport, *, with_remedies: bool = True) -> Iterator[str]:
     """Yield what an intended change costs. The managers refuse one that would cost the quorum."""
     loss, now = report.losses[0], report.now

@@ -15,7 +15,7 @@ from pyswarm.cli.records import TaskList
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.spec import MoveConfig
-from pyswarm.proto.model.states import TaskState, UpdateOrder
+from pyswarm.proto.model.states import Availability, TaskState, UpdateOrder
 
 pytestmark = pytest.mark.long
 
@@ -168,3 +168,41 @@ def test_a_rollback_that_undoes_scaling_up_from_zero_warns(pyswarm: Any, manager
     assert result.status == 0
     assert "Warning: service web stops" in result.err
     assert "`pyswarm service scale web=2`" in result.err
+
+
+@pytest.mark.parametrize(
+    ("has_volume", "flags", "is_typed", "answer", "is_asked"),
+    [
+        (True, (), True, "n", True),
+        (True, (), True, "y", True),
+        (True, ("-y",), True, "n", False),
+        (True, (), False, "n", False),
+        (False, (), True, "n", False),
+    ],
+    ids=["declined", "accepted", "with -y", "in a script", "no service stays down"],
+)
+def test_a_drain_at_a_prompt_asks_first_if_a_service_would_stay_down(
+    pyswarm: Any,
+    manager: LiveManager,
+    monkeypatch: pytest.MonkeyPatch,
+    has_volume: bool,
+    flags: tuple[str, ...],
+    is_typed: bool,
+    answer: str,
+    is_asked: bool,
+):
+    assert manager.snapshot.cluster is not None
+    manager.write(Update(replace(manager.snapshot.cluster, format=FORMAT)))
+    create(pyswarm, manager, 1, *(["--mount", "source=data,target=/data"] if has_volume else []))
+    (node_id,) = where(manager)
+    monkeypatch.setattr("pyswarm.cli.commands.nodes.update.is_typed_at_shell", lambda: is_typed)
+    monkeypatch.setattr("pyswarm.cli.commands.confirmation.has_terminal", lambda: True)
+
+    result = pyswarm.run("node", "update", "--availability", "drain", *flags, node_id, input=f"{answer}\n")
+
+    node = manager.snapshot.node(node_id)
+    assert node is not None
+    goes_on = answer == "y" or not is_asked
+    assert ("Continue?" in result.err) is is_asked
+    assert (result.status == 0, node.spec.availability is Availability.DRAIN) == (goes_on, goes_on)
+    assert result.err.count("service web stays down") == has_volume
