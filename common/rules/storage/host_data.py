@@ -3,7 +3,7 @@
 import posixpath
 from typing import Final
 
-from pyswarm.common.rules.storage.mount_claims import Scope, claims_of
+from pyswarm.common.rules.storage.mount_claims import Claim, Scope, claims_of
 from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import is_node_local_volume
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
@@ -55,3 +55,10 @@ def movable_host_paths(spec: ServiceSpec) -> frozenset[str]:
 def may_hold_data(path: str) -> bool:
     is_system = path in _SYSTEM_PATHS or posixpath.join(path, "").startswith((*_SYSTEM_DIRECTORIES, _NAMED_PIPES))
     return not is_system and not path.endswith(".sock") and not any(field in path for field in _PER_TASK_FIELDS)
+
+
+def is_reachable_from_other_nodes(claim: Claim) -> bool:
+    """Whether a later task on another node may write the same data. No manager knows if a host path is on a server."""
+    if claim.scope is Scope.HOST_PATH:
+        return may_hold_data(claim.host_path)
+    return claim.scope is Scope.CLUSTER and not any(field in claim.key for field in _PER_TASK_FIELDS)

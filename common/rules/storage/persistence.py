@@ -8,9 +8,9 @@ import re
 from typing import Final
 from zlib import crc32
 
-from pyswarm.common.rules.storage.host_data import may_hold_data
+from pyswarm.common.rules.storage.host_data import is_reachable_from_other_nodes
 from pyswarm.common.rules.storage.host_folders import protected_folders
-from pyswarm.common.rules.storage.mount_claims import Scope, claims_of, has_exclusive_mount, slot_values
+from pyswarm.common.rules.storage.mount_claims import claims_of, has_exclusive_mount, slot_values
 from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.proto.model.keeps import Keeps, ReplicaVolume
 from pyswarm.proto.model.objects import PROJECT_LABEL, Service
@@ -39,13 +39,18 @@ def decide_keeps(spec: ServiceSpec, named_volumes: tuple[ReplicaVolume, ...] = (
 
 def _is_sole_writer(spec: ServiceSpec) -> bool:
     """Whether a replica writes storage that other nodes may reach, and that no other replica writes."""
-    if spec.mode.replicated is None or always_fails_over(spec) or spec.update_config.order is UpdateOrder.START_FIRST:
+    if spec.mode.replicated is None or always_fails_over(spec):
+        return False
+    allows_overlap = spec.update_config.order is UpdateOrder.START_FIRST and not has_exclusive_mount(spec.task_template)
+    if allows_overlap:
         return False
 
     mounts = mounts_of(spec.task_template)
-    of_all_slots = () if spec.replicas_max == 1 else claims_of(mounts, slot_values(spec.name))
-    own = (claim for claim in claims_of(mounts, slot_values(spec.name, 1)) if claim not in of_all_slots)
-    return any(claim.scope is Scope.CLUSTER or (claim.host_path and may_hold_data(claim.host_path)) for claim in own)
+    is_single = spec.replicas_max in (0, 1)  # one that is scaled to 0 may still have its task on a lost node
+    of_all_slots = () if is_single else claims_of(mounts, slot_values(spec.name))
+    claims = claims_of(mounts, slot_values(spec.name, 1))
+    own = (claim for claim in claims if claim.is_exclusive or claim not in of_all_slots)
+    return any(map(is_reachable_from_other_nodes, own))
 
 
 def is_persistent(spec: ServiceSpec) -> bool:

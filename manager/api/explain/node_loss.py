@@ -15,6 +15,8 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.quorum import is_majority
 from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.specs.affinity import parse_affinity
+from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
+from pyswarm.common.specs.storage.failover import always_fails_over, failover_advice
 from pyswarm.manager.api.explain.loss_impact import (
     CONTENTION,
     ImpactAssessor,
@@ -25,6 +27,7 @@ from pyswarm.manager.api.explain.loss_impact import (
 )
 from pyswarm.manager.api.explain.loss_scenario import ExplainLoss, LossScenario
 from pyswarm.manager.api.explain.preview import SimulateStep, recovery
+from pyswarm.manager.api.explain.volume_waits import second_writer_remedies
 from pyswarm.manager.core.dispatcher.node_states import updated_node
 from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.service_selector import ServiceSelector
@@ -218,13 +221,31 @@ def _explained(scenario: LossScenario, loss: NodeLoss, explainers: Sequence[Expl
     for explain in explainers:
         loss = explain(scenario, loss)
     loss = replace(loss, services=tuple(_with_uncertain_followers(scenario.before, loss.services)))
-    visible = [impact for impact in loss.services if scenario.view.service(impact.service_id) is not None]
+    visible = [
+        _with_failover_remedy(scenario, impact)
+        for impact in loss.services
+        if scenario.view.service(impact.service_id) is not None
+    ]
     return replace(
         loss,
         services=tuple(sorted(visible, key=lambda impact: (-_SEVERITY[impact.outcome], impact.name))),
         unaffected_services=scenario.view.count("service") - len(visible),
         warnings=(*loss.warnings, *_dependency_warnings(scenario, loss), *_floating_address_warnings(scenario)),
     )
+
+
+def _with_failover_remedy(scenario: LossScenario, impact: ServiceImpact) -> ServiceImpact:
+    """Name the key with which a service that waits for the safety of its data would fail over. It comes last."""
+    service = scenario.after.service(impact.service_id)
+    if service is None or not impact.cause or always_fails_over(service.spec):
+        return impact
+
+    waiting = list(filter(is_unassigned, scenario.after.tasks_of_service(service.id)))
+    remedies = second_writer_remedies(scenario.after, waiting)
+    waits_for_data = any(task_reason(task.status).code == ReasonCode.DATA_NODE for task in waiting)
+    if waits_for_data and not has_cluster_mount(service.spec.task_template):
+        remedies = (f"If that data is not needed, let it fail over without: {failover_advice(service.spec.name)}.",)
+    return replace(impact, remedies=(*impact.remedies, *remedies))
 
 
 def _with_uncertain_followers(snapshot: Snapshot, impacts: Sequence[ServiceImpact]) -> Iterator[ServiceImpact]:

@@ -13,6 +13,7 @@ from pyswarm.manager.api.explain.volume_waits import (
     awaited_volume_nodes,
     data_remedies,
     operation_remedies,
+    second_writer_remedies,
     single_node_remedies,
     volume_node_groups,
 )
@@ -49,6 +50,8 @@ def placement_of_task(snapshot: Snapshot, task: Task) -> PlacementAdvice:
             return PlacementAdvice(remedies=advice)
         if is_waiting and (advice := single_node_remedies(snapshot, revision, (task,))):
             return PlacementAdvice(remedies=advice)
+    if advice := second_writer_remedies(snapshot, (task,)):
+        return PlacementAdvice(remedies=advice)
     if service is not None and (advice := folder_remedies(snapshot, service, (task,))):
         return PlacementAdvice(remedies=advice)
 
@@ -73,8 +76,8 @@ def placement_of_service(snapshot: Snapshot, service: Service, tasks: Sequence[T
             return PlacementAdvice(remedies=advice)
         if advice := single_node_remedies(snapshot, revision, waiting):
             return PlacementAdvice(remedies=advice)
-    # A task may also wait for a host folder after it has got its node.
-    if advice := folder_remedies(snapshot, service, tasks):
+    # A task may also wait for a lost writer or a host folder after it has got its node.
+    if advice := second_writer_remedies(snapshot, tasks) or folder_remedies(snapshot, service, tasks):
         return PlacementAdvice(remedies=advice)
 
     if revision is None:

@@ -8,6 +8,7 @@ from itertools import islice
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.common.rules.storage.mount_claims import has_exclusive_mount
 from pyswarm.common.rules.tasks.task_waits import lost_volumes, waits_for_volume_operation
 from pyswarm.common.specs.storage.failover import failover_advice
 from pyswarm.common.specs.storage.volume_options import single_node_volumes
@@ -23,6 +24,7 @@ from pyswarm.manager.core.scheduler.mounts.destination import (
 from pyswarm.manager.core.scheduler.mounts.holds import start_holds
 from pyswarm.manager.core.tasks.names import node_reference, node_removal_commands
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.sole_writers import unconfirmed_writers
 from pyswarm.manager.core.volumes.data_sources import recovery_steps
 from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.manager.core.volumes.records import record_for
@@ -110,8 +112,7 @@ def lost_writer_remedies(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[str
 
     It comes before all others: a restore, a constraint or an empty volume does not end this wait.
     """
-    reasons = (task_reason(task.status) for task in tasks if task.is_live and task.state is TaskState.PENDING)
-    names = {reason.args["node"] for reason in reasons if reason.code == ReasonCode.WRITER_DOWN}
+    names = {name for task in tasks for name in _lost_writer_nodes(snapshot, task)}
     if not names:
         return ()
 
@@ -125,6 +126,32 @@ def lost_writer_remedies(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[str
             f"or if that machine is off for good, remove it first: {node_removal_commands(node, name, force=True)}."
         )
     return tuple(advice)
+
+
+def second_writer_remedies(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[str, ...]:
+    """Return the way to stop waiting for a lost writer, which is the last resort. An exclusive mount always waits."""
+    for task in tasks:
+        revision = snapshot.revision_of(task) if _lost_writer_nodes(snapshot, task) else None
+        if revision is not None and not has_exclusive_mount(revision.task_template):
+            advice = failover_advice(revision.service_name)
+            return (f"If two tasks may write that storage at once, let it fail over without waiting: {advice}.",)
+    return ()
+
+
+def _lost_writer_nodes(snapshot: Snapshot, task: Task) -> list[str]:
+    """Return the names of the lost nodes whose tasks `task` waits for, before or after it has got its own node."""
+    if not task.is_live:
+        return []
+    if task.state is TaskState.PENDING:
+        reason = task_reason(task.status)
+        return [reason.args["node"]] if reason.code == ReasonCode.WRITER_DOWN else []
+
+    service = snapshot.service(task.service_id)
+    if service is None or task.desired_state is not TaskState.READY:
+        return []
+    writers = unconfirmed_writers(snapshot, service, task, snapshot.tasks_of_service(service.id))
+    nodes = filter(None, (snapshot.node(writer.node_id) for writer in writers))
+    return [node_name(node) for node in nodes if is_lost(node)]
 
 
 def lost_volume_remedies(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[str, ...]:

@@ -137,11 +137,6 @@ def _overlap_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:
             f"{service}: its tasks {'on all nodes' if is_shared else 'that share a node'} write {claim.label} at the "
             f"same time, {_RISK}. Mount it read-only, put {{{{.Task.Slot}}}} into the source, or {_ADD_EXCLUSIVE}."
         )
-    elif is_shared and not spec.mode.is_per_node:
-        yield (
-            f"{service}: if its node is cut off, the replacement task starts while the old one still writes "
-            f"{claim.label}, {_RISK}. To wait for the old task instead, {_ADD_EXCLUSIVE}."
-        )
 
 
 def _start_first_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from operator import attrgetter
 
+from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.slot_health import PAUSED_UPDATES
 from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.manager.core.leader.dirty import placement_fields
@@ -207,7 +208,7 @@ class PendingTasks:
     def _on_service_changed(self, old: Service, new: Service) -> None:
         self._may_affect_affinity |= old.spec.labels != new.spec.labels
         is_resumed = old.update_status.state in PAUSED_UPDATES and new.update_status.state.is_in_progress
-        if always_fails_over(old.spec) != always_fails_over(new.spec) or is_resumed:
+        if _failover_rules(old) != _failover_rules(new) or is_resumed:
             self.to_schedule.update({id: None for id, task in self._waiting.items() if task.service_id == new.id})
 
     def _on_task_changed(self, old: Task | None, new: Task | None, id: str, snapshot: Snapshot) -> None:
@@ -319,6 +320,11 @@ def _creates_part_of_service(commit: Commit) -> bool:
     snapshot = commit.snapshot
     service = snapshot.service(last.object.service_id)
     return service is not None and snapshot.count_of_service(service.id) < desired_replicas(snapshot, service)
+
+
+def _failover_rules(service: Service) -> tuple[bool, bool]:
+    """These change without a new revision, and decide whether the service's tasks wait."""
+    return always_fails_over(service.spec), keeps_of(service).is_sole_writer
 
 
 def _is_pending(task: Task) -> bool:

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
 from pyswarm.common.rules.state_reasons import node_reason
+from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.manager.core.operations.nodes import remove_node, volume_operation_on
 from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -58,6 +59,8 @@ def remove_if_dead(
             why = ReasonCode.NOT_REMOVED_WITH_DATA.of(status=status, kind="data of service", owner=service)
         elif volume := _relocated_volume_on(snapshot, node):
             why = ReasonCode.NOT_REMOVED_WITH_DATA.of(status=status, kind="volume", owner=volume)
+        elif service := _sole_writer_on(snapshot, node):
+            why = ReasonCode.NOT_REMOVED_WITH_DATA.of(status=status, kind="the only writer of service", owner=service)
         else:
             return replace(remove_node(snapshot, node.id, force=False, now=now), why=f"it was down for {limit:g} s")
     elif limit:
@@ -82,6 +85,13 @@ def _service_with_data(snapshot: Snapshot, node: Node) -> str:
             if kind is StorageKind.FOLDER or (kind is StorageKind.VOLUME and is_pinned_to_data(snapshot, service)):
                 waiting.append(service.spec.name)
     return min(waiting, default="")
+
+
+def _sole_writer_on(snapshot: Snapshot, node: Node) -> str:
+    """Return the name of a service that would get a second writer if the node were only cut off; or ""."""
+    service_ids = {task.service_id for task in snapshot.tasks_of_node(node.id) if not task.state.is_terminal}
+    services = filter(None, map(snapshot.service, service_ids))
+    return min((service.spec.name for service in services if keeps_of(service).is_sole_writer), default="")
 
 
 def _relocated_volume_on(snapshot: Snapshot, node: Node) -> str:

@@ -8,9 +8,11 @@ deleted when no task has it or may get it. A removed service stops after its rem
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable
+from math import inf
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.slot_history import SlotKey, age_key, history_ids, is_dead, is_job_result, slot_key
 from pyswarm.manager.core.legacy import tasks as legacy
@@ -26,7 +28,10 @@ from pyswarm.proto.model.spec import ClusterSpec
 from pyswarm.proto.model.states import TaskState
 
 NODE_GONE_SECONDS = 24 * 3600.0
-"""A node that is down for this long is not expected back: its tasks are orphaned (SwarmKit dispatcher.go)."""
+"""A node that is down for this long is not expected back: its tasks are orphaned (SwarmKit dispatcher.go).
+
+Those of a sole writer are not, because their end would start a second writer, and no silence proves that they ended.
+"""
 
 DEPENDENTS_RECHECK_SECONDS = 0.1
 """A removed service waits for other services, whose events do not mark it as dirty."""
@@ -39,7 +44,8 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
         return preparation
 
     tasks = snapshot.tasks_of_service(service_id)
-    expired = _expired_tasks(snapshot, service, tasks, now)
+    patience_seconds = _patience_seconds(service)
+    expired = _expired_tasks(snapshot, service, tasks, patience_seconds, now)
     deletions = {task.id: Delete("task", task.id, task.version) for task in expired}
     remaining = [task for task in tasks if task.id not in deletions] if deletions else tasks
     on_lost_nodes = _on_lost_nodes(snapshot, remaining)
@@ -48,12 +54,12 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
     if service is None:
         changes += _remove_tasks(snapshot, remaining)
     else:
-        changes += _orphan_tasks(snapshot, on_lost_nodes, now)
+        changes += _orphan_tasks(snapshot, on_lost_nodes, patience_seconds, now)
     for revision in _unused_revisions(snapshot, service_id, service, remaining):
         changes.append(Delete("revision", revision.id, revision.version))
 
     why = f"forgetting {len(deletions)} tasks" if deletions else ""
-    return Plan(tuple(changes), _next_node_gone_at(snapshot, on_lost_nodes, now), why)
+    return Plan(tuple(changes), _next_node_gone_at(snapshot, on_lost_nodes, patience_seconds, now), why)
 
 
 def _before_deletions(snapshot: Snapshot, service_id: str, service: Service | None, now: float) -> Plan | None:
@@ -69,9 +75,11 @@ def _before_deletions(snapshot: Snapshot, service_id: str, service: Service | No
     return None if revision is None else _wait_for_dependents(snapshot, revision, now)
 
 
-def _expired_tasks(snapshot: Snapshot, service: Service | None, tasks: Collection[Task], now: float) -> list[Task]:
+def _expired_tasks(
+    snapshot: Snapshot, service: Service | None, tasks: Collection[Task], patience_seconds: float, now: float
+) -> list[Task]:
     """Return the tasks to delete. One that has several reasons is listed for each."""
-    expired = [task for task in tasks if not task.is_wanted and _can_be_deleted(snapshot, task, now)]
+    expired = [task for task in tasks if not task.is_wanted and _can_be_deleted(snapshot, task, patience_seconds, now)]
     if service is not None:
         expired += _beyond_history(snapshot, service, tasks)
         expired += _of_removed_nodes(snapshot, service, tasks)
@@ -104,19 +112,24 @@ def _wait_for_dependents(snapshot: Snapshot, revision: Revision, now: float) -> 
     return Plan(tuple(_remove_tasks(snapshot, unstarted)), now + DEPENDENTS_RECHECK_SECONDS)
 
 
-def _next_node_gone_at(snapshot: Snapshot, tasks: Iterable[Task], now: float) -> float | None:
+def _next_node_gone_at(snapshot: Snapshot, tasks: Iterable[Task], patience_seconds: float, now: float) -> float | None:
     """Return when the next of these tasks' nodes counts as permanently gone, unless it returns."""
     nodes = [snapshot.node(id) for id in {t.node_id for t in tasks if not t.state.is_terminal}]
-    lost = [_gone_at(node) for node in nodes if node is not None and is_lost(node)]
-    return min((at for at in lost if at > now), default=None)
+    lost = [_gone_at(node, patience_seconds) for node in nodes if node is not None and is_lost(node)]
+    return min((at for at in lost if now < at < inf), default=None)
 
 
-def _gone_at(node: Node) -> float:
-    return node.status.changed_at + (0.0 if node.status.has_left else NODE_GONE_SECONDS)
+def _patience_seconds(service: Service | None) -> float:
+    """Return how long a node of the service's tasks may be down before it counts as permanently gone."""
+    return inf if service is not None and keeps_of(service).is_sole_writer else NODE_GONE_SECONDS
 
 
-def _is_gone(node: Node | None, now: float) -> bool:
-    return node is None or (is_lost(node) and _gone_at(node) <= now)
+def _gone_at(node: Node, patience_seconds: float) -> float:
+    return node.status.changed_at + (0.0 if node.status.has_left else patience_seconds)
+
+
+def _is_gone(node: Node | None, patience_seconds: float, now: float) -> bool:
+    return node is None or (is_lost(node) and _gone_at(node, patience_seconds) <= now)
 
 
 def _remove_tasks(snapshot: Snapshot, tasks: Iterable[Task]) -> list[Change]:
@@ -132,20 +145,20 @@ def _why_removed(snapshot: Snapshot, task: Task) -> str:
     return f"service {revision.service_name if revision is not None else task.service_id} was removed"
 
 
-def _can_be_deleted(snapshot: Snapshot, task: Task, now: float) -> bool:
+def _can_be_deleted(snapshot: Snapshot, task: Task, patience_seconds: float, now: float) -> bool:
     if task.desired_state < TaskState.REMOVE:
         return False
     never_sent = task.state < TaskState.ASSIGNED
-    return task.state.is_terminal or never_sent or _is_gone(snapshot.node(task.node_id), now)
+    return task.state.is_terminal or never_sent or _is_gone(snapshot.node(task.node_id), patience_seconds, now)
 
 
-def _orphan_tasks(snapshot: Snapshot, tasks: list[Task], now: float) -> list[Change]:
+def _orphan_tasks(snapshot: Snapshot, tasks: list[Task], patience_seconds: float, now: float) -> list[Change]:
     """Tasks of nodes that are permanently gone end as ORPHANED, so that nothing waits for their report."""
     changes: list[Change] = []
     for task in tasks:
         if task.state.is_terminal or task.state < TaskState.ASSIGNED:
             continue
-        if _is_gone(snapshot.node(task.node_id), now):
+        if _is_gone(snapshot.node(task.node_id), patience_seconds, now):
             status = replace(task.status, state=TaskState.ORPHANED, timestamp=now, message="its node is gone")
             status = replace(status, reason=status.reason if status.err else None)
             changes.append(

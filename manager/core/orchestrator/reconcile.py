@@ -102,6 +102,7 @@ from pyswarm.manager.core.tasks.prefetch import fits_nowhere, with_prefetch
 from pyswarm.manager.core.tasks.replica_count import change_text, desired_replicas
 from pyswarm.manager.core.tasks.revisions import spec_of_revision
 from pyswarm.manager.core.tasks.rooms import room_of
+from pyswarm.manager.core.tasks.sole_writers import unconfirmed_writers
 from pyswarm.manager.core.tasks.task_data import templates_in_use
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.core.volumes.cluster_users import is_fenced
@@ -860,6 +861,9 @@ class _Pass:
         return self._next_start_time(slot, self.versions.next_version(slot.key, slot.newest)) is not None
 
     def _predecessors_stopped(self, slot: Slot, task: Task) -> bool:
+        if task.node_id and unconfirmed_writers(self.snapshot, self.service, task, slot.tasks):
+            return False  # without a node, it waits in the scheduler
+
         stopping = [t for t in slot.tasks if t.id != task.id and blocks_replacement(self.snapshot, t)]
         if all(is_fenced(self.snapshot, t) for t in stopping):
             return True

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import IMAGE_PREFETCH, VOLUME_JOBS
 from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
+from pyswarm.common.specs.storage.failover import ALWAYS, FAILOVER_LABEL
 from pyswarm.manager.api.explain.volume_warnings import volume_warnings
 from pyswarm.manager.core.leader.dirty import DirtySet
 from pyswarm.manager.core.leader.pending_tasks import PendingTasks
@@ -35,6 +36,8 @@ LOCAL = Mount(MountType.VOLUME, "pg", "/data")
 NFS = replace(LOCAL, volume=VolumeSpec(options={"type": "nfs", "device": "nas:/pg"}))
 PLUGIN = replace(LOCAL, volume=VolumeSpec("rexray"))
 BIND = Mount(MountType.BIND, "/srv/pg", "/data")
+FAILS_OVER = {FAILOVER_LABEL: ALWAYS}
+"""The labels of a service that waits neither for its data nor for a lost writer."""
 START_FIRST = UpdateConfig(order=UpdateOrder.START_FIRST)
 
 STOP_ROUNDS = 6

@@ -28,6 +28,7 @@ from pyswarm.manager.core.volumes.host_data import host_data_of
 from pyswarm.manager.core.volumes.locations import (
     follows_volumes,
     keeps_data,
+    waits_for_data,
 )
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Revision, Service, Task
@@ -103,7 +104,7 @@ class _MountPlacer:
 
         if hold := _hold_at(holds, task, destination):
             return task, "", hold.wait_reason
-        if reason := self._storage_wait(task):
+        if reason := self._storage_wait(task, destination):
             return task, "", reason
 
         if destination is not None:
@@ -118,7 +119,7 @@ class _MountPlacer:
         has_only_new_volumes = destination is not None and not destination.volume_nodes
         return place_with_former_volumes(task, group) if has_only_new_volumes else None
 
-    def _storage_wait(self, task: Task) -> Why:
+    def _storage_wait(self, task: Task, destination: Destination | None) -> Why:
         """Return why the task may not use its storage yet, whichever node it gets; or ""."""
         snapshot = self._group.snapshot
         revision = self._group.revision
@@ -127,12 +128,25 @@ class _MountPlacer:
 
         if blocker := self._group.table.writers.blocker(snapshot, task, revision, self._shared_keys):
             holder, claim = blocker
-            return waits_for_writer(snapshot.node(holder.node_id), holder, claim)
+            node = snapshot.node(holder.node_id)
+            # Removing a lost node would not start a task whose data is only there, so the wait for the data is named.
+            needs_lost_node = is_lost(node) and self._only_node_id(task, destination) == holder.node_id
+            if claim.is_exclusive or not needs_lost_node:
+                return waits_for_writer(node, holder, claim)
 
         if self._is_exclusive and (task.slot or task.node_id) in self.undecided_slots:
             # Overlapping runs of a job. The first is not booked yet, so the table cannot know that it writes.
             return "waits for the earlier task of its slot, which has the same exclusive mount"
         return ""
+
+    def _only_node_id(self, task: Task, destination: Destination | None) -> str:
+        """Return the node to which the task's data ties it, or "" if it may get another."""
+        if destination is not None and destination.volume_nodes:
+            must_wait = destination.is_required and waits_for_data(self._group.snapshot, self._service)
+            return destination.volume_nodes[0].node_id if must_wait and len(destination.volume_nodes) == 1 else ""
+
+        route = None if self._folder_group is None else self._folder_group.route(task.slot)
+        return route.home.node_id if route is not None and route.is_required else ""
 
     def _place_with_host_paths(self, task: Task) -> PlacementResult | None:
         """Go by the host folders of the task's project if there are any, and else by the paths that its slot wrote."""

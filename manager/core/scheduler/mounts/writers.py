@@ -1,14 +1,15 @@
 """Which tasks write which volumes and host paths, and which tasks wait for them (mutable; part of the `NodeTable`).
 
 A task is a writer from when it is booked on a node until that node reports its end. If the node is lost, it is unknown
-whether the task still writes: a task that needs the same shared storage exclusively then waits until the node is back
-or removed. The rule itself is in `common/rules/storage/mount_claims.py`.
+whether the task still writes: a task that needs the same shared storage exclusively, or is a sole writer's next task,
+then waits until the node is back or removed. The rule itself is in `common/rules/storage/mount_claims.py`.
 """
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain, filterfalse
 
+from pyswarm.common.rules.storage.host_data import is_reachable_from_other_nodes
 from pyswarm.common.rules.storage.host_folders import data_folders
 from pyswarm.common.rules.storage.mount_claims import (
     EXCLUSIVE_MOUNTS,
@@ -19,11 +20,13 @@ from pyswarm.common.rules.storage.mount_claims import (
     claims_of,
     slot_values,
 )
+from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, single_node_volumes
 from pyswarm.manager.core.scheduler.mounts.node_claims import depends_on_hostname, depends_on_node, node_claims
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.conditions import cannot_have_started
 from pyswarm.manager.core.tasks.placement import is_lost
+from pyswarm.manager.core.tasks.sole_writers import may_run
 from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.core.volumes.cluster_users import is_fenced
 from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
@@ -204,7 +207,30 @@ class WriterTable:
                 return holder, claim
 
         if not task.node_id and depends_on_hostname(revision.task_template):
-            return self._blocker_by_hostname(snapshot, task, revision)
+            blocker = self._blocker_by_hostname(snapshot, task, revision)
+            if blocker is not None:
+                return blocker
+        return self._former_sole_writer(snapshot, task, waiter, predecessors)
+
+    def _former_sole_writer(
+        self, snapshot: Snapshot, task: Task, waiter: Writer, predecessors: Sequence[Writer]
+    ) -> tuple[Writer, Claim] | None:
+        """Return an earlier task of a sole writer that is not known to have stopped, and what it may still write."""
+        service = snapshot.service(task.service_id)
+        if service is None or not keeps_of(service).is_sole_writer:
+            return None
+
+        holders = list(predecessors)
+        if service.spec.replicas_max == 1:  # it may have had another slot before it was scaled
+            holders += map(self._writers.__getitem__, self._index.get(("service", service.id)))
+
+        claims = list(filter(is_reachable_from_other_nodes, waiter.claims))
+        for holder in holders:
+            if not _blocks_sole_writer(snapshot, holder, task):
+                continue
+            for claim in claims:
+                if any(map(claim.overlaps, holder.claims)):
+                    return holder, claim
         return None
 
     def _blocker_by_hostname(self, snapshot: Snapshot, task: Task, revision: Revision) -> tuple[Writer, Claim] | None:
@@ -402,6 +428,15 @@ def _cannot_report(snapshot: Snapshot, holder: Writer) -> bool:
     """Whether the holder may never be reported as stopped: its node is lost, or too broken to start or stop it."""
     node, task = snapshot.node(holder.node_id), snapshot.task(holder.id)
     return is_lost(node) or (task is not None and (cannot_have_started(task, node) or is_fenced(snapshot, task)))
+
+
+def _blocks_sole_writer(snapshot: Snapshot, holder: Writer, successor: Task) -> bool:
+    """While the holder's node is up, a successor that the orchestrator holds back may get its node already."""
+    task = snapshot.task(holder.id)
+    if task is None or not may_run(snapshot, task):
+        return False
+    is_held_back = successor.desired_state is TaskState.READY
+    return is_lost(snapshot.node(holder.node_id)) or (holder.is_stopping and not is_held_back)
 
 
 def _may_share(claim: Claim, waiter: Writer, holder: Writer, is_node_lost: bool) -> bool:

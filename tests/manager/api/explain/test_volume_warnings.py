@@ -23,7 +23,6 @@ CRON = replace(mounting(LOCAL, job=ReplicatedJob()), schedule=CronSchedule("* * 
         (mounting(LOCAL, job=ReplicatedJob(0, 2)), "its tasks that share a node write volume pg"),
         (mounting(NFS, replicas=2, max_replicas=1), "its tasks on all nodes write volume pg"),
         (mounting(PLUGIN, is_global=True), "its tasks on all nodes write volume pg"),
-        (mounting(NFS), "if its node is cut off"),
     ],
 )
 def test_possible_overlaps_are_named(spec: ServiceSpec, words: str):
@@ -43,6 +42,7 @@ def test_possible_overlaps_are_named(spec: ServiceSpec, words: str):
         mounting(LOCAL, replicas=0, update=START_FIRST),
         mounting(LOCAL, job=ReplicatedJob(1, 5)),
         mounting(exclusive(LOCAL), update=START_FIRST),
+        mounting(NFS),
         mounting(exclusive(NFS)),
         mounting(read_only(NFS), replicas=3, update=START_FIRST),
         mounting(replace(LOCAL, source=""), job=ReplicatedJob()),

@@ -5,7 +5,17 @@ from typing import Any
 
 import pytest
 from lib.worlds.cluster_volume_world import ClusterVolumeWorld, cluster
-from lib.worlds.volume_world import BIND, LOCAL, NFS, START_FIRST, OperationWorld, VolumeWorld, exclusive, mounting
+from lib.worlds.volume_world import (
+    BIND,
+    FAILS_OVER,
+    LOCAL,
+    NFS,
+    START_FIRST,
+    OperationWorld,
+    VolumeWorld,
+    exclusive,
+    mounting,
+)
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.network_removal import remove_network
@@ -98,7 +108,7 @@ def test_a_task_that_was_replaced_stops() -> None:
 def test_a_replacement_that_has_run_counts_after_its_own_loss(has_ended: bool) -> None:
     world = VolumeWorld(2)
     world.limit_history(0)
-    task = silenced(world, mounting(NFS))
+    task = silenced(world, mounting(NFS, labels=FAILS_OVER))
     (replacement,) = world.running("db")
     if has_ended:
         world.fail(replacement)
@@ -110,7 +120,7 @@ def test_a_replacement_that_has_run_counts_after_its_own_loss(has_ended: bool) -
 def test_a_placement_that_is_written_first_wins() -> None:
     world = VolumeWorld(2)
     world.drain("n2")
-    changes = on_return(world, silenced(world, mounting(NFS)))
+    changes = on_return(world, silenced(world, mounting(NFS, labels=FAILS_OVER)))
     world.drain("n2", Availability.ACTIVE)
     world.round()
     with pytest.raises(Conflict):

@@ -7,7 +7,6 @@ from lib.worlds.volume_world import BIND, LOCAL, VolumeWorld, mounting, read_onl
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.host_data import host_data_paths
-from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import MountType, NodeState, TaskState, VolumePolicy
@@ -67,15 +66,6 @@ def test_a_task_that_does_not_need_the_data_goes_to_the_emptiest_node(spec: Serv
 )
 def test_files_that_every_node_has_are_not_data(source: str):
     assert not host_data_paths(mounting(Mount(MountType.BIND, source, "/x")).task_template)
-
-
-def test_a_lost_node_fails_over_and_why_names_the_data():
-    world = written_on_busy_n1()
-    world.kill("n1")
-    world.settle()
-    assert world.nodes_of("db") == ["n2"]
-    fact = "slot 1 has moved to node n2; what it wrote to host path /srv/pg before is on node n1"
-    assert fact in explain_service(world.snapshot, world.service("db"), ()).facts
 
 
 def test_a_task_waits_for_a_node_that_has_yet_to_reconnect_to_a_new_leader():

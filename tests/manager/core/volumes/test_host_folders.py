@@ -181,8 +181,7 @@ def test_a_drain_does_not_start_a_service_where_its_folder_is_empty(nodes: int, 
 def test_a_service_moves_to_the_node_that_shares_its_storage_and_its_reader_follows():
     world = FolderWorld(4, n1=FILLED, n2=EMPTY, n4=FILLED)
     world.run(project(found="filled:n1"), project(read_only(BIND), found="filled:n1", name="web"))
-    world.kill("n1")
-    world.settle()
+    world.set_availability("n1", Availability.DRAIN)
     assert world.nodes_of("db") + world.nodes_of("web") == ["n4", "n4"]
 
 
@@ -210,9 +209,8 @@ def test_an_agent_that_cannot_check_the_folder_is_not_tried():
     world = FolderWorld(2, n1=FILLED, n2=EMPTY)
     world.set_features("n2")
     world.run(project(found="filled:n1"))
-    world.kill("n1")
-    world.settle()
-    assert "is down" in world.wait_reason("db")
+    world.set_availability("n1", Availability.DRAIN)
+    assert "is drained" in world.wait_reason("db")
 
 
 @pytest.mark.parametrize("was_removed", [False, True])
@@ -233,10 +231,9 @@ def test_a_project_of_an_earlier_release_is_protected_without_a_new_deploy(was_r
     assert "is down" in world.wait_reason("shop_db")
 
 
-@pytest.mark.parametrize("spec", [mounting(BIND), project(is_global=True)], ids=["stack deploy", "global"])
-def test_other_services_are_not_checked(spec: ServiceSpec):
+def test_a_global_service_is_not_checked():
     world = FolderWorld(2, n1=FILLED, n2=EMPTY)
-    world.run(spec)
+    world.run(project(is_global=True))
     world.kill("n1")
     world.settle()
     assert "n2" in world.nodes_of("db")

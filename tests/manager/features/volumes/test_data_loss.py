@@ -10,7 +10,7 @@ from lib.specs.builders import GIB, a_service_spec
 from lib.worlds.alert_world import AlertWorld
 from lib.worlds.pool_world import database
 from lib.worlds.sync_world import SYNC, SyncWorld, in_sync
-from lib.worlds.volume_world import mounting
+from lib.worlds.volume_world import FAILS_OVER, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.host_folders import FOLDER_LABEL, TO_CREATE
@@ -192,9 +192,16 @@ def test_local_data_is_lost_and_listed_only_for_those_who_may_see_it():
 
 @with_each_standby
 def test_a_host_path_is_doubted_until_the_standby_has_mounted_it(options: dict[str, str]):
-    assert "n2 may lack host path /srv/backups" in finding(running(db(options, BACKUPS))).summary
-    assert finding(running(db(options, BACKUPS), mounting(BACKUPS, name="reader", on="n2"))) is None
-    assert finding(running(db(options, replace(BACKUPS, create_source=True)))) is None
+    assert "n2 may lack host path /srv/backups" in finding(running(db(options, read_only(BACKUPS)))).summary
+    assert finding(running(db(options, read_only(BACKUPS)), mounting(BACKUPS, name="writer", on="n2"))) is None
+    assert finding(running(db(options, replace(BACKUPS, create_source=True), labels=FAILS_OVER))) is None
+
+
+@with_each_standby
+def test_a_written_host_path_blocks_the_standby_and_the_alert_names_the_key(options: dict[str, str]):
+    alert = finding(running(db(options, BACKUPS)))
+    assert "may still write it on node n1" in alert.summary
+    assert "--failover always db" in alert.remedy
 
 
 @pytest.mark.parametrize(
@@ -206,7 +213,7 @@ def test_only_the_paths_that_every_node_has_are_taken_for_granted(path: str):
 
 
 def test_a_folder_that_up_has_created_keeps_the_database_down():
-    world = running(db(SYNC, BACKUPS))
+    world = running(db(SYNC, read_only(BACKUPS)))
     service, (task,) = world.service("db"), world.running("db")
     labels = {PROJECT_LABEL: "shop", STACK_LABEL: "shop", FOLDER_LABEL + BACKUPS.source: TO_CREATE}
     status = replace(task.status, folders=(HostFolder(BACKUPS.source, FolderState.FILLED, is_created=True),))
@@ -220,7 +227,8 @@ def test_a_folder_that_up_has_created_keeps_the_database_down():
 
 @pytest.mark.parametrize("options", [{"device": ":/x", "o": "rw,addr=n3"}, {"device": "n3:/x"}, {"device": "//n3/x"}])
 def test_a_service_depends_on_the_node_that_exports_its_volume(options: dict[str, str]):
-    world = running(mounting(replace(LOGS, volume=VolumeSpec("local", options={"type": "nfs", **options}))))
+    mount = replace(LOGS, volume=VolumeSpec("local", options={"type": "nfs", **options}))
+    world = running(mounting(mount, labels=FAILS_OVER))
     assert [without(world, id).services[0].outcome for id in ("n1", "n3")] == [Outcome.RESTARTS, Outcome.STAYS_DOWN]
 
 

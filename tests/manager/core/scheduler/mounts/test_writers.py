@@ -183,14 +183,6 @@ def test_a_task_that_an_unresponsive_node_never_started_blocks_nothing(mount: Mo
     assert world.nodes_running("db") == ["n2"]
 
 
-def test_shared_storage_that_is_not_exclusive_fails_over_as_before():
-    world = VolumeWorld()
-    world.run(mounting(NFS))
-    world.kill(world.nodes_of("db")[0])
-    world.rounds(10)
-    assert len(world.running("db")) == 1
-
-
 @pytest.mark.parametrize(
     ("mount", "running"), [(LOCAL, 2), (BIND, 2), (NFS, 1), (replace(LOCAL, source="pg-{{.Task.Slot}}"), 3)]
 )
