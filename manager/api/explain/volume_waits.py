@@ -8,7 +8,6 @@ from itertools import islice
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.state_reasons import task_reason
-from pyswarm.common.rules.storage.mount_claims import has_exclusive_mount
 from pyswarm.common.rules.tasks.task_waits import lost_volumes, waits_for_volume_operation
 from pyswarm.common.specs.storage.failover import failover_advice
 from pyswarm.common.specs.storage.volume_options import single_node_volumes
@@ -31,6 +30,7 @@ from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
 from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
 
 TASKS_MAX = 20
@@ -132,7 +132,7 @@ def second_writer_remedies(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[s
     """Return the way to stop waiting for a lost writer, which is the last resort. An exclusive mount always waits."""
     for task in tasks:
         revision = snapshot.revision_of(task) if _lost_writer_nodes(snapshot, task) else None
-        if revision is not None and not has_exclusive_mount(revision.task_template):
+        if revision is not None and not any(mount.exclusive for mount in mounts_of(revision.task_template)):
             advice = failover_advice(revision.service_name)
             return (f"If two tasks may write that storage at once, let it fail over without waiting: {advice}.",)
     return ()
