@@ -23,7 +23,7 @@ from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.defaults import with_defaults
 from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.operations.shared_volumes import with_shared_volumes
-from pyswarm.manager.core.operations.volume_options import check_keeps_volume_options
+from pyswarm.manager.core.operations.storage_changes import check_keeps_volume_options
 from pyswarm.manager.core.orchestrator.cron import with_manual_run
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files

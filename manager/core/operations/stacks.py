@@ -54,7 +54,7 @@ from pyswarm.manager.core.operations.stack_payloads import (
     prune_replaced,
     restore_payloads,
 )
-from pyswarm.manager.core.operations.volume_options import check_keeps_volume_options
+from pyswarm.manager.core.operations.storage_changes import check_keeps_volume_options
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.references.networks import with_networks
 from pyswarm.manager.core.references.payloads import with_references
