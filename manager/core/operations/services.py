@@ -23,7 +23,7 @@ from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.defaults import with_defaults
 from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.operations.shared_volumes import with_shared_volumes
-from pyswarm.manager.core.operations.storage_changes import check_keeps_volume_options
+from pyswarm.manager.core.operations.storage_changes import check_storage_changes
 from pyswarm.manager.core.orchestrator.cron import with_manual_run
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
@@ -81,6 +81,7 @@ def create_service(
             remedy=f"Choose another name, or change it with `pyswarm service update {existing.spec.name}`.",
             reason=Reason.NAME_TAKEN,
         )
+    check_storage_changes(snapshot, None, spec)
     (spec,) = with_shared_volumes(snapshot, [spec])
     pending, network = prepare_proxy_network(snapshot, (spec,))
     service = replace(new_service(pending, spec, new_id), as_sent=_storable(snapshot, as_sent))
@@ -147,7 +148,7 @@ def update_service(
     spec = with_networks(pending, with_references(snapshot, spec), is_rollback=rollback)
     check_immutable_fields(service, spec)
     if not rollback:
-        check_keeps_volume_options(service, spec)
+        check_storage_changes(snapshot, service, spec)
         (spec,) = with_shared_volumes(snapshot, [spec], is_edit=True)
     if not (rollback and service.update_status.state is UpdateState.PAUSED):  # the defaults may be why it failed
         spec = with_defaults(snapshot, spec, is_edit=True, is_rollback=rollback)

@@ -54,7 +54,7 @@ from pyswarm.manager.core.operations.stack_payloads import (
     prune_replaced,
     restore_payloads,
 )
-from pyswarm.manager.core.operations.storage_changes import check_keeps_volume_options
+from pyswarm.manager.core.operations.storage_changes import check_storage_changes
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.references.networks import with_networks
 from pyswarm.manager.core.references.payloads import with_references
@@ -135,9 +135,9 @@ def apply_stack(
     if not leaves_networks:
         check_no_implicit_detach(snapshot, name, specs)
     for spec in specs:
-        if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == name:
-            check_keeps_volume_options(service, spec)
-            if not options.may_open_loopback_ports:
+        if (service := snapshot.service_by_name(spec.name)) is None or service.stack == name:
+            check_storage_changes(snapshot, service, spec)
+            if service is not None and not options.may_open_loopback_ports:
                 check_keeps_loopback_ports(service.spec, spec)
     desired = {service_name.casefold() for service_name in (*(spec.name for spec in specs), *options.retained_services)}
     members = (s for s in snapshot.found_by(Service, "stack", name) if s.spec.task_template.one_off is None)

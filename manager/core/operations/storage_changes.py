@@ -1,27 +1,73 @@
-"""Refuse to remove a volume's driver or options, because the nodes would go on using them (pure).
+"""Refuse a spec whose service would not get the storage that it asks for, or would leave its data unawares (pure).
 
-As in Docker, a mount without options gets the node's volume of that name, whatever storage that stands for. Options
-that are changed, rather than removed, are applied by the node.
+As in Docker, a mount without options gets the node's volume of that name, whatever storage that stands for. So options
+cannot be removed. Those that are changed are applied by the node.
 """
 
+from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
+from pyswarm.common.rules.storage.mount_claims import writes_data
 from pyswarm.common.specs.storage.volume_options import LOCAL, is_cluster_mount, is_named_volume
+from pyswarm.manager.core.volumes.locations import locations_of_service, name_list
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.data_locations import StorageKind
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Service
 from pyswarm.proto.model.spec import Mount, ServiceSpec, mounts_of
 from pyswarm.proto.model.states import UpdateState
 
+_NEW_NAME = "Give the volume another name. It starts empty, and the old storage keeps its data."
 
-def check_keeps_volume_options(service: Service, spec: ServiceSpec) -> None:
-    """Raise FailedPrecondition if `spec` mounts without options a volume that the service mounts with them."""
+
+def check_storage_changes(snapshot: Snapshot, service: Service | None, spec: ServiceSpec) -> None:
+    """Raise FailedPrecondition. `service` is the one that `spec` updates, if there is one."""
+    if service is not None:
+        _check_keeps_options(service, spec)
+        _check_keeps_project_folders(service, spec)
+    if STACK_LABEL in spec.labels:
+        _check_earlier_options(snapshot, service, spec)
+
+
+def _check_keeps_options(service: Service, spec: ServiceSpec) -> None:
     removed = _with_options(service.spec) & _without_options(spec)
     if service.previous_spec is not None and service.update_status.state is not UpdateState.COMPLETED:
         removed -= _without_options(service.previous_spec)  # this takes back an update that has failed
     if removed:
         raise FailedPrecondition(
-            f"service {spec.name}: the driver or driver_opts of volume {', '.join(sorted(removed))} cannot be removed: "
+            f"service {spec.name}: the driver or driver_opts of volume {name_list(removed)} cannot be removed: "
             "the nodes would go on mounting the old storage under that name",
-            remedy="Give the volume another name. It starts empty, and the old storage keeps its data. "
-            "To copy the data, mount both volumes once. To stay on the old storage, keep the options.",
+            remedy=f"{_NEW_NAME} To copy the data, mount both volumes once. To stay there, keep the options.",
+        )
+
+
+def _check_earlier_options(snapshot: Snapshot, service: Service | None, spec: ServiceSpec) -> None:
+    """A node's volume keeps its options when the service is removed. Its record stays for as long as it does."""
+    added = _without_options(spec) - {mount.source for mount in (_named_mounts(service.spec) if service else ())}
+    if PROJECT_LABEL in spec.labels:
+        added &= {mount.source for mount in _named_mounts(spec) if mount.volume}  # the others are external
+
+    for location in locations_of_service(snapshot, spec.name) if added else ():
+        name, kind = location.storage.name, location.storage.kind
+        has_run = any(use.has_run for use in location.slots)
+        if name in added and kind is StorageKind.SHARED_VOLUME and has_run and snapshot.node(location.node_id):
+            raise FailedPrecondition(
+                f"service {spec.name}: volume {name} on node {location.node_name} still has the driver or driver_opts "
+                "of an earlier deploy, so the node would mount the old storage",
+                remedy=f"{_NEW_NAME} To stay there, restore the options.",
+            )
+
+
+def _check_keeps_project_folders(service: Service, spec: ServiceSpec) -> None:
+    """To `stack deploy`, the `./data` of a project's file means a path of the node, and not the volume with its data."""
+    if PROJECT_LABEL not in service.spec.labels or PROJECT_LABEL in spec.labels:
+        return
+    written = {mount.source for mount in _named_mounts(service.spec) if writes_data(mount)}
+    dropped = written - {mount.source for mount in _named_mounts(spec)}
+    if folders := [name for name in dropped if is_folder_volume(name, stack=service.stack)]:
+        raise FailedPrecondition(
+            f"service {spec.name} would start without its data: `pyswarm up` keeps its folders in volume "
+            f"{name_list(folders)}, which this deploy does not mount",
+            remedy="Deploy the project with `pyswarm up`, or mount that volume with `external: true`. "
+            "To start without the data, remove the service first.",
         )
 
 

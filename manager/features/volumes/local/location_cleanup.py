@@ -73,9 +73,11 @@ def unneeded_locations(snapshot: Snapshot) -> UnneededLocations:
         node, kind = data_node(snapshot, location.node_id), location.storage.kind
         if _is_needed(snapshot, location, has_node=node is not None):
             continue
-        if kind is StorageKind.SHARED_VOLUME:
-            shared.append(location)  # its data was never on the node
-        elif node is None or kind is not StorageKind.VOLUME or has_placeholder(location.name_on_node):
+        is_volume = kind in (StorageKind.VOLUME, StorageKind.SHARED_VOLUME)
+        is_verifiable = node is not None and is_volume and not has_placeholder(location.name_on_node)
+        if kind is StorageKind.SHARED_VOLUME and not is_verifiable:
+            shared.append(location)  # the node never had its data, only its options
+        elif node is None or not is_verifiable:
             unverifiable.append(location)
         elif not is_lost(node):
             to_verify[node.id].append(location)
@@ -101,7 +103,9 @@ def _is_needed(snapshot: Snapshot, location: DataLocation, *, has_node: bool) ->
 
 
 def _has_existed(location: DataLocation) -> bool:
-    return location.is_relocated or any(use.has_run for use in location.uses)
+    """Whether the node has had the volume's data."""
+    has_run = any(use.has_run for use in location.uses)
+    return location.storage.kind is StorageKind.VOLUME and (location.is_relocated or has_run)
 
 
 async def _delete(writer: Writer, locations: Iterable[DataLocation]) -> None:

@@ -1,12 +1,12 @@
-"""A volume's options cannot be removed, since its nodes would go on using them."""
+"""A volume's options cannot be removed, and `stack deploy` does not take a project away from its data."""
 
 import pytest
 from lib.managers.features import apply_stack
-from lib.worlds.volume_world import LOCAL, NFS, PLUGIN, VolumeWorld, mounting
+from lib.worlds.volume_world import BIND, LOCAL, NFS, PLUGIN, VolumeWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import VolumeSpec, mounts_of
 
 FOLDER = replace(LOCAL, volume=VolumeSpec(options={"type": "none", "o": "bind", "device": "/mnt/old"}))
@@ -46,3 +46,26 @@ def test_options_can_be_taken_back_only_until_their_update_has_completed():
     world.run_for(60)
     with pytest.raises(FailedPrecondition):
         world.update(db(LOCAL))
+
+
+@pytest.mark.parametrize("old", [FOLDER, NFS, PLUGIN])
+def test_the_options_outlive_the_service(old):
+    world = VolumeWorld()
+    world.run(db(old))
+    world.remove("db")
+    world.run_for(60)
+    with pytest.raises(FailedPrecondition, match="still has the driver or driver_opts"):
+        apply_stack(world.snapshot, "shop", [db(LOCAL)], prune=False, new_id=world.new_id)
+    with pytest.raises(FailedPrecondition, match="still has the driver or driver_opts"):
+        world.create(db(LOCAL))
+    world.create(db(old))
+
+
+def test_a_stack_file_may_replace_a_project_only_with_the_volumes_of_its_folders():
+    world, folder = VolumeWorld(), replace(LOCAL, source="shop_dir.data")
+    world.run(mounting(folder, labels={STACK_LABEL: "shop", PROJECT_LABEL: "shop"}))
+    with pytest.raises(FailedPrecondition, match=r"without its data.*shop_dir\.data"):
+        apply_stack(world.snapshot, "shop", [db(BIND)], prune=False, new_id=world.new_id)
+    with pytest.raises(FailedPrecondition, match="without its data"):
+        world.update(db(BIND))
+    world.update(db(folder))

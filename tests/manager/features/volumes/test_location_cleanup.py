@@ -56,5 +56,11 @@ def test_a_replica_remembers_its_volume_on_a_node_that_was_removed(monkeypatch: 
 def test_records_that_no_node_can_verify_are_bounded(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(location_cleanup, "UNVERIFIABLE_MAX", 1)
     paths = [replace(BIND, source=path, target=path) for path in ("/srv/a", "/srv/b")]
-    unneeded = unneeded_locations(left_by_removed_service(NFS, *paths))
-    assert [location.storage.name for location in unneeded.to_delete] == ["pg", "/srv/a"]
+    unneeded = unneeded_locations(left_by_removed_service(*paths))
+    assert [location.storage.name for location in unneeded.to_delete] == ["/srv/a"]
+
+
+def test_shared_storage_is_forgotten_once_the_node_no_longer_has_its_options():
+    locations = unneeded_locations(left_by_removed_service(NFS)).to_verify["n1"]
+    assert not gone_volumes(locations, NodeStorageReport(volumes=[NodeVolume(volume=Volume(name="pg"))]))
+    assert gone_volumes(locations, NodeStorageReport()) == locations
