@@ -38,7 +38,7 @@ class ContainerContext(Struct, frozen=True):
 
 def container_of(section: Section, resources: Section, context: ContainerContext, warnings: Warnings) -> ContainerSpec:
     """Return the container in `section`; `resources` may request its devices. Raises InvalidStackFile."""
-    command, args = _command_line(section, warnings)
+    command, args = _command_line(section)
     container = ContainerSpec(
         image=section.text("image"),
         command=command,
@@ -73,7 +73,7 @@ def container_of(section: Section, resources: Section, context: ContainerContext
     return with_privileges(container, section, resources, context.read_text, warnings)
 
 
-def _command_line(section: Section, warnings: Warnings) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def _command_line(section: Section) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the entrypoint and its arguments.
 
     An empty `entrypoint` removes the image's. A spec cannot express that, but running the command as the entrypoint is
@@ -82,11 +82,10 @@ def _command_line(section: Section, warnings: Warnings) -> tuple[tuple[str, ...]
     entrypoint, command = section.words("entrypoint"), section.words("command")
     if section.get("entrypoint") is None or entrypoint not in ((), ("",)):
         return entrypoint, command
-    if entrypoint and not command:
-        message = f"{section.name('entrypoint')} is empty and there is no command, so there is nothing to run"
-        raise failure(section.table.keys["entrypoint"], message, "Add command: with the program to run.")
     if not command:
-        section.ignore("entrypoint", "an empty one needs a command, or the image's entrypoint still runs", warnings)
+        message = f"{section.name('entrypoint')} is empty and there is no command"
+        remedy = "Add command: with the program to run. To run the image's entrypoint, remove the key."
+        raise failure(section.table.keys["entrypoint"], message, remedy)
     return command, ()
 
 

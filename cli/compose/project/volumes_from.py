@@ -22,9 +22,6 @@ from pyswarm.cli.compose.trees import (
 from pyswarm.common.rules.node_support.windows import split_short_mount
 
 _KEY = "volumes_from"
-_IMAGE_VOLUMES = (
-    "shares only the volumes that the file lists, not those that only the image declares: list them under volumes"
-)
 
 
 def with_volumes_from(top: Table, sources: Sources) -> Table:
@@ -66,7 +63,9 @@ class _Sharing:
             shared = self._shared_mounts(owner)
             self._sources.count(Sequence(shared, item.location), item.location)
             if not shared:
-                self._sources.warnings.add(item.location, service.name(_KEY), _IMAGE_VOLUMES)
+                message = f"{service.name(_KEY)}: the file lists no volume of {owner}, so nothing would be shared"
+                remedy = f"List the paths of its image's `VOLUME`s under the `volumes` of {owner}, as in `- /var/www`."
+                raise failure(item.location, message, remedy)
             mounts |= {mount_target(mount): _read_only(mount) if is_read_only else mount for mount in shared}
             owners[owner] = table_node({}, item.location)
         table = _with_dependencies(without_keys(service.table, {_KEY}), owners)

@@ -169,7 +169,7 @@ REFUSED_ONLY_HERE = [
     # Compose loads these, and the Docker daemon then refuses the container.
     ("mem_limit: 1g, memswap_limit: 64m", "memswap_limit must be at least the memory limit"),
     ("memswap_limit: 1g", "memswap_limit must be at least the memory limit"),
-    ("entrypoint: ['']", "nothing to run"),
+    ("entrypoint: ['']", "there is no command"),
     ("working_dir: app", "relative"),
     # These would lose data, part of a password, or a restriction.
     ("volumes: ['/a:/data', '/b:/data']", "the target of two mounts"),
@@ -250,9 +250,10 @@ def test_limits_apply_to_a_service_and_to_a_sidecar(keys: str, limits: Resources
     assert (task.resources.limits, task.companions[0].resources.limits) == (limits, limits)
 
 
-def test_an_empty_entrypoint_without_a_command_causes_a_warning() -> None:
-    (warning,) = parsed(file_with("entrypoint: []")).warnings
-    assert "entrypoint is ignored: an empty one needs a command" in warning
+@pytest.mark.parametrize("value", ["[]", "''", "['']"])
+def test_an_empty_entrypoint_without_a_command_is_refused(value: str) -> None:
+    with pytest.raises(InvalidStackFile, match="entrypoint is empty and there is no command"):
+        parsed(file_with(f"entrypoint: {value}"))
 
 
 def test_an_external_secret_is_used_even_if_it_has_a_file() -> None:

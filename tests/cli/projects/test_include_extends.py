@@ -127,6 +127,7 @@ def test_volumes_from_shares_mounts_and_names_anonymous_volumes(folder: Folder):
         ("services: {a: {extends: {file: compose.yaml, service: a}}}", "services.a.extends forms a cycle"),
         ("services: {a: {extends: b}}", "compose.yaml:1:25: services.a.extends: compose.yaml has no service b"),
         ("services: {a: {volumes_from: [a]}}", "compose.yaml:1:31: services.a.volumes_from forms a cycle"),
+        ("services: {a: {volumes_from: [b]}, b: {image: b}}", "lists no volume of b, so nothing would be shared"),
         ("services: {a: {volumes_from: ['container:x']}}", "the container x is not part of this project"),
         ("services: {a: {depends_on: [b]}}", "compose.yaml:1:29: services.a.depends_on: no such service: b"),
         ("services: {a: {env_file: none}}", "compose.yaml:1:26: services.a.env_file: cannot read none"),
