@@ -27,7 +27,7 @@ _ATTRIBUTES = {"volumeAttributesClassName": "there are no storage drivers to con
 CLAIM_SPEC = Fields(
     "PersistentVolumeClaimSpec",
     supported={
-        "volumeName": "the PersistentVolume in the input; without one, a local volume and a warning",
+        "volumeName": "the PersistentVolume in the input; without one, refused",
         "selector": "chooses among the PersistentVolumes in the input",
         "accessModes": "the same; a local volume may be mounted by one pod, and by jobs, which then run on its node",
         "storageClassName": "the same; without one, `cluster` makes a cluster volume, and others a local volume",
@@ -188,6 +188,12 @@ class Claims:
 
     def _provisioned(self, key: str, claim: Reader) -> ClaimedVolume:
         spec = claim.child("spec", CLAIM_SPEC)
+        if spec.text("volumeName") or label_selector(spec, "selector"):
+            spec.error(
+                "",
+                "asks for an existing PersistentVolume, and none in the input is available to it",
+                "Add that PersistentVolume. For a volume of this stack, remove volumeName and selector.",
+            )
         if _is_cluster_claim(claim):
             self._volumes[key] = table({"driver": CLUSTER, "driver_opts": _cluster_options(claim)}, claim.location)
             return ClaimedVolume("volume", key)
@@ -195,8 +201,6 @@ class Claims:
             spec.ignore("resources", "a local volume has no size limit")
         if spec.has("storageClassName"):
             spec.ignore("storageClassName", "the claim becomes a local volume")
-        if spec.has("volumeName") or spec.has("selector"):
-            spec.warn("", "matches no PersistentVolume in the input, so it becomes a new local volume")
         self._volumes[key] = table({}, claim.location)
         return ClaimedVolume("volume", key)
 
@@ -227,8 +231,6 @@ def _cluster_options(claim: Reader) -> dict[str, Value]:
     spec = claim.child("spec", CLAIM_SPEC)
     if any(mode.endswith("Many") for mode in spec.texts("accessModes")):
         spec.warn("accessModes", "cannot be met: one pod at a time uses a cluster volume")
-    if spec.has("volumeName") or spec.has("selector"):
-        spec.warn("", "matches no PersistentVolume in the input, so it becomes a new cluster volume")
     resources = spec.child("resources", CLAIM_RESOURCES)
     request, limit = (resources.child(key).quantity("storage") for key in ("requests", "limits"))
     sizes = {"required-bytes": request, "limit-bytes": limit} if limit else {"limit-bytes": request}
@@ -285,16 +287,20 @@ class _UnboundVolumes:
         fitting = [(self._props[name], name) for name in names if self._props[name].satisfies(request)]
         if not fitting:
             if not selector and any(props.satisfies(request) for props in self._groups):
-                claim.root.warn("", "becomes a local volume: other claims have taken the PersistentVolumes that fit")
+                claim.root.error(
+                    "",
+                    "competes with other claims for the PersistentVolumes that fit",
+                    "Set spec.volumeName in the claims that are to have them.",
+                )
             return None
         props, name = min(fitting)
         del self._groups[props][name]
         # Kubernetes stores a binding, whereas here each deploy computes it again.
         if len(fitting) > 1 or (self._groups[props] and not selector):
-            claim.root.warn(
+            claim.root.error(
                 "",
-                "fits several PersistentVolumes, so a later deploy with other claims or volumes may give it another; "
-                f"to keep its data, set spec.volumeName: {name}",
+                "fits several PersistentVolumes, so a later deploy could give it another one's data",
+                f"Set spec.volumeName: {name}",
             )
         return self._volumes[name]
 

@@ -87,8 +87,14 @@ def test_a_replica_and_its_backup_job_get_the_same_volume_even_if_the_claim_is_b
     assert "volumeClaimTemplates always get local volumes" in warnings_of(*objects)
 
 
-def test_a_claim_that_several_volumes_fit_is_warned_of() -> None:
+def test_a_claim_that_several_volumes_fit_is_refused() -> None:
     objects = (a_user("Deployment", "files"), an_object("PersistentVolumeClaim", "files"), a_volume("a"))
     assert warnings_of(*objects) == ""
-    assert "set spec.volumeName: a" in warnings_of(*objects, a_volume("b"))
-    assert "other claims have taken" in warnings_of(*objects, an_object("PersistentVolumeClaim", "other"))
+    assert "Set spec.volumeName: a" in refusal_of(*objects, a_volume("b"))
+    assert "competes with other" in refusal_of(*objects, an_object("PersistentVolumeClaim", "other"))
+
+
+@pytest.mark.parametrize("spec", [{"volumeName": "disk"}, {"selector": {"matchLabels": {"a": "b"}}}])
+def test_a_claim_on_a_volume_that_the_input_lacks_is_refused(spec: dict[str, object]) -> None:
+    claim = an_object("PersistentVolumeClaim", "files", spec=spec)
+    assert "asks for an existing PersistentVolume" in refusal_of(a_user("Deployment", "files"), claim)

@@ -118,7 +118,7 @@ def test_a_claim_is_a_local_volume_and_its_size_and_class_are_warned_of() -> Non
 @pytest.mark.parametrize(
     ("spec", "source"),
     [
-        ({}, "/small"),
+        ({"volumeName": "small"}, "/small"),
         ({"resources": {"requests": {"storage": "2Gi"}}}, "/large"),
         ({"volumeName": "classy"}, "/classy"),
         ({"storageClassName": "manual"}, "/classy"),
@@ -126,7 +126,7 @@ def test_a_claim_is_a_local_volume_and_its_size_and_class_are_warned_of() -> Non
         ({"accessModes": ["ReadWriteMany"]}, "shop_data"),
     ],
 )
-def test_a_claim_gets_the_smallest_volume_that_fits(spec: Object, source: str) -> None:
+def test_a_claim_gets_the_volume_that_fits(spec: Object, source: str) -> None:
     volumes = (
         a_volume("large", "9Gi", labels={"disk": "ssd"}),
         a_volume("small"),
