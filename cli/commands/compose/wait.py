@@ -14,11 +14,12 @@ from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.compose.selection import Selection, find_tasks, main_members, require_deployed, select
 from pyswarm.cli.commands.projects.down import down
 from pyswarm.cli.commands.projects.options import group_options
-from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.projects.running.exits import ContainerExit, exits_of, has_pending_exit, superseded_ids
+from pyswarm.cli.projects.running.members import Member
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rpc.reconnect import retry_while_unavailable
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.states import UpdateState
 
 _POLL_SECONDS: Final = 0.5
@@ -53,12 +54,18 @@ async def _wait_for_exits(client: ControlClient, *, selection: Selection) -> lis
                 exits[exit.name] = exit
                 click.echo(escape_line(f'container "{exit.name}" exited with status code {exit.code}'))
         if not any(has_pending_exit(member, tasks, exits) for member in members):
-            echo_warnings(
-                f"the last update of {member.key} was rolled back, so this may be the previous version's status\n"
-                f"To test your version, run `pyswarm compose run --rm --build {member.key}`."
-                for member in members
-                if member.row.service.update_status.state in _ROLLED_BACK
-            )
+            if not any(exit.code for exit in exits.values()):
+                _check_not_rolled_back(members)
             return list(exits.values())
         await asyncio.sleep(_POLL_SECONDS)
         members, tasks = await retry_while_unavailable(partial(find_tasks, client, selection))
+
+
+def _check_not_rolled_back(members: Sequence[Member]) -> None:
+    """The previous version's success must not pass for that of the version under test."""
+    for member in members:
+        if member.row.service.update_status.state in _ROLLED_BACK:
+            raise FailedPrecondition(
+                f"the last update of {member.key} was rolled back, so this is the previous version's status",
+                remedy=f"To test your version, run `pyswarm compose run --rm --build {member.key}`.",
+            )

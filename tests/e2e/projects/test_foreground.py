@@ -135,10 +135,10 @@ def test_a_viewers_run_is_refused_and_stops_nothing(cluster: Cluster, developer:
     assert ("viewer" in error, "compose stop" in error, running(developer)) == (True, False, ["web"])
 
 
-def test_wait_warns_that_an_undone_deploy_has_left_the_previous_tests(developer: Developer) -> None:
+def test_wait_fails_if_an_undone_deploy_has_left_the_previous_tests(developer: Developer) -> None:
     write(developer, tests=script("exit 0"))
     developer.ok("up")
     assert "previous version" not in developer.run("compose", "wait", "tests").stderr
     write(developer, tests=script("exit 4"))
     developer.fails("up")
-    assert "previous version" in developer.run("compose", "wait", "tests").stderr
+    assert "previous version" in developer.fails("compose", "wait", "tests")
