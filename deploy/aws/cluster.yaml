@@ -69,8 +69,7 @@ Parameters:
   AutoReplace:
     Description: Choose false for a new cluster. With true, STOPPING A MACHINE DELETES IT AND ITS VOLUMES, because AWS replaces stopped and failed machines. After a change to true, resume the groups' suspended processes
     Type: String
-    # A stack that predates this parameter gets the default with its next update, and must keep its behaviour.
-    Default: "true"
+    # No default: a stack that predates this parameter has behaved as with true, which a new one must not get unasked.
     AllowedValues: ["false", "true"]
   StopAfterSeconds: {Type: String, Default: "0", AllowedPattern: "0|[1-9][0-9]{3,6}", Description: "How long a machine runs after each start; 0 for no limit"}
   InstanceProfile:

@@ -118,10 +118,10 @@ def test_bad_parameters_are_refused(given: dict[str, str]) -> None:
         resources(**given)
 
 
-def test_a_stack_that_predates_auto_replace_keeps_replacing_machines() -> None:
-    default = load()["Parameters"]["AutoReplace"]["Default"]
-    assert not of_type("Retention", AutoReplace=default)
-    workers = of_type("AutoScalingGroup", AutoReplace=default, Spot="true")["WorkerGroup"]
+def test_machines_are_replaced_only_if_that_is_chosen() -> None:
+    assert "Default" not in load()["Parameters"]["AutoReplace"]
+    assert not of_type("Retention", AutoReplace="true")
+    workers = of_type("AutoScalingGroup", AutoReplace="true", Spot="true")["WorkerGroup"]
     assert (workers["NewInstancesProtectedFromScaleIn"], workers["CapacityRebalance"]) == (False, True)
     assert of_type("Retention", AutoReplace="false")
 
