@@ -18,8 +18,10 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.trees import nodes_at
 from pyswarm.cli.projects.container_labels import ContainerLabels
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common.rules.storage.host_data import may_hold_data
+from pyswarm.common.rules.storage.mount_claims import claims_of, slot_values
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.errors import AlreadyExists, ResourceExhausted
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, ResourceExhausted
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.spec import PortConfig, ServiceSpec, mounts_of
 from pyswarm.proto.model.users import DEFAULT_PORTS, PortRange, UserSpec
@@ -49,6 +51,36 @@ async def container_labels(
     has_names = any(nodes_at(project.tree, "services.*.container_name"))
     user = await _current_user(client) if has_names else None
     return ContainerLabels(project, deployed, is_scoped=user is not None and user.is_scoped)
+
+
+async def check_own_data(client: ControlClient, project: Project, specs: Sequence[ServiceSpec]) -> None:
+    """Apply `check_leaves_data` to a preview. Raises SwarmError."""
+    if is_preview(project) and _written_storage(specs):
+        services = [row.service for row in await client.services()]
+        check_leaves_data(specs, services, preview=project.name, main=project.default_name)
+
+
+def check_leaves_data(specs: Sequence[ServiceSpec], services: Sequence[Service], *, preview: str, main: str) -> None:
+    """Raise FailedPrecondition if a preview would begin to write what the main project writes (pure)."""
+    of_main, deployed = (_written_storage([s.spec for s in services if s.stack == name]) for name in (main, preview))
+    shared = {label for key, label in _written_storage(specs).items() if key in of_main and key not in deployed}
+    if shared:
+        raise FailedPrecondition(
+            f"preview {preview} would write the data of project {main}: {', '.join(sorted(shared))}",
+            remedy="In an override file (-f), give the preview other storage, or mount this read-only. To share it on "
+            f"purpose, deploy a project of its own: set COMPOSE_PROJECT_NAME={preview} instead of --name.",
+        )
+
+
+def _written_storage(specs: Sequence[ServiceSpec]) -> dict[str, str]:
+    """Return the names in messages, by the claims' keys. A global service's paths serve its node."""
+    claims = (
+        claim
+        for spec in specs
+        if not spec.mode.is_per_node
+        for claim in claims_of(mounts_of(spec.task_template), slot_values(spec.name))
+    )
+    return {claim.key: claim.label for claim in claims if not claim.host_path or may_hold_data(claim.host_path)}
 
 
 async def with_free_ports(client: ControlClient, project: Project, stack: StackFile) -> StackFile:

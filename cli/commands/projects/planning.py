@@ -35,7 +35,7 @@ from pyswarm.cli.projects.host_folders import with_folder_notes
 from pyswarm.cli.projects.images import with_images
 from pyswarm.cli.projects.mounts import MountKind, MountPlan, fetch_deployed
 from pyswarm.cli.projects.pipeline import translate_project
-from pyswarm.cli.projects.previews import with_free_ports, with_own_names
+from pyswarm.cli.projects.previews import check_own_data, with_free_ports, with_own_names
 from pyswarm.cli.projects.selection import (
     is_switched_on,
     without_other_payloads,
@@ -87,6 +87,7 @@ async def _read_inputs(client: ControlClient, project: Project, options: UpOptio
     request = StackRequest(name, translation.stack, secrets, configs, "replace", is_from_manifests=False)
 
     stack = await adapt_to_cluster(client, request, deployed.rows)
+    await check_own_data(client, project, stack.services)
     stack = await with_free_ports(client, project, stack)
     return PlanInputs(
         project=project,

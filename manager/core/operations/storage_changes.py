@@ -57,7 +57,7 @@ def _check_earlier_options(snapshot: Snapshot, service: Service | None, spec: Se
 
 
 def _check_keeps_project_folders(service: Service, spec: ServiceSpec) -> None:
-    """To `stack deploy`, the `./data` of a project's file means a path of the node, and not the volume with its data."""
+    """To `stack deploy`, a project's `./data` means a path of the node, and not the volume with its data."""
     if PROJECT_LABEL not in service.spec.labels or PROJECT_LABEL in spec.labels:
         return
     written = {mount.source for mount in _named_mounts(service.spec) if writes_data(mount)}

@@ -4,17 +4,18 @@ from pathlib import Path
 
 import pytest
 from lib.specs.builders import a_service
+from lib.worlds.volume_world import BIND, LOCAL, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.cli.compose.project.copies import as_preview, within_scope
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.networking import with_compose_networking
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
-from pyswarm.cli.projects.previews import assign_ports, check_hosts
-from pyswarm.proto.errors import AlreadyExists, InvalidStackFile, ResourceExhausted
+from pyswarm.cli.projects.previews import assign_ports, check_hosts, check_leaves_data
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidStackFile, ResourceExhausted
 from pyswarm.proto.model.objects import STACK_LABEL, Service
 from pyswarm.proto.model.routes import Route
-from pyswarm.proto.model.spec import EndpointSpec, PortConfig, ServiceSpec
+from pyswarm.proto.model.spec import EndpointSpec, Mount, PortConfig, ServiceSpec
 from pyswarm.proto.model.users import PortRange, UserSpec
 
 NAMED = """
@@ -160,3 +161,18 @@ def test_a_taken_host_is_refused() -> None:
     with pytest.raises(AlreadyExists, match="service shop_web has it") as raised:
         check_hosts([spec_of("pr", host="shop.test")], [main], "pr")
     assert "${COMPOSE_PROJECT_NAME}.shop.test" in raised.value.remedy
+
+
+@pytest.mark.parametrize("mount", [BIND, LOCAL])
+def test_a_preview_does_not_begin_to_write_the_main_projects_data(mount: Mount) -> None:
+    def writer(stack: str, mount: Mount = mount) -> Service:
+        return a_service(stack, spec=mounting(mount, name=f"{stack}_db", labels={STACK_LABEL: stack}))
+
+    def check(preview: Service, *deployed: Service) -> None:
+        check_leaves_data([preview.spec], deployed, preview="pr", main="shop")
+
+    with pytest.raises(FailedPrecondition, match="preview pr would write the data of project shop"):
+        check(writer("pr"), writer("shop"))
+    check(writer("pr"))
+    check(writer("pr", read_only(mount)), writer("shop"))
+    check(writer("pr"), writer("shop"), writer("pr"))
