@@ -20,6 +20,7 @@ from pyswarm.cli.flags.values import parse_config, parse_env, parse_mount, parse
 from pyswarm.common.specs.autoscale import manual_scaling_error, parse_autoscale
 from pyswarm.common.specs.constraint import label_preferences
 from pyswarm.common.specs.devices.generic_resources import parse_reservation
+from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL, without_inferred
 from pyswarm.common.specs.storage.failover import FAILOVER_LABEL
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.resources import ResourceRequirements, Resources
@@ -227,6 +228,9 @@ def _with_shared_flags(spec: ServiceSpec, flags: Flags) -> ServiceSpec:
         )
     elif flags.get("replicas") is not None:
         spec = scaled(spec, flags["replicas"])
+    for flag, label in (("restart_condition", RESTART_LABEL), ("update_order", ORDER_LABEL)):
+        if flags.get(flag) is not None:
+            spec = without_inferred(spec, label)
     template = with_privileges(spec.task_template, flags)
     container = with_flags(template.container_spec, service_options.CONTAINER, flags)
     template = replace(

@@ -25,7 +25,7 @@ from pyswarm.cli.kubernetes.storage.sources import WorkloadSources
 from pyswarm.cli.kubernetes.workloads.api_access import check_api_access
 from pyswarm.cli.kubernetes.workloads.autoscalers import autoscale_keys, read_autoscalers
 from pyswarm.cli.kubernetes.workloads.jobs import hook_dependencies, job_keys
-from pyswarm.cli.kubernetes.workloads.rollout import move_parallelism, rollout_keys
+from pyswarm.cli.kubernetes.workloads.rollout import move_parallelism, rollout_keys, rollout_labels
 from pyswarm.cli.kubernetes.workloads.workload import Workload, read_workloads
 
 _LAST_APPLIED_ANNOTATION = "kubectl.kubernetes.io/last-applied-configuration"
@@ -187,7 +187,7 @@ class _Stack:
             resources = node(pod.deploy.get("resources") or {}, workload.pod_spec.location)
             assert isinstance(resources, Table)
             keys["autoscale"] = autoscale_keys(self._autoscalers[key], resources)
-        return {**keys, **pod.deploy, "labels": workload.manifest.labels}
+        return {**keys, **pod.deploy, "labels": {**rollout_labels(workload), **workload.manifest.labels}}
 
     def _replicas(self, workload: Workload) -> int:
         autoscaler = self._autoscalers.get(workload.service)

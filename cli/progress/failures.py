@@ -10,6 +10,7 @@ from pyswarm.cli.view.table import natural_key
 from pyswarm.common.rules.storage.host_folders import awaited_folder
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.served_ports import PortProblem, lost_port_problem
+from pyswarm.common.rules.tasks.servers import NO_SERVER, has_failed_for_good
 from pyswarm.common.rules.tasks.slot_health import CRASH_LOOP_EXITS, PAUSED_UPDATES, SlotHealth, is_ready
 from pyswarm.common.rules.tasks.slot_history import slot_key
 from pyswarm.common.rules.tasks.task_waits import (
@@ -171,6 +172,8 @@ def _why_tasks_never_run(service: Service, observation: Observation, facts: Asse
         has_exited_too_often = count >= _exits_max(service, slot, goal) and not _is_tolerated(service, last_exit, goal)
         if is_given_up or has_exited_too_often:
             cause = last_exit.cause or f"it is {last_exit.state.name.lower()}"
+            if is_given_up and has_failed_for_good(service, slot.task):
+                cause += f"; {NO_SERVER}"
             return f"{subject} failed {_how_often(count, is_given_up=is_given_up)}: {cause}"
     return ""
 

@@ -11,7 +11,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from pyswarm.common.rules.tasks import servers
 from pyswarm.common.rules.tasks.health import Assessment
+from pyswarm.common.rules.tasks.restart_tracker import is_recycled, tracker_of
 from pyswarm.common.rules.tasks.served_ports import FIRST_PORT_SECONDS, PORT_WAIT_SECONDS
 from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.objects import Service, Task
@@ -53,6 +55,8 @@ class Watch(Struct, frozen=True):
 
 def watched_until(service: Service, task: Task, watch: Watch, *, now: float = -math.inf) -> float:
     """Return when a running task has passed, by the managers' clock. `now` is monotonic."""
+    if is_recycled(tracker_of(task).last_exit) and (is_listening([task]) or not watch.was_listening):
+        return task.status.running_at  # its predecessor has passed, and it may not live to the end of a watch
     passed_at = _passed_at(service, task, watch, now)
     return passed_at if now >= watch.ends_at else max(passed_at, task.status.running_at + watch.min_seconds)
 
@@ -93,7 +97,7 @@ def is_checked(service: Service, task: Task) -> bool:
 
 def is_listening(tasks: Iterable[Task]) -> bool:
     """Whether one of these live tasks has a TCP port that others can reach."""
-    return any(task.is_live and task.status.listeners and task.status.listeners.ports for task in tasks)
+    return any(task.is_live and servers.is_listening(task.status) for task in tasks)
 
 
 def unchecked_warning(name: str, task: Task, watch: Watch) -> str:

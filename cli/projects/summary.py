@@ -9,6 +9,7 @@ from pyswarm.cli.projects.mounts import MountRow
 from pyswarm.cli.projects.selection import build_name_of
 from pyswarm.cli.projects.volumes.external_volumes import may_name
 from pyswarm.common.rules.tasks.member_groups import member_groups, shared_node_storage
+from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of, mounts_of
 from pyswarm.proto.model.states import MountType
@@ -25,6 +26,7 @@ _FIELD_NAMES: Final = {
     "companions": "sidecars",
     "mode": "replicas",
 }
+_LABEL_NAMES: Final = {RESTART_LABEL: "restart policy", ORDER_LABEL: "update order"}
 _WRAPPERS: Final = ("task_template", "container_spec", "endpoint_spec")
 
 
@@ -185,6 +187,8 @@ def _reasons(
             yield "shipped files" if _shipped_images(spec) != _shipped_images(old) else "mount options"
         elif field == "networks" and _network_layout(spec) == _network_layout(old):
             yield "DNS aliases"
+        elif path == "labels":
+            yield _LABEL_NAMES.get(change.partition(" ")[0], "labels")
         elif field == "env":
             yield f"environment ({change})"
         elif field not in ("force_update", "restarts") and not path.endswith(".platforms"):

@@ -8,7 +8,10 @@ from typing import Final
 
 from pyswarm.proto.model.objects import Service
 
-DESCRIPTIONS: Final[Mapping[str, str]] = {}
+DESCRIPTIONS: Final[Mapping[str, str]] = {
+    "restart-servers-only": "it is not restarted when it fails, unless its file sets `restart:`, "
+    "or it has passed a health check or listened on a port",
+}
 """By name: what changes. Each continues the phrase "from its next deploy on,"."""
 
 

@@ -76,6 +76,7 @@ def _task_errors() -> _Patterns:
         ReasonCode.VOLUME_OPERATION: re.compile(r"waits for the operation on volume "),
         ReasonCode.CHECK_FAILS: re.compile(r"its \w+ check fails: (?P<output>.*)", re.S),
         ReasonCode.UNHEALTHY: re.compile(r"task: unhealthy container: (?P<output>.*)", re.S),
+        ReasonCode.CONTAINER_ERROR: re.compile(r"(?P<cause>the machine went down .*)"),
     }
 
 

@@ -150,6 +150,8 @@ SINCE: Final[Mapping[str, int]] = {
     "Task.node_failures": 7,
     "Service.deferred_defaults": 8,
     "Service.keeps": 8,
+    "EarlierAttempts.has_served": 8,
+    "TaskStatus.has_served": 8,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.

@@ -73,6 +73,8 @@ class EarlierAttempts(Struct, frozen=True, omit_defaults=True, gc=False):
     files_task_id: str = ""
     files_node_id: str = ""
     """For a persistent replica: the task with whose containers' files it continues, and that task's node."""
+    has_served: bool = False
+    """Whether an earlier task, of any version, has passed a check or listened."""
 
 
 class Booking(Struct, frozen=True, omit_defaults=True, gc=False):

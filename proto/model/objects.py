@@ -323,6 +323,8 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     is_checked: bool = False
     folders: tuple[HostFolder, ...] = ()
     """The task's `required_folders` as its node saw them last."""
+    has_served: bool = False
+    """Whether it has ever passed a check or listened. The managers set it, and it stays after the task has ended."""
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -69,6 +69,7 @@ class ReasonCode(StrEnum):
     CHECK_FAILS = "check-fails", "its {kind} check fails: {output}"
     NOT_READY = "not-ready", "not ready: {output}"
     UNHEALTHY = "unhealthy", "task: unhealthy container: {output}"
+    CONTAINER_ERROR = "container-error", "{cause}"  # it could not start, or its machine went down
     HOOK_FAILED = "hook-failed", "post_start hook {hook} {outcome}; its output: {output}"
     IMAGE_FALLBACK = "image-fallback", "started; on its image's way here: {remark}"
     SUBNET_OVERLAP = (  # only quoted, in errors and in a node's network problems
@@ -127,6 +128,7 @@ AGENT_CODES: Final = WAIT_CODES.union(
         ReasonCode.CHECK_FAILS,
         ReasonCode.NOT_READY,
         ReasonCode.UNHEALTHY,
+        ReasonCode.CONTAINER_ERROR,
         ReasonCode.IMAGE_FALLBACK,
         ReasonCode.WRITER,
         ReasonCode.HOST_FOLDER,

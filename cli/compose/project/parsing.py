@@ -20,6 +20,7 @@ from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.secrets_configs import mode_of
 from pyswarm.cli.compose.trees import services_of, text_node, with_entries
 from pyswarm.common.rules.storage.mount_claims import has_writable_mount
+from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL, with_inferred
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, stack_service_name
 from pyswarm.proto.model.networks import HOST, NetworkSpec
 from pyswarm.proto.model.spec import ServiceSpec, containers_of
@@ -90,6 +91,8 @@ def _with_compose_defaults(
     spec: ServiceSpec, service: Section, *, is_awaited: bool, has_fixed_address: bool
 ) -> ServiceSpec:
     """`is_awaited` says that another service waits for this one to complete. The parser has given it no restarts."""
+    if not (has_restart_setting(service) or is_awaited or spec.schedule):
+        spec = with_inferred(spec, RESTART_LABEL)
     if spec.mode.is_job or is_awaited:
         return spec  # a rollback would run the step's previous version again
     task = spec.task_template
@@ -102,6 +105,8 @@ def _with_compose_defaults(
     if deploy.section("update_config").is_blank("order"):
         starts_first = _can_overlap(spec) and not has_fixed_address
         update = replace(update, order=UpdateOrder.START_FIRST if starts_first else UpdateOrder.STOP_FIRST)
+        if starts_first:
+            spec = with_inferred(spec, ORDER_LABEL)
     if deploy.section("rollback_config").is_blank("order"):
         rollback = replace(rollback, order=update.order)
     return replace(spec, task_template=task, update_config=update, rollback_config=rollback)

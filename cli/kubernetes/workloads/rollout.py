@@ -10,6 +10,7 @@ from pyswarm.cli.kubernetes.reader import Reader
 from pyswarm.cli.kubernetes.selectors import PodIndex, label_selector
 from pyswarm.cli.kubernetes.workloads import tables
 from pyswarm.cli.kubernetes.workloads.workload import Workload
+from pyswarm.common.specs.inferred_settings import AUTO, ORDER_LABEL
 
 BUDGET_SPEC = Fields(
     "PodDisruptionBudgetSpec",
@@ -47,6 +48,12 @@ def rollout_keys(workload: Workload, *, replicas: int, can_overlap: bool) -> dic
         "progress_deadline": seconds(deadline) if deadline else None,
     }
     return {**keys, "update_config": config, "rollback_config": config}
+
+
+def rollout_labels(workload: Workload) -> dict[str, str]:
+    """Without a `strategy`, the managers decide whether a Deployment's only replica may overlap with its successor."""
+    leaves_order = workload.kind == "Deployment" and not workload.spec.has("strategy")
+    return {ORDER_LABEL: AUTO} if leaves_order else {}
 
 
 def starts_in_order(workload: Workload) -> bool:

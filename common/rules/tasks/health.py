@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.tasks.restart_tracker import STABLE_SECONDS, tracker_of
 from pyswarm.common.rules.tasks.served_ports import PortCheck, PortProblem, describe_unserved, port_problem
+from pyswarm.common.rules.tasks.servers import NO_SERVER, has_failed_for_good
 from pyswarm.common.rules.tasks.slot_health import PAUSED_UPDATES, SlotHealth, assess_slot
 from pyswarm.common.rules.tasks.task_ends import exit_cause, exit_of
 from pyswarm.common.rules.tasks.task_waits import wait_reason
@@ -225,6 +226,8 @@ def _service_health(service: Service, facts: Assessment, desired: int, ports: Po
         health = _health_without_replicas(service)
     elif troubled:
         health = _troubled_health(troubled, serving, desired, ports)
+        if health.reason == HealthReason.GIVEN_UP and any(has_failed_for_good(service, slot.task) for slot in troubled):
+            health = replace(health, cause=f"{NO_SERVER}; it ended with: {health.cause}")
     elif missing:
         message = f"{_replicas(missing, desired)} starting"
         health = ServiceHealth(HealthState.STARTING, HealthReason.STARTING, message, since=service.updated_at)

@@ -18,7 +18,7 @@ from pyswarm.common.rules.tasks.task_ends import (
     was_interrupted,
     was_withdrawn,
 )
-from pyswarm.proto.model.attempts import EarlierAttempts, LackedFolder, RestartTracker
+from pyswarm.proto.model.attempts import EarlierAttempts, LackedFolder, RestartTracker, TaskExit
 from pyswarm.proto.model.health import FAILURES_MAX
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import RestartPolicy
@@ -26,6 +26,9 @@ from pyswarm.proto.model.states import RestartCondition, TaskState
 
 STABLE_SECONDS: Final = 60.0
 """A task that ends sooner has crashed, and one that has run for this long ends its slot's crash loop."""
+
+RECYCLE_SECONDS_MIN: Final = 10.0
+"""A program that exits with status 0 after this long has done so on purpose. Docker then resets its backoff too."""
 
 RESTART_TIMES_MAX: Final = 1000
 """Bounds a task's size. A policy that allows more attempts than this within its window never gives up."""
@@ -89,7 +92,7 @@ def _legacy_tracker(service: Service, attempts: Sequence[Task]) -> RestartTracke
 
 def quick_exits_after(tracker: RestartTracker, exited: Task, policy: RestartPolicy) -> int:
     is_quick = ran_seconds(exited) < max(policy.max_delay_seconds, policy.delay_seconds)
-    return tracker.quick_exits + 1 if is_quick else 0
+    return tracker.quick_exits + 1 if is_quick and not is_recycled(exit_of(exited)) else 0
 
 
 def restarts_in_window(tracker: RestartTracker, exited: Task, policy: RestartPolicy) -> tuple[float, ...]:
@@ -98,10 +101,15 @@ def restarts_in_window(tracker: RestartTracker, exited: Task, policy: RestartPol
 
 
 def is_unplanned_exit(service: Service, task: Task) -> bool:
-    """A program that should keep running, but exits with status 0, is restarted like one that fails."""
+    """A program that should keep running, but exits with status 0 at once, is restarted like one that fails."""
     if task.state is TaskState.COMPLETE and (is_periodic(service) or not restarts_after_success(service)):
         return False
-    return has_exited(task)
+    return has_exited(task) and not is_recycled(exit_of(task))
+
+
+def is_recycled(exit: TaskExit | None) -> bool:
+    """Whether a program has ended on purpose after some work, as workers do to free their memory."""
+    return exit is not None and exit.state is TaskState.COMPLETE and exit.ran_seconds >= RECYCLE_SECONDS_MIN
 
 
 def restarts_after_success(service: Service) -> bool:

@@ -134,8 +134,8 @@ def is_awaiting_ports(service: Service, task: Task) -> bool:
 def runs_as_worker(task: Task, *, now: float) -> bool:
     """Whether a running task, or the one that it has replaced, has shown that its program does not listen.
 
-    Agents report no listeners for such a task. They always do for one with a target port, and never look at the other
-    ports of a task that has passed a check.
+    Agents report no listeners for such a task. They always do for one with a target port. A task that has passed a
+    check needs no such evidence.
     """
     status = task.status
     if status.state is not TaskState.RUNNING or status.listeners is not None or status.is_checked:

@@ -18,6 +18,7 @@ from pyswarm.common.rules.tasks.restart_tracker import (
     tracker_after,
 )
 from pyswarm.common.rules.tasks.served_ports import PORT_WAIT_SECONDS, PortCheck
+from pyswarm.common.rules.tasks.servers import has_failed_for_good
 from pyswarm.common.rules.tasks.task_ends import has_exited, is_node_fault, was_stopped_with_service
 from pyswarm.common.rules.tasks.task_waits import waits_for_volume_operation
 from pyswarm.proto.model.attempts import RestartTracker, TaskExit
@@ -145,7 +146,9 @@ def _final_state(service: Service, last: Task) -> tuple[HealthState, HealthReaso
         return HealthState.COMPLETED, HealthReason.EXITED
     # The orchestrator stops wanting an ended task when it decides on a replacement. A job's run records its failure.
     policy = service.spec.task_template.restart_policy
-    may_give_up = policy.condition is RestartCondition.NONE or policy.max_attempts > 0
+    may_give_up = (
+        policy.condition is RestartCondition.NONE or policy.max_attempts > 0 or has_failed_for_good(service, last)
+    )
     if last.is_wanted or not may_give_up or service.spec.mode.is_job:
         return None
     return HealthState.DOWN, HealthReason.GIVEN_UP

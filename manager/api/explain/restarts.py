@@ -7,11 +7,17 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.rules.tasks.servers import has_failed_for_good
 from pyswarm.common.rules.tasks.slot_history import SlotKey
 from pyswarm.common.rules.tasks.task_ends import was_withdrawn
 from pyswarm.common.values.human import iso_time
-from pyswarm.manager.core.orchestrator.jobs import effective_restart_policy, has_timed_out, timeout_reason
-from pyswarm.manager.core.orchestrator.restart import RestartDecision, restart_after_exit, restart_after_node_loss
+from pyswarm.manager.core.orchestrator.jobs import has_timed_out, timeout_reason
+from pyswarm.manager.core.orchestrator.restart import (
+    RestartDecision,
+    effective_restart_policy,
+    restart_after_exit,
+    restart_after_node_loss,
+)
 from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.store.snapshot import Snapshot
@@ -64,6 +70,11 @@ def _explain_slot(snapshot: Snapshot, service: Service, slot: Slot) -> EmptySlot
         return None
     decision = _decision(service, slot, policy)
     if decision is not None and decision.start_after is None:
+        if has_failed_for_good(service, last):
+            remedy = (
+                "Fix the cause, and run `pyswarm up` to try again. To always restart it, set `restart: on-failure`."
+            )
+            return EmptySlot("it is not restarted", decision.why, remedy, is_final=True)
         return _slot_without_restart(name, policy, decision)
     if (unavailable := _unavailable_node(snapshot, slot)) is not None:
         return unavailable
@@ -76,7 +87,7 @@ def _decision(service: Service, slot: Slot, policy: RestartPolicy) -> RestartDec
     """Return the restart policy's decision; None where the policy does not apply."""
     last = slot.newest
     if last.state.is_failure or last.state is TaskState.COMPLETE:
-        return restart_after_exit(last, policy, now=last.status.timestamp)
+        return restart_after_exit(service, last, now=last.status.timestamp)
     if was_withdrawn(last) or service.spec.mode.global_mode is not None:
         return None
     reason = (

@@ -184,7 +184,7 @@ def move_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task], heal
     if not moving or service.spec.mode.replicated is None:
         return []
     allowed = disruption_budget(service, len(slots_of(service, tasks)))
-    order = "the new one first" if starts_first(service) else "the old one stops first"
+    order = "the new one first" if starts_first(snapshot, service) else "the old one stops first"
     return [
         f"{plural(len(moving), 'task')} to be moved, {order}; at most {plural(allowed, 'slot')} may be disrupted at "
         f"once, with {health.missing} not running now"

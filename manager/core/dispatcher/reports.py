@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.host_folders import data_folders
 from pyswarm.common.rules.tasks.served_ports import LISTENERS_MAX
+from pyswarm.common.rules.tasks.servers import shows_server
 from pyswarm.common.rules.tasks.slot_health import is_ready
 from pyswarm.common.specs.storage.image_mounts import WRITTEN_PATHS_MAX
 from pyswarm.common.values.ports import is_chosen_by_node
@@ -123,7 +124,9 @@ def _next_status(task: Task, status: TaskStatus, now: float) -> TaskStatus | Non
 def _storable_status(snapshot: Snapshot, task: Task, reported: TaskStatus) -> TaskStatus:
     """Return a reported status without what is invalid, too long, or unreadable for a manager of an older release."""
     # The manager sets the start time, and it stays after the task has ended.
-    status = replace(_truncated(reported), running_at=task.status.running_at)
+    status = replace(_truncated(reported), running_at=task.status.running_at, has_served=False)
+    if (shows_server(task.status) or shows_server(status)) and can_store(snapshot, "TaskStatus.has_served"):
+        status = replace(status, has_served=True)
 
     if status.is_shut and not (status.state is TaskState.RUNNING and can_store_network_fields(snapshot)):
         status = replace(status, is_shut=False)

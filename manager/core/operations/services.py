@@ -13,6 +13,7 @@ from pyswarm.common.rules.node_support.platforms import has_same_images
 from pyswarm.common.rules.node_support.rootless import is_rootless_cluster, needs_root, root_requirements
 from pyswarm.common.rules.node_support.windows import check_windows_settings
 from pyswarm.common.specs.autoscale import manual_scaling_error
+from pyswarm.common.specs.inferred_settings import RESTART_LABEL, without_inferred
 from pyswarm.common.specs.storage.backup_labels import TARGET_LABEL, lacks_target, policy_of
 from pyswarm.common.specs.storage.image_mounts import service_without_seeds
 from pyswarm.common.specs.storage.volume_options import CLUSTER
@@ -364,7 +365,7 @@ def changed_service(
     affects_tasks = spec.task_template != service.spec.task_template or ports != service.ports
     is_job = spec.mode.is_job
     unseeded, unseeded_before = service_without_seeds(spec), service_without_seeds(service.spec)
-    has_changed = replace(unseeded, depends_on=()) != replace(unseeded_before, depends_on=())
+    has_changed = _work_of(unseeded) != _work_of(unseeded_before)
     previous_spec = service.spec if affects_tasks else _rollback_spec(service, spec)
     begins_update = affects_tasks and not is_job
     if affects_tasks and unseeded == unseeded_before and not rollback:
@@ -401,6 +402,11 @@ def changed_service(
     changed = with_keeps(with_retained_virtual_ips(snapshot, changed, stored=service))
     revisions = (Create(revision_for(snapshot, changed)),) if affects_tasks else ()
     return (Update(changed), *revisions, *scale_changes(snapshot, changed))
+
+
+def _work_of(spec: ServiceSpec) -> ServiceSpec:
+    """Leave out what a job can gain or lose without being run again."""
+    return replace(without_inferred(spec, RESTART_LABEL), depends_on=())
 
 
 IN_PROGRESS = (UpdateState.UNSET, UpdateState.UPDATING, UpdateState.PAUSED)

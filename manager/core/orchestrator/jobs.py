@@ -48,11 +48,8 @@ from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode, StateReason
-from pyswarm.proto.model.spec import EndpointSpec, RestartPolicy
-from pyswarm.proto.model.states import JobState, RestartCondition, TaskState
-
-SCHEDULED_RETRIES = 2
-"""The `max_attempts` of a scheduled job that sets none. Endless retries would keep its later runs from starting."""
+from pyswarm.proto.model.spec import EndpointSpec
+from pyswarm.proto.model.states import JobState, TaskState
 
 ONE_OFF_START_SECONDS = 3600.0
 """A one-off job that has not started within this time is removed: its client may be gone."""
@@ -278,28 +275,18 @@ def _may_run(service: Service, node: Node) -> bool:
 def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskRequest:
     if slot is None:
         return _TaskRequest(now, "a task to complete")
-    policy = effective_restart_policy(service)
+    policy = service.spec.task_template.restart_policy
     newest = slot.newest
     if service.spec.task_template.one_off is not None:
         return _TaskRequest(None, f"task {newest.id} has ended, and a one-off job is not retried")
     if was_interrupted(newest):
         return _TaskRequest(now, newest.stop_why)
     if newest.state.is_failure:
-        decision = restart_after_exit(newest, policy, now=now)
+        decision = restart_after_exit(service, newest, now=now)
     else:
         # It was stopped, or its outcome is unknown because its node is lost. Neither counts as a failure.
         decision = restart_after_node_loss(policy, now=now, why=f"task {newest.id} could not finish where it was")
     return _TaskRequest(decision.start_after, decision.why)
-
-
-def effective_restart_policy(service: Service) -> RestartPolicy:
-    """Return the restart policy. For a job, "any" becomes "on-failure", because a completed task is never restarted."""
-    policy = service.spec.task_template.restart_policy
-    if service.spec.schedule is not None and not policy.max_attempts:
-        policy = replace(policy, max_attempts=SCHEDULED_RETRIES, window_seconds=0.0)
-    if service.spec.mode.is_job and policy.condition is RestartCondition.ANY:
-        return replace(policy, condition=RestartCondition.ON_FAILURE)
-    return policy
 
 
 def _free_concurrency(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot]) -> int | None:

@@ -433,7 +433,7 @@ class _Pass:
             return RestartDecision(self.now, f"task {dead.id} ended, and spec version {next_version} last worked")
         if dead.state is TaskState.ORPHANED:
             return restart_after_node_loss(self.policy, now=self.now, why=f"the node of task {dead.id} was removed")
-        decision = restart_after_exit(dead, self.policy, now=self.now)
+        decision = restart_after_exit(self.service, dead, now=self.now)
         return replace(decision, why=f"{decision.why} (index {dead.version})")
 
     def _defers_replacement(self, dead: Task, decision: RestartDecision) -> bool:
@@ -571,7 +571,7 @@ class _Pass:
         if newest.spec_version != next_version or was_interrupted(newest):
             return self.now  # another spec, or the end of a stop or volume operation, gets a new attempt
         if newest.state.is_failure or newest.state is TaskState.COMPLETE:
-            return restart_after_exit(newest, self.policy, now=self.now).start_after
+            return restart_after_exit(self.service, newest, now=self.now).start_after
         return self.now
 
     def _is_eligible(self, node: Node | None) -> bool:
@@ -604,7 +604,9 @@ class _Pass:
         """Create the replacement of a slot's only live task. With stop-first, that stops now or after a prefetch."""
         old = slot.live[0]
         old_spec = spec_of_revision(self.service, self.snapshot.revision_of(old))
-        may_overlap = starts_first(self.service) and starts_first(replace(self.service, spec=old_spec))
+        may_overlap = all(
+            starts_first(self.snapshot, each) for each in (self.service, replace(self.service, spec=old_spec))
+        )
 
         if may_overlap:
             self._replace(slot, RestartDecision(self.now, why), old)

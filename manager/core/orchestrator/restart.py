@@ -5,9 +5,11 @@ the old one would have, and a delay that has begun continues (swarm-pitfalls.md,
 """
 
 from msgspec import Struct
+from msgspec.structs import replace
 
-from pyswarm.common.rules.tasks.restart_tracker import quick_exits_after, restarts_in_window, tracker_of
-from pyswarm.common.rules.tasks.task_ends import is_node_fault
+from pyswarm.common.rules.tasks.restart_tracker import is_recycled, quick_exits_after, restarts_in_window, tracker_of
+from pyswarm.common.rules.tasks.servers import NO_SERVER, has_failed_for_good
+from pyswarm.common.rules.tasks.task_ends import exit_of, is_node_fault
 from pyswarm.common.values.units import whole_number
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.proto.model.objects import FIRST_START_LABEL, Service, Task
@@ -19,12 +21,25 @@ CRASH_BACKOFF_SECONDS_MIN = 1.0
 
 NODE_FAULT_BACKOFF_SECONDS_MAX = 30.0
 
+SCHEDULED_RETRIES = 2
+"""The `max_attempts` of a scheduled job that sets none. Endless retries would keep its later runs from starting."""
+
 
 class RestartDecision(Struct, frozen=True):
     """`start_after` is the Unix time at which the new task may run, or None for no new task. `why` is the reason."""
 
     start_after: float | None
     why: str
+
+
+def effective_restart_policy(service: Service) -> RestartPolicy:
+    """Return the restart policy. For a job, "any" becomes "on-failure", because a completed task is never restarted."""
+    policy = service.spec.task_template.restart_policy
+    if service.spec.schedule is not None and not policy.max_attempts:
+        policy = replace(policy, max_attempts=SCHEDULED_RETRIES, window_seconds=0.0)
+    if service.spec.mode.is_job and policy.condition is RestartCondition.ANY:
+        return replace(policy, condition=RestartCondition.ON_FAILURE)
+    return policy
 
 
 def first_start_time(service: Service, *, now: float) -> float:
@@ -41,8 +56,9 @@ def restart_after_node_loss(policy: RestartPolicy, *, now: float, why: str) -> R
     return RestartDecision(now, why)
 
 
-def restart_after_exit(dead: Task, policy: RestartPolicy, *, now: float) -> RestartDecision:
+def restart_after_exit(service: Service, dead: Task, *, now: float) -> RestartDecision:
     """Decide on the replacement of a task that ended by itself, after the policy's delay or a crash loop backoff."""
+    policy = effective_restart_policy(service)
     ended = f"task {dead.id} ended: {dead.status.err or dead.status.message or dead.state.name.lower()}"
     if is_node_fault(dead):
         why = f"{ended}; its node was at fault ({dead.status.node_condition})"
@@ -51,6 +67,8 @@ def restart_after_exit(dead: Task, policy: RestartPolicy, *, now: float) -> Rest
         return RestartDecision(None, f"{ended}; its restart condition is none")
     if policy.condition is RestartCondition.ON_FAILURE and dead.state is TaskState.COMPLETE:
         return RestartDecision(None, f"{ended}; it is restarted on failure only")
+    if policy.condition is RestartCondition.ON_FAILURE and has_failed_for_good(service, dead):
+        return RestartDecision(None, f"{ended}; {NO_SERVER}")
     restarts = _restarts(dead, policy)
     if 0 < policy.max_attempts <= restarts:
         return RestartDecision(None, f"{ended}; {restarts} restarts were tried, which is the limit")
@@ -60,6 +78,9 @@ def restart_after_exit(dead: Task, policy: RestartPolicy, *, now: float) -> Rest
 
 
 def restart_delay(dead: Task, policy: RestartPolicy) -> float:
+    """The default delay is meant for crashes. Any other also spaces the runs of a program that recycles itself."""
+    if is_recycled(exit_of(dead)) and policy.delay_seconds == RestartPolicy().delay_seconds:
+        return 0.0
     return delay_of(policy, quick_exits_after(tracker_of(dead), dead, policy))
 
 

@@ -169,7 +169,7 @@ def _no_restart_reason(service: Service, slot: Slot, condition: StartCondition) 
     last = slot.newest
     if slot.live or not last.state.is_terminal or _meets_condition(slot, condition):
         return ""
-    decision = restart_after_exit(last, service.spec.task_template.restart_policy, now=last.status.timestamp)
+    decision = restart_after_exit(service, last, now=last.status.timestamp)
     return decision.why if decision.start_after is None else ""
 
 

@@ -9,6 +9,7 @@ from pyswarm.common.rules.storage.mount_claims import data_mounts
 from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.served_ports import runs_as_worker
+from pyswarm.common.rules.tasks.servers import has_served
 from pyswarm.common.rules.tasks.slot_history import age_key
 from pyswarm.manager.core.orchestrator.updates.restarts import runs_same_containers
 from pyswarm.manager.core.tasks.attempts import earlier_attempts, version_in_use
@@ -37,6 +38,7 @@ def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Colle
     earlier = replace(
         earlier_attempts(service, predecessors, task),
         drained_node_id=_drained_node_id(snapshot, predecessors),
+        has_served=any(map(has_served, predecessors)) and can_store(snapshot, "EarlierAttempts.has_served"),
         data_changed_at=_data_changed_at(snapshot, service, predecessors, task),
         follows_worker=keeps.files and _follows_worker(predecessors, task),
     )

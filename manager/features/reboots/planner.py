@@ -115,7 +115,7 @@ def _next_turn(
         return _commit(reboots, replace(operation, step=step, pending_node_ids=pending_ids), f"{step.hostname} is next")
     results = (*operation.results, *(RebootResult(node.id, node_name(node), "the window ended") for node in nodes))
     services = filter(None, map(snapshot.service, operation.moved_service_ids))
-    marks, _ = rebalance(snapshot, filter(_is_free_to_move, services), now=now)
+    marks, _ = rebalance(snapshot, [each for each in services if _is_free_to_move(snapshot, each)], now=now)
     completed = replace(operation, state=RebootState.COMPLETED, ended_at=now, pending_node_ids=(), results=results)
     return _commit(reboots, completed, "the rolling reboot is complete", *marks.changes[:TASK_CHANGES_MAX])
 
@@ -135,10 +135,10 @@ def _shortened_backoffs(snapshot: Snapshot, step: RebootStep, *, now: float) -> 
     return tuple(updates)
 
 
-def _is_free_to_move(service: Service) -> bool:
+def _is_free_to_move(snapshot: Snapshot, service: Service) -> bool:
     """A rebalance would leave host paths behind, may copy cluster volumes in full, and interrupts a stop-first task."""
     template = service.spec.task_template
-    is_interrupted = service.spec.replicas_max == 1 and not starts_first(service)
+    is_interrupted = service.spec.replicas_max == 1 and not starts_first(snapshot, service)
     return not (has_cluster_mount(template) or host_data_paths(template) or is_interrupted)
 
 

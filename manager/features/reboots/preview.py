@@ -44,7 +44,7 @@ def outages(
     after = snapshot.with_changes(changes, version=snapshot.version + 1)
     for preview in forecast(after, (), lasting_ids, now=now, steps=[simulated_operations], check=check):
         service = services[preview.service_id]
-        lines += (f"service {service.spec.name} {effect}" for effect in _effects(service, preview))
+        lines += (f"service {service.spec.name} {effect}" for effect in _effects(snapshot, service, preview))
     attachments = snapshot.found_by(Attachment, "node", node.id)
     lines += (f"standalone container {name} stops" for name in {attachment.name for attachment in attachments})
     if snapshot.cluster is not None and (address := snapshot.cluster.floating_address):
@@ -56,7 +56,7 @@ def outages(
     return sorted(lines)
 
 
-def _effects(service: Service, preview: ServicePreview) -> Iterator[str]:
+def _effects(snapshot: Snapshot, service: Service, preview: ServicePreview) -> Iterator[str]:
     template = service.spec.task_template
     placed = sum(not task.why_not for task in preview.starts)
     if preview.stopped > len(preview.starts) and template.restart_policy.condition is RestartCondition.NONE:
@@ -72,7 +72,7 @@ def _effects(service: Service, preview: ServicePreview) -> Iterator[str]:
         yield "starts elsewhere with empty volumes, as `failover: always` allows"
     elif has_cluster_mount(template):
         yield "is interrupted while its cluster volumes switch to their standby"
-    elif not preview.kept and not starts_first(service):
+    elif not preview.kept and not starts_first(snapshot, service):
         yield "is interrupted, because its task stops before its replacement starts"
     if placed and keeps_of(service).files:
         yield "moves, and loses its files outside volumes"

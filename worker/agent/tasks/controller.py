@@ -534,7 +534,10 @@ class TaskController:
         await self._context.network.unpublish(self.task_id)
         if self._has_rebooted and self._stays_down_after_success and container.exit_code == 0 and not container.error:
             was_requested = True  # most likely by the SIGTERM of a shutdown that stopped the agent first
-        await self._record_end(*final_status(container, was_requested=was_requested))
+        state, message, err = final_status(container, was_requested=was_requested)
+        is_program_at_fault = not (self._has_rebooted or container.error)
+        why = ReasonCode.CONTAINER_ERROR.of(cause=err) if err and not is_program_at_fault else err
+        await self._record_end(state, message, why)
 
     @property
     def _stays_down_after_success(self) -> bool:

@@ -1,8 +1,8 @@
 """Wait for a newly started program to listen before it is added to load balancing, and report what it listens on.
 
 Without a health check nothing signals readiness, and early clients would be refused. Whether the reported listeners are
-the right ones is decided in `rules/tasks/served_ports.py`. A task with neither a check nor a target port is watched
-only until it listens on any port, which tells a deploy that the program has started.
+the right ones is decided in `rules/tasks/served_ports.py`. A task without a target port is watched only until it
+listens on any port, which shows that the program is a server and has started.
 """
 
 import asyncio
@@ -27,9 +27,8 @@ UNSERVED_WATCH_SECONDS_MIN = 0.05
 UNSERVED_WATCH_SECONDS_MAX = 10.0
 """The same bounds for a task that does not serve all its ports."""
 
-FIRST_LISTENER_SECONDS_MAX = 120.0
 FIRST_LISTENER_PAUSE_SECONDS_MIN = 0.2
-"""A task without target ports is watched for this long, at growing intervals: about 50 polls if it never listens."""
+"""A task without target ports is watched at intervals that grow from this to `WATCH_SECONDS_MAX`."""
 
 _POLL_FIRST_SECONDS = 0.002
 _POLL_MAX_SECONDS = 0.1
@@ -73,7 +72,7 @@ class ListenerWatch:
                 self._watcher = group.create_task(self._watch(), name="listeners")
         elif self._record.state is TaskState.RUNNING:
             self._may_begin = False
-            if not (self._record.status.is_checked or self._record.accepted.task.job_iteration):
+            if not self._record.accepted.task.job_iteration:
                 self._watcher = group.create_task(self._watch_until_listening(), name="listeners")
 
     def end(self) -> None:
@@ -103,8 +102,8 @@ class ListenerWatch:
         now = asyncio.get_running_loop().time
         began_at = now()
         while not (reported := self._record.status.listeners or Listeners()).ports:
-            await asyncio.sleep(max((now() - began_at) / 10, FIRST_LISTENER_PAUSE_SECONDS_MIN))
-            if await self._poll(reported) is None or now() - began_at > FIRST_LISTENER_SECONDS_MAX:
+            await asyncio.sleep(min(max((now() - began_at) / 10, FIRST_LISTENER_PAUSE_SECONDS_MIN), WATCH_SECONDS_MAX))
+            if await self._poll(reported) is None:
                 return
 
     async def _poll(self, reported: Listeners | None) -> Listeners | None:

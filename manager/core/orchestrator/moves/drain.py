@@ -19,6 +19,7 @@ from pyswarm.common.rules.tasks.slot_history import SlotKey
 from pyswarm.manager.core.health.assessor import LostNodes
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit
 from pyswarm.manager.core.orchestrator.slots import Slot
+from pyswarm.manager.core.tasks.overlap import must_run_alone
 from pyswarm.manager.core.tasks.placement import has_stopping_task, is_drained, is_lost
 from pyswarm.manager.core.tasks.prefetch import prefetch_state
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
@@ -80,7 +81,7 @@ def drain_deadline(node: Node) -> float:
     return node.availability_since + node.spec.drain_timeout_seconds
 
 
-def starts_first(service: Service) -> bool:
+def starts_first(snapshot: Snapshot, service: Service) -> bool:
     """Whether a slot's new task runs before the old one stops.
 
     Tasks that write a volume or a host path overlap only if the move order is explicitly start-first, and never if the
@@ -91,7 +92,7 @@ def starts_first(service: Service) -> bool:
     order, template = service.spec.move_config.order, service.spec.task_template
     if order is not UpdateOrder.UNSET:
         return order is UpdateOrder.START_FIRST and not has_exclusive_mount(template)
-    if has_writable_mount(template):
+    if has_writable_mount(template) or must_run_alone(snapshot, service):
         return False
     is_single = service.spec.replicas_max == 1
     return not is_single or service.spec.update_config.order is UpdateOrder.START_FIRST
@@ -293,4 +294,4 @@ def _may_start_at(service: Service, slot: Slot, now: float) -> float | None:
     newest = slot.newest
     if not newest.state.is_failure:
         return now
-    return restart_after_exit(newest, service.spec.task_template.restart_policy, now=now).start_after
+    return restart_after_exit(service, newest, now=now).start_after

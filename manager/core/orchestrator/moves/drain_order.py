@@ -93,7 +93,7 @@ class DrainOrder:
 
     def leaves_last(self, service: Service, task: Task) -> bool:
         """A task that starts first, or follows its cluster volumes, stays anyway for as long as no node takes it."""
-        stops_first = not (starts_first(service) or has_cluster_mount(service.spec.task_template))
+        stops_first = not (starts_first(self._snapshot, service) or has_cluster_mount(service.spec.task_template))
         return self._is_tied(service, task) or (stops_first and not self._fits_elsewhere(service))
 
     def is_bound(self, service: Service, task: Task) -> bool:
@@ -132,7 +132,7 @@ class DrainOrder:
         dependents = self._dependent_tasks(service)
         if leaves_last or self._now >= deadline:
             return any(dependents)
-        if starts_first(service) or follows_volumes:
+        if starts_first(self._snapshot, service) or follows_volumes:
             return False
         # A bound dependent waits for this task to move, and then uses its replacement.
         return any(not (other.is_live and self.is_bound(dependent, other)) for dependent, other in dependents)

@@ -8,6 +8,7 @@ from pyswarm.common.rules.tasks.task_waits import current_update_config
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.orchestrator.updates.restarts import is_restarted_with_files
+from pyswarm.manager.core.tasks.overlap import must_run_alone
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
@@ -71,7 +72,7 @@ def updates_start_first(snapshot: Snapshot, service: Service, slot: Slot) -> boo
     is_start_first = current_update_config(service).order is UpdateOrder.START_FIRST
     if service.spec.stable_slots or not is_start_first or has_exclusive_mount(service.spec.task_template):
         return False
-    if any(is_restarted_with_files(snapshot, service, task) for task in slot.live):
+    if must_run_alone(snapshot, service) or any(is_restarted_with_files(snapshot, service, task) for task in slot.live):
         return False
     revisions = (snapshot.revision_of(task) for task in slot.live)
     return not any(revision is not None and has_exclusive_mount(revision.task_template) for revision in revisions)

@@ -21,6 +21,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.rules.tasks.restart_tracker import is_recycled, tracker_of
 from pyswarm.common.rules.tasks.served_ports import lost_port_problem
 from pyswarm.common.rules.tasks.slot_history import SlotKey
 from pyswarm.common.rules.tasks.task_ends import is_node_fault
@@ -198,8 +199,17 @@ class _Tally:
 
 def _running_since(tasks: Sequence[Task], now: float) -> float | None:
     """Return when the last of these tasks began to run; None if none runs."""
-    starts = [past_timestamp(task.status.timestamp, now=now) for task in tasks if task.state is TaskState.RUNNING]
+    running = (task for task in tasks if task.state is TaskState.RUNNING)
+    starts = [past_timestamp(task.status.timestamp, now=now) - _recycled_seconds(task) for task in running]
     return max(starts) if starts else None
+
+
+def _recycled_seconds(task: Task) -> float:
+    """Estimate how long the task's predecessors have worked, if they ended on purpose. None may outlive the monitor."""
+    tracker = tracker_of(task)
+    if tracker.last_exit is None or not is_recycled(tracker.last_exit):
+        return 0.0
+    return tracker.last_exit.ran_seconds * tracker.restarts
 
 
 def _gets_no_further_task(slot: Slot) -> bool:

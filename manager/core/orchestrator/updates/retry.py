@@ -50,7 +50,7 @@ def last_failed_attempt(service: Service, slot: Slot, *, now: float) -> Task | N
         return None
     if task.state is TaskState.COMPLETE and not slot.live:
         return None
-    decision = restart_after_exit(task, service.spec.task_template.restart_policy, now=now)
+    decision = restart_after_exit(service, task, now=now)
     return task if decision.start_after is None else None
 
 

@@ -17,7 +17,7 @@ from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.model.objects import Config, ContainerStatus, Secret, Service, TaskStatus, VolumeHome
+from pyswarm.proto.model.objects import Config, ContainerStatus, Listeners, Secret, Service, TaskStatus, VolumeHome
 from pyswarm.proto.model.spec import (
     ConfigReference,
     ConfigSpec,
@@ -130,6 +130,20 @@ def test_the_furthest_of_several_reports_counts_and_is_stamped_by_the_manager():
     after = one(fold(snapshot_with(task), reports, now=99.0))
     assert after.status.state is TaskState.RUNNING
     assert after.status.timestamp == 99.0
+
+
+@pytest.mark.parametrize(
+    ("running", "has_served"),
+    [
+        (TaskStatus(TaskState.RUNNING, is_checked=True), True),
+        (TaskStatus(TaskState.RUNNING, listeners=Listeners((80,))), True),
+        (TaskStatus(TaskState.RUNNING, listeners=Listeners(loopback_ports=(80,))), False),
+    ],
+)
+def test_a_failed_task_remembers_whether_it_has_served(running, has_served):
+    task = replace(a_task("t", service=WEB, node="n1"), status=running)
+    after = one(fold(snapshot_with(task), [Report("n1", "t", TaskStatus(TaskState.FAILED))], now=99.0))
+    assert after.status.has_served is has_served
 
 
 def test_the_last_report_of_one_state_counts():

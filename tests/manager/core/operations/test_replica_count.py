@@ -198,5 +198,7 @@ def test_tasks_follow_the_count_and_name_its_cause() -> None:
 
 def test_a_service_that_may_have_several_replicas_is_moved_start_first() -> None:
     single = Service("s", spec=a_service_spec(replicas=1))
-    assert not starts_first(single)
-    assert starts_first(replace(single, spec=replace(single.spec, autoscale=replace(AUTO, min_replicas=1))))
+    assert not starts_first(Snapshot.of(), single)
+    assert starts_first(
+        Snapshot.of(), replace(single, spec=replace(single.spec, autoscale=replace(AUTO, min_replicas=1)))
+    )

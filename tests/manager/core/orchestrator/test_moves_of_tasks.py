@@ -111,7 +111,7 @@ def test_a_slot_is_not_moved_again_while_what_it_was_moved_from_still_runs(is_st
 
 def test_a_stop_first_service_never_has_two_tasks_in_a_slot():
     world = settled(a_service_spec(replicas=1))
-    assert not starts_first(world.service("web"))
+    assert not starts_first(world.snapshot, world.service("web"))
 
     def check(at: World) -> None:
         assert len(at.running("web")) <= 1

@@ -24,7 +24,7 @@ def waits(policy: RestartPolicy, *tasks: Task) -> float | None:
     """How long after the last one's death the next task starts."""
     last = tasks[-1]
     service = replace(WEB, spec=replace(WEB.spec, task_template=replace(WEB.spec.task_template, restart_policy=policy)))
-    verdict = restart_after_exit(slots_of(service, tasks)[1].newest, policy, now=last.status.timestamp)
+    verdict = restart_after_exit(service, slots_of(service, tasks)[1].newest, now=last.status.timestamp)
     return None if verdict.start_after is None else verdict.start_after - last.status.timestamp
 
 
@@ -80,8 +80,8 @@ def test_a_delay_longer_than_the_limit_stays_what_it_is():
 def test_a_new_leader_goes_on_with_a_delay_that_has_begun():
     """Swarm mistake 23: it is counted from the death, not from when the leader noticed it."""
     task = dead(1, at=1000.0)
-    assert restart_after_exit(task, RestartPolicy(), now=1003.0).start_after == 1005.0
-    assert restart_after_exit(task, RestartPolicy(), now=1009.0).start_after == 1009.0
+    assert restart_after_exit(WEB, task, now=1003.0).start_after == 1005.0
+    assert restart_after_exit(WEB, task, now=1009.0).start_after == 1009.0
 
 
 MONTH = 30 * 24 * 3600.0

@@ -9,6 +9,8 @@ from lib.fakes.companion_node import companion_node, init, task_with
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
+from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition, TaskState
 from pyswarm.worker.agent.tasks import record
@@ -40,6 +42,24 @@ async def test_an_exit_that_is_first_seen_after_a_reboot_is_no_completion(
         await node.start_agent()
         await elapse(1)
         assert node.status().state is state
+
+
+@pytest.mark.parametrize(("is_rebooted", "code"), [(True, ReasonCode.CONTAINER_ERROR), (False, "")])
+@on_a_virtual_clock
+async def test_a_failure_that_is_first_seen_after_a_reboot_is_not_blamed_on_the_program(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_rebooted: bool, code: str
+):
+    accepted = task_with()
+    async with companion_node(tmp_path) as node:
+        node.agent.assign(accepted)
+        await elapse(1)
+        await node.kill_agent()
+        node.runtime.exit(accepted.task.id, 143)
+        if is_rebooted:
+            monkeypatch.setattr(record, "machine_identity", lambda: "the next boot")
+        await node.start_agent()
+        await elapse(1)
+        assert (node.status().err, task_reason(node.status()).code) == ("task: non-zero exit (143)", code)
 
 
 @pytest.mark.parametrize("companions", [(), (init("a"),)])

@@ -67,28 +67,17 @@ async def test_a_task_without_ports_runs_at_once_and_is_watched_until_it_listens
     assert not [task for task in asyncio.all_tasks() if task.get_name() == "listeners"]
 
 
-async def test_a_task_that_never_listens_is_not_watched_forever(
-    driven: TaskHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(listening, "FIRST_LISTENER_SECONDS_MAX", 0.05)
-    driven.network.listening = Listeners()
-    driven.start()
-    await eventually(lambda: driven.network.listener_reads > 0)
-    await eventually(lambda: not any(task.get_name() == "listeners" for task in asyncio.all_tasks()))
-    assert driven.reports[-1].listeners is None
-
-
-async def test_a_task_without_ports_reports_its_passed_check_instead_of_listeners(driven: TaskHarness) -> None:
+async def test_a_task_without_ports_reports_its_passed_check_and_then_its_listeners(driven: TaskHarness) -> None:
     check = HealthConfig(("CMD", "true"), interval_seconds=0.01)
     container = replace(driven.accepted.spec.container_spec, healthcheck=check)
     driven.accepted = replace(driven.accepted, spec=replace(driven.accepted.spec, container_spec=container))
     driven.controller = driven.make()
+    driven.network.listening = SERVING
     driven.start()
     assert (await driven.until(TaskState.RUNNING)).is_checked
-    assert not [task for task in asyncio.all_tasks() if task.get_name() == "listeners"]
+    await eventually(lambda: driven.reports[-1].listeners == SERVING)
     driven.desire(TaskState.SHUTDOWN)
     assert not (await driven.until(TaskState.SHUTDOWN)).is_checked
-    assert not driven.network.listener_reads
 
 
 async def test_a_task_that_stops_listening_is_reported_also_by_the_next_agent(driven: TaskHarness) -> None:
