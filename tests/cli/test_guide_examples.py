@@ -1,4 +1,4 @@
-"""The Compose files in the pages on deploying and on data are ones that `pyswarm up` takes."""
+"""The Compose files in the first guide and the pages on deploying and on data are ones that `pyswarm up` takes."""
 
 import re
 import textwrap
@@ -13,13 +13,14 @@ GUIDES = [
     ROOT / "docs/guides" / f"{name}.md"
     for name in ("compose", "updates", "secrets", "networks", "https", "placement-and-jobs", "images", "data")
 ]
+FIRST_GUIDE = ROOT / "docs/guides/first-cluster.md"
 REFERENCES = [ROOT / "docs/reference" / f"{name}.md" for name in ("services", "secrets-and-configs", "networking")]
 
 
 def compose_files() -> dict[str, str]:
     """Return the examples that are whole Compose files, by page and number."""
     files = {}
-    for page in (*GUIDES, *REFERENCES):
+    for page in (FIRST_GUIDE, *GUIDES, *REFERENCES):
         blocks = map(textwrap.dedent, re.findall(r"```yaml\n(.*?) *```", page.read_text(), re.DOTALL))
         for number, text in enumerate(blocks, start=1):
             if text.startswith("services:"):
