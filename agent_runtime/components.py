@@ -15,6 +15,7 @@ from pyswarm.agent_runtime.container.apparmor import AppArmorProfiles
 from pyswarm.agent_runtime.container.containers import Containers
 from pyswarm.agent_runtime.container.events import Events
 from pyswarm.agent_runtime.container.exits import ExitHandler
+from pyswarm.agent_runtime.container.file_settlement import FileSettlement
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.launch import Launcher
 from pyswarm.agent_runtime.container.locks import ContainerLocks
@@ -195,6 +196,7 @@ async def assemble(
         seeder=VolumeSeeder(volumes, images, inventory, scratch=state.root),
         eraser=eraser,
         written_files=WrittenFileKeeper(kept_files, host),
+        settlement=FileSettlement(state=state, store=kept_files),
         persistent_volumes=persistent_volumes,
         clock=SYSTEM_CLOCK,
         tasks=tasks,

@@ -27,7 +27,12 @@ from pyswarm.agent_runtime.volume.kept import calls as kept_calls
 from pyswarm.agent_runtime.volume.plugins import Plugins
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rules.node_support.kernel_support import LAYER_LIMITS, USER_NAMESPACES
-from pyswarm.common.rules.node_support.runtime_features import KEEPS_FILES, RELAYED_BUILDS, RUNTIME_FEATURES
+from pyswarm.common.rules.node_support.runtime_features import (
+    KEEPS_FILES,
+    RELAYED_BUILDS,
+    RUNTIME_FEATURES,
+    SETTLES_FILES,
+)
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc as rpc
@@ -65,7 +70,7 @@ class RuntimeService(rpc.RuntimeServicer):
             cgroup_version=self._cgroup_version,
             kernel=os.uname().release,
             lacks=self._missing_features,
-            features=(*RUNTIME_FEATURES, RELAYED_BUILDS, KEEPS_FILES),
+            features=(*RUNTIME_FEATURES, RELAYED_BUILDS, KEEPS_FILES, SETTLES_FILES),
             apparmor=self._apparmor.status(),
             capacity=types.Resources(
                 nano_cpus=len(os.sched_getaffinity(0)) * 1_000_000_000,
@@ -206,6 +211,10 @@ class RuntimeService(rpc.RuntimeServicer):
     async def TakeFiles(self, request: pb.ContainerId, context: Any) -> pb.TakeFilesResponse:
         return pb.TakeFilesResponse(is_source_running=not await self._parts.containers.take_files(request.id))
 
+    async def SettleFiles(self, request: pb.SettleFilesRequest, context: Any) -> pb.SettleFilesResponse:
+        await self._parts.containers.settle_files(request.id, discard=request.discard)
+        return pb.SettleFilesResponse()
+
     async def StartContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:
         return await self._parts.containers.start(request.id)
 
@@ -235,7 +244,9 @@ class RuntimeService(rpc.RuntimeServicer):
         return await self._parts.stopping.kill(request.id, request.signal)
 
     async def RemoveContainer(self, request: pb.RemoveContainerRequest, context: Any) -> pb.RemoveContainerResponse:
-        await self._parts.containers.remove(request.id, force=request.force, with_volumes=request.with_volumes)
+        await self._parts.containers.remove(
+            request.id, force=request.force, with_volumes=request.with_volumes, set_files_aside=request.set_files_aside
+        )
         return pb.RemoveContainerResponse()
 
     async def GetContainer(self, request: pb.ContainerId, context: Any) -> pb.Container:

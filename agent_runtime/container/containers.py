@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from pyswarm.agent_runtime.container.changes import Started
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.exits import ExitHandler
+from pyswarm.agent_runtime.container.file_settlement import FileSettlement
 from pyswarm.agent_runtime.container.file_transfer import FileTransfers
 from pyswarm.agent_runtime.container.inventory import Inventory, not_found
 from pyswarm.agent_runtime.container.launch import CannotStart, Launcher
@@ -64,6 +65,7 @@ class Containers:
     seeder: VolumeSeeder
     eraser: BackgroundEraser
     written_files: WrittenFileKeeper
+    settlement: FileSettlement
     persistent_volumes: PersistentVolumes
     clock: Clock
     tasks: asyncio.TaskGroup
@@ -150,7 +152,9 @@ class Containers:
             request=fingerprint(config) if is_config_modified else "",
             mounted_images=mounted_images,
         )
-        record = self.persistent_volumes.with_resolved_mounts(ContainerRecord(container_id, merged, created))
+        has_files = (config.keeps_files or config.sets_files_aside) and not config.files_from
+        record = ContainerRecord(container_id, merged, created, has_files=has_files)
+        record = self.persistent_volumes.with_resolved_mounts(record)
         spec = self.preparer.spec_of(container_id, record.config, created.image)
         if config.stop_signal:
             parse_signal(config.stop_signal)
@@ -314,32 +318,62 @@ class Containers:
         async with self.locks.locked(container_id) as entry:
             return not entry.record.is_alive and await self.written_files.keep(entry.record, is_last_chance=False)
 
+    async def settle_files(self, container_id: str, *, discard: bool) -> None:
+        """See `FileSettlement.settle`. Raises FailedPrecondition if the container runs."""
+
+        async def settle(entry: Entry) -> None:
+            if entry.record.is_alive:
+                raise FailedPrecondition(f"container {container_id} still uses its files", remedy="Stop it first.")
+            await self._wait_until_unmounted(entry)
+            await self.settlement.settle(entry, discard=discard)
+
+        await self.locks.run_locked(container_id, settle)
+
+    async def _wait_until_unmounted(self, entry: Entry) -> None:
+        await self.launcher.discard_held(entry)
+        if entry.record.outcome is not None:
+            await entry.cleaned.wait()
+
     async def remove(
-        self, container_id: str, *, force: bool, with_volumes: bool = False, erase_later: bool = False
+        self,
+        container_id: str,
+        *,
+        force: bool,
+        with_volumes: bool = False,
+        erase_later: bool = False,
+        set_files_aside: bool = False,
     ) -> None:
         """Remove a container and all its files. A running one is killed with `force`, and rejected without.
 
         `with_volumes`: also remove its anonymous volumes, unless another container uses them. `erase_later`: return
-        before its files are erased.
+        before its files are erased. `set_files_aside`: a replica's files become kept files.
         """
         request = Request.REMOVE_BY_FORCE if force else Request.REMOVE
         entry = self.inventory.entry(container_id)
         erase_later |= entry.record.config.restartable and entry.record.config.volatile
         await self.locks.run_shielded(
-            self._remove_locked(entry, request, erase_later=erase_later, with_volumes=with_volumes)
+            self._remove_locked(
+                entry, request, erase_later=erase_later, with_volumes=with_volumes, set_files_aside=set_files_aside
+            )
         )
 
     async def _remove_locked(
-        self, entry: Entry, request: Request, *, erase_later: bool = False, with_volumes: bool = False
+        self,
+        entry: Entry,
+        request: Request,
+        *,
+        erase_later: bool = False,
+        with_volumes: bool = False,
+        set_files_aside: bool = False,
     ) -> None:
         async with entry.lock:
             self.inventory.check_present(entry)
             if action_for(entry.record, request) is Action.KILL:
                 await self.stopping.kill_all(entry)
-            await self.launcher.discard_held(entry)
-            if entry.record.outcome is not None:
-                await entry.cleaned.wait()
+            await self._wait_until_unmounted(entry)
             await self.written_files.keep(entry.record, is_last_chance=True)
+            if set_files_aside and entry.record.has_files:
+                await self.settlement.settle(entry, discard=False)
             if layer := self.preparer.state.limited_layer(entry.record):
                 await asyncio.to_thread(layer.unmount)
             leftovers = [self.preparer.state.discard(entry.record.id)]

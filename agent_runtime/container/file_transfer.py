@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.launch import Launcher
@@ -66,6 +68,7 @@ class FileTransfers:
                     return True
             log.info("starting afresh: this node has no matching files of the previous task", container=container_id)
             (target.directory / HAS_FILES_MARKER).touch()
+            target.record = replace(target.record, has_files=True)
             return True
 
     def _has_files(self, entry: Entry) -> bool:
@@ -86,6 +89,8 @@ class FileTransfers:
         if source.record.outcome is not None:
             await source.cleaned.wait()  # until its overlays are unmounted
         await asyncio.to_thread(self._move, source.record, target.record)
+        source.record = replace(source.record, has_files=False)
+        target.record = replace(target.record, has_files=True)
 
     def _move(self, source: ContainerRecord, target: ContainerRecord) -> None:
         old, new = self.state.path(source.id), self.state.path(target.id)

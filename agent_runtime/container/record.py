@@ -129,6 +129,8 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     """The directory with its /etc/hosts, /etc/hostname and /etc/resolv.conf, once it has been started."""
     apparmor_profile: str = ""
     """The profile that the latest start applied."""
+    has_files: bool = False
+    """Its writable layer has a replica's files, which were neither passed on, set aside nor discarded."""
 
     @property
     def ids(self) -> IdRange:
@@ -232,6 +234,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
             was_stopped=self.was_stopped,
             etc_directory=self.etc_directory,
             apparmor_profile=self.apparmor_profile,
+            has_files=self.has_files,
         )
         if self.tuning is not None:
             message.config.tuning.CopyFrom(self.tuning)

@@ -15,7 +15,8 @@
         upper/ work/         its writable layer
         image-mounts/        the writable layers of its image mounts (`mounts/image_mounts.py`)
         layer/               with a limit, a file system that has these layers instead (`mounts/limited_layer.py`)
-        has-files            with `keeps_files`: it has its replica's files (`file_transfer.py`)
+        has-files            it has its replica's files (`file_transfer.py`)
+        files-settled        they were set aside or discarded (`file_settlement.py`)
         stdin stdout stderr  FIFOs
         log/                 its output
 
@@ -160,7 +161,7 @@ class StateDirectory:
         calls.call("fchmodat", directory, b"upper", mode)
         for name in (b"stdout", b"stderr", *((b"stdin",) if record.config.open_stdin else ())):
             calls.call("mknodat", directory, name, stat.S_IFIFO | 0o600, 0)
-        if record.config.keeps_files and not record.config.files_from:
+        if record.has_files:
             calls.call("mknodat", directory, HAS_FILES_MARKER.encode(), stat.S_IFREG | 0o600, 0)
         calls.close(directory)
         calls.call("renameat2", n.AT_FDCWD, temporary, n.AT_FDCWD, f"{self.root}/{record.id}".encode(), 0)
@@ -257,6 +258,7 @@ class StateDirectory:
             tuning=tuning,
             oom_kills=_read(path / run_files.OOM_KILLS_FILE, int) or 0,
             apparmor_profile=(_read(path / SPEC_FILE, _SpecExcerpt) or _SpecExcerpt()).process.apparmor_profile,
+            has_files=(config.keeps_files or config.sets_files_aside) and path_exists(path / HAS_FILES_MARKER),
         )
         if config.restartable:
             record = run_files.load_into(path, record)

@@ -36,7 +36,7 @@ class VolumeSelection(NamedTuple):
 def select_containers(
     containers: Iterable[ContainerView], images: Images, filters: Filters, *, now: float
 ) -> list[ContainerView]:
-    """Select stopped containers, except a task's container that is about to start.
+    """Select stopped containers, except a task's container that is about to start, or that has a replica's files.
 
     Label filters also match the labels of a container's image.
     Init containers and sidecars stay until their main container has exited: the agent reads its progress from them.
@@ -48,6 +48,7 @@ def select_containers(
         for view in containers
         if (view.state == "exited" or (view.is_standalone and view.state == "created"))
         and task_id_of(view.container.id, view.container.config) not in unfinished
+        and not view.container.has_files
         and view.container.created_at < until
         and filters.labels(labels_of(view, images))
     ]

@@ -152,6 +152,8 @@ SINCE: Final[Mapping[str, int]] = {
     "Service.keeps": 8,
     "EarlierAttempts.has_served": 8,
     "TaskStatus.has_served": 8,
+    "Task.files_fate": 8,
+    "Task.sets_files_aside": 8,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.

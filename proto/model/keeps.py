@@ -25,6 +25,8 @@ class Keeps(Struct, frozen=True, omit_defaults=True, gc=False):
     """It mounts host folders, and moves only to a node that has their content."""
     files: bool = False
     """Its containers' files outlive a crash or a restart."""
+    sets_files_aside: bool = False
+    """If its next task starts without those files, and nobody asked for that, their node keeps them for a time."""
     identity: bool = False
     """It keeps its host name and addresses."""
     is_sole_writer: bool = False

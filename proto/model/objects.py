@@ -33,6 +33,7 @@ from pyswarm.proto.model.spec import (
     TaskSpec,
 )
 from pyswarm.proto.model.states import (
+    FilesFate,
     FolderState,
     JobState,
     NodeState,
@@ -402,6 +403,10 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     """A copy of its slot's, if it is a persistent replica. `addresses` then include these."""
     keeps_files: bool = False
     """Whether it is a persistent replica, whose node keeps its containers' files for the slot's next task."""
+    sets_files_aside: bool = False
+    """Whether its node sets those files aside when it removes the containers, unless it was told to discard them."""
+    files_fate: FilesFate = FilesFate.UNDECIDED
+    """Written once, after the task has ended."""
 
     @property
     def state(self) -> TaskState:

@@ -185,6 +185,14 @@ class Persistence(IntEnum):
     DISPOSABLE = 2
 
 
+class FilesFate(IntEnum):
+    """What a node does with the files of an ended task that no later task has taken over."""
+
+    UNDECIDED = 0
+    SET_ASIDE = 1
+    DISCARD = 2
+
+
 class PrefetchState(IntEnum):
     """How far a replacement's images have come. With RELEASED its predecessor is stopping, and it may be placed."""
 

@@ -57,6 +57,17 @@ class TaskVolumesPort(Protocol):
     async def create(self, task_id: str, task: TaskSpec, /) -> str:
         """Create a task's volumes and return their directory; idempotent."""
 
+    def mark_initialized(self, task_id: str, *, boot: str) -> None:
+        """Record that the task's init containers have completed in this boot."""
+
+    def retain(self, task_id: str) -> None:
+        """Leave an ended task's volumes to the next task, if they are initialized."""
+
+    def is_retained(self, task_id: str, /) -> bool: ...
+
+    async def take_over(self, task_id: str, *, source_id: str) -> str | None:
+        """Give a task the volumes that another has left, and return their boot; None if there are none."""
+
     async def remove(self, task_id: str) -> None:
         """Remove a task's volumes, if it has any."""
 
@@ -72,6 +83,18 @@ class NoTaskVolumes:
             "this node supports neither task volumes nor init containers and sidecars",
             remedy="Constrain the service to nodes that use pyswarm's own runtime.",
         )
+
+    def mark_initialized(self, task_id: str, *, boot: str) -> None:
+        """There is nothing to mark."""
+
+    def retain(self, task_id: str) -> None:
+        """There is nothing to retain."""
+
+    def is_retained(self, _task_id: str, /) -> bool:
+        return False
+
+    async def take_over(self, task_id: str, *, source_id: str) -> str | None:
+        """There is nothing to take."""
 
     async def remove(self, task_id: str) -> None:
         """There is nothing to remove."""

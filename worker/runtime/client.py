@@ -7,6 +7,7 @@ from pathlib import Path
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rules.node_support.runtime_features import (
     KEEPS_FILES,
+    SETTLES_FILES,
     check_runtime_features,
     required_runtime_features,
 )
@@ -81,6 +82,11 @@ class RuntimeClient:
         response = await self.stub.TakeFiles(pb.ContainerId(id=container_id), timeout=TAKE_FILES_SECONDS)
         return not response.is_source_running
 
+    async def settle_files(self, container_id: str, *, discard: bool) -> None:
+        if SETTLES_FILES in (await self.version()).features:
+            request = pb.SettleFilesRequest(id=container_id, discard=discard)
+            await self.stub.SettleFiles(request, timeout=TAKE_FILES_SECONDS)
+
     async def start(self, container_id: str) -> pb.Container:
         return await self.stub.StartContainer(pb.ContainerId(id=container_id), timeout=CREATE_SECONDS)
 
@@ -91,8 +97,8 @@ class RuntimeClient:
     async def kill(self, container_id: str, signal: str) -> None:
         await self.stub.KillContainer(pb.KillContainerRequest(id=container_id, signal=signal), timeout=CREATE_SECONDS)
 
-    async def remove(self, container_id: str, *, force: bool = False) -> None:
-        request = pb.RemoveContainerRequest(id=container_id, force=force)
+    async def remove(self, container_id: str, *, force: bool = False, discard_files: bool = False) -> None:
+        request = pb.RemoveContainerRequest(id=container_id, force=force, set_files_aside=not discard_files)
         await self.stub.RemoveContainer(request, timeout=STOP_MARGIN_SECONDS)
 
     async def execute(

@@ -42,6 +42,9 @@ class RuntimePort(Protocol):
     async def take_files(self, container_id: str) -> bool:
         """Give a created container the files of its `files_from`. Returns False while their container still runs."""
 
+    async def settle_files(self, container_id: str, *, discard: bool) -> None:
+        """Set aside or erase what a stopped container has in its writable layer, once."""
+
     async def start(self, container_id: str) -> pb.Container: ...
 
     async def stop(self, container_id: str, *, grace_seconds: float) -> pb.Container: ...
@@ -49,7 +52,8 @@ class RuntimePort(Protocol):
     async def kill(self, container_id: str, signal: str) -> None:
         """Send the container's first process a signal, by name or number."""
 
-    async def remove(self, container_id: str, *, force: bool = False) -> None: ...
+    async def remove(self, container_id: str, *, force: bool = False, discard_files: bool = False) -> None:
+        """Without `discard_files`, a replica's files that the container still has are set aside."""
 
     async def execute(
         self, container_id: str, args: Sequence[str], *, timeout_seconds: float, options: pb.ExecConfig | None = None

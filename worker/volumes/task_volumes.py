@@ -1,4 +1,4 @@
-"""Task volumes, and the /dev/shm that a task's containers share: created for a task, and removed when it ends.
+"""Task volumes, and the /dev/shm that a task's containers share. A task that ends by itself leaves them to the next.
 
 They are directories and tmpfs mounts of the node (`common/specs/storage/task_directory.py`), so they outlive the
 daemons and any single container. The directories are the only state: every operation can be repeated after a crash.
@@ -6,12 +6,14 @@ daemons and any single container. The directories are the only state: every oper
 
 import os
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.common.log import get_logger
 from pyswarm.common.specs.storage.task_directory import SHARED_MEMORY, task_volume_path
-from pyswarm.common.stored_paths import is_directory, path_exists
+from pyswarm.common.stored_paths import is_directory, list_matching, path_exists
 from pyswarm.proto.model.spec import TaskSpec, containers_of, mounts_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.worker.commands import run_command
@@ -22,6 +24,11 @@ log = get_logger(__name__)
 SHARED_MEMORY_BYTES: Final = 64 * 1024 * 1024
 """Docker's default size of /dev/shm."""
 REMOVE_SECONDS_MAX: Final = 600.0
+
+_INITIALIZED: Final = ".initialized"
+"""The file in a task's directory with the identity of the boot in which its init containers completed."""
+_RETAINED: Final = ".retained"
+"""The same file, while the directory waits for the next task. Renaming it also works on a full disk."""
 
 
 class _Volume(NamedTuple):
@@ -52,6 +59,37 @@ class TaskVolumes:
         for volume in _volumes_of(task):
             await _create(Path(task_volume_path(directory, volume.name)), volume)
         return directory
+
+    def mark_initialized(self, task_id: str, *, boot: str) -> None:
+        """Raises OSError."""
+        atomic_write(self._root / task_id / _INITIALIZED, boot, sync=Sync.NONE)
+
+    def retain(self, task_id: str) -> None:
+        """Leave an ended task's volumes to the next task, unless they are half initialized. Raises OSError."""
+        with suppress(FileNotFoundError):
+            (self._root / task_id / _INITIALIZED).rename(self._root / task_id / _RETAINED)
+
+    def is_retained(self, task_id: str) -> bool:
+        return path_exists(self._root / task_id / _RETAINED)
+
+    async def take_over(self, task_id: str, *, source_id: str) -> str | None:
+        """Replace a task's unused volumes with those that another has left. Can be repeated. Raises OSError.
+
+        Returns the boot in which they were initialized, or None if the task keeps its own.
+        """
+        own, source = self._root / task_id, self._root / source_id
+        if self.is_retained(source_id):
+            # A reboot has emptied the volumes in memory, so the new ones stay in their place.
+            for volume in list_matching(own, "*"):
+                if volume.is_mount() and not (lost := source / volume.name).is_mount():
+                    lost.mkdir(exist_ok=True)
+                    await run_command("mount", "--bind", str(volume), str(lost))
+            await self.remove(task_id)
+            source.rename(own)
+
+        if path_exists(own / _RETAINED):
+            (own / _RETAINED).rename(own / _INITIALIZED)
+        return (own / _INITIALIZED).read_text() if path_exists(own / _INITIALIZED) else None
 
     async def remove(self, task_id: str) -> None:
         """Remove a task's volumes, if it has any. Raises OSError."""

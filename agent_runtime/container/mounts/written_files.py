@@ -11,7 +11,7 @@ import errno
 import os
 import posixpath
 import stat
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -38,7 +38,7 @@ from pyswarm.proto.v1 import types_pb2 as types
 
 log = get_logger(__name__)
 
-_CACHE_NAMES: Final = frozenset(
+CACHE_NAMES: Final = frozenset(
     {"__pycache__", ".pytest_cache", ".mypy_cache", ".ruff_cache", ".cache", ".sass-cache", "node_modules"}
 )
 _CACHE_SUFFIXES: Final = (".pyc", ".pid")
@@ -87,14 +87,14 @@ class WrittenFileKeeper:
     def _keep(self, record: ContainerRecord, directory: Path, mount: types.Mount) -> bool:
         if path_exists(directory / _KEPT_FILE):
             return True
-        changed = _written_changes(record, directory, mount).values()
-        paths = [change.path for change in changed if _has_own_content(directory / "upper", change)]
+        changed = _mount_changes(record, directory, mount).values()
+        paths = [change.path for change in changed if has_own_content(directory / "upper", change)]
         if not paths:
             return False
         subpath = _subpath(directory).lstrip("/")
         top = posixpath.dirname(subpath) if paths == [subpath] else subpath  # a single file may be mounted
         origin = origin_of(record.config.labels, posixpath.normpath(mount.target), KeptReason.DISCARDED)
-        run_seconds = record.outcome.finished_at - record.started_at if record.outcome and record.started_at else 0.0
+        run_seconds = run_seconds_of(record)
         with directory_descriptor(directory / "upper") as upper:
             root = openat2(upper, top or ".", os.O_RDONLY | os.O_CLOEXEC, resolve=n.RESOLVE_NO_SYMLINKS)
         with closing_descriptor(root):
@@ -129,7 +129,7 @@ def written_files(records: Iterable[ContainerRecord], host: HostInfo) -> types.W
     for record in records:
         for directory, mount in _private_copies(record, host):
             try:
-                paths.update(_written_changes(record, directory, mount))
+                paths.update(_mount_changes(record, directory, mount))
             except OSError as error:
                 error_text = f"failed to read {posixpath.normpath(mount.target)}: {error.strerror}"
             except FailedPrecondition as error:
@@ -142,7 +142,7 @@ def _private_copies(record: ContainerRecord, host: HostInfo) -> list[tuple[Path,
     return [(Path(directory), mount) for directory, mount in image_mounts_of(record, host).items() if mount.writable]
 
 
-def _written_changes(record: ContainerRecord, directory: Path, mount: types.Mount) -> dict[str, Change]:
+def _mount_changes(record: ContainerRecord, directory: Path, mount: types.Mount) -> dict[str, Change]:
     """Return the changes of one mount, by their paths in the container."""
     if not path_exists(directory / SUBPATH_FILE):
         return {}  # the container was never started
@@ -150,20 +150,36 @@ def _written_changes(record: ContainerRecord, directory: Path, mount: types.Moun
     mount_points = {*(posixpath.normpath(m.target) for m in record.config.mounts), *etc_files.paths_to_mount(())}
     subpath = _subpath(directory)
     with directory_descriptor(directory / "upper") as upper:
-        written = {
-            target + f"/{change.path}".removeprefix(subpath): change
-            # The mounted directory itself is never a cache, whatever its name.
-            for change in changes(upper, layers, skip=_CACHE_NAMES.difference(subpath.split("/")))
-            if not change.path.endswith(_CACHE_SUFFIXES) and _changes_content(change, upper, layers)
-        }
+        # The mounted directory itself is never a cache, whatever its name.
+        changed = written_changes(upper, layers, skip=CACHE_NAMES.difference(subpath.split("/")))
+    written = {target + f"/{change.path}".removeprefix(subpath): change for change in changed}
     return {path: change for path, change in written.items() if path == target or path not in mount_points}
+
+
+def written_changes(
+    upper: int,
+    layers: Sequence[str],
+    *,
+    mount_points: Collection[str] | None = None,
+    skip: Collection[str] = CACHE_NAMES,
+) -> list[Change]:
+    """Return the changes of content in an upper directory, without caches."""
+    return [
+        change
+        for change in changes(upper, layers, mount_points, skip=skip)
+        if not change.path.endswith(_CACHE_SUFFIXES) and _changes_content(change, upper, layers)
+    ]
+
+
+def run_seconds_of(record: ContainerRecord) -> float:
+    return record.outcome.finished_at - record.started_at if record.outcome and record.started_at else 0.0
 
 
 def _subpath(directory: Path) -> str:
     return os.fsdecode((directory / SUBPATH_FILE).read_bytes()).rstrip("/")
 
 
-def _has_own_content(upper: Path, change: Change) -> bool:
+def has_own_content(upper: Path, change: Change) -> bool:
     """False for a deleted file, and for a renamed one whose content is still in the image."""
     is_present = change.kind in (ChangeKind.ADDED, ChangeKind.CHANGED)
     return is_present and _METACOPY not in os.listxattr(upper / change.path, follow_symlinks=False)

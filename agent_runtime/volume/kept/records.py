@@ -22,6 +22,10 @@ class KeptReason(Enum):
     """The program's version of a file that a deploy replaced."""
     DISCARDED = kept_files.DISCARDED
     """What a program wrote into the private copy of a task that has ended."""
+    ABANDONED = kept_files.ABANDONED
+    """What a program wrote into its container's layer, which no later task got although nobody asked for that."""
+    TEMPORARY = kept_files.TEMPORARY
+    """The part of such files that looks temporary or generated."""
     DELETED = kept_files.DELETED
     """A file that a deploy deleted."""
     REPLACED = kept_files.REPLACED
@@ -34,7 +38,13 @@ class KeptReason(Enum):
     """The small untracked files in an image mount of a task that has ended."""
 
 
-_DISK_SHARES: Final = {KeptReason.EDITED: 0.02, KeptReason.BULK: 0.05, KeptReason.DISCARDED: 0.1}
+_DISK_SHARES: Final = {
+    KeptReason.EDITED: 0.02,
+    KeptReason.BULK: 0.05,
+    KeptReason.DISCARDED: 0.1,
+    KeptReason.ABANDONED: 0.1,
+    KeptReason.TEMPORARY: 0.02,
+}
 """Only sets with these reasons are deleted early. Each reason has its own quota, and so displaces no other."""
 
 
@@ -108,7 +118,7 @@ def spare_sets(sets: Sequence[KeptSet]) -> list[KeptSet]:
 
 
 def _evict(sets: Sequence[KeptSet], reason: KeptReason, budget_bytes: float) -> list[KeptSet]:
-    """Each mount keeps its newest set and that of its longest run; the others are spare.
+    """Each mount keeps its newest set and that of its longest run; the others, and all temporary files, are spare.
 
     The mount that uses the most loses its shortest run first, so a crash loop or a series of deploys displaces neither
     what was there before it began nor the files of other services.
@@ -129,6 +139,8 @@ def _evict(sets: Sequence[KeptSet], reason: KeptReason, budget_bytes: float) -> 
 def _spare_sets(oldest_first: Sequence[KeptSet]) -> list[KeptSet]:
     """Return the sets of one mount that may be evicted, with the shortest run last."""
     longest_first = sorted(oldest_first, key=lambda kept: -kept.run_seconds)
+    if oldest_first[0].origin.reason is KeptReason.TEMPORARY:
+        return longest_first
     return [kept for kept in longest_first[1:] if kept is not oldest_first[-1]]
 
 

@@ -47,7 +47,9 @@ class _Located(NamedTuple):
         return KeptFilesRequest(id=files.id, stack=files.stack, service=files.service, node_id=self.node.id)
 
 
-kept = CommandGroup("kept", help="Manage the files that deploys have replaced or removed.")
+kept = CommandGroup(
+    "kept", help="Manage the files that deploys have replaced or removed, or that tasks have left behind."
+)
 
 
 @kept.command("ls", help="List kept files. The filters are stack, service, node and reason.")

@@ -20,6 +20,9 @@ RELAYED_BUILDS: Final = "relayed_builds"
 KEEPS_FILES: Final = "keeps_files"
 """The runtime has TakeFiles. Without it, a persistent replica's containers start afresh."""
 
+SETTLES_FILES: Final = "settles_files"
+"""The runtime has SettleFiles. Without it, an ended task's files stay until its containers are removed."""
+
 
 def required_runtime_features(config: pb.ContainerConfig) -> list[str]:
     messages = (config, *config.mounts)

@@ -15,15 +15,17 @@ ALERT_SECONDS: Final = 3 * 86400
 
 CONFLICT: Final = "conflict"
 DISCARDED: Final = "discarded"
+ABANDONED: Final = "abandoned"
 DELETED: Final = "deleted"
 REPLACED: Final = "replaced"
 EDITED: Final = "edited"
 BULK: Final = "bulk"
 SHIPPED: Final = "shipped"
+TEMPORARY: Final = "temporary"
 
-ALERTING_REASONS: Final = (CONFLICT, DISCARDED)
+ALERTING_REASONS: Final = (CONFLICT, DISCARDED, ABANDONED)
 """A program's writes are no longer where it expects them. The other reasons are the normal results of a deploy."""
-REASONS: Final = (*ALERTING_REASONS, DELETED, REPLACED, EDITED, BULK, SHIPPED)
+REASONS: Final = (*ALERTING_REASONS, DELETED, REPLACED, EDITED, BULK, SHIPPED, TEMPORARY)
 
 TOTALS_KIND: Final = "Kept Files"
 """The row of `system df --nodes`."""
@@ -52,7 +54,7 @@ def bounded_sets(sets: Iterable[KeptFileSet]) -> tuple[KeptFileSet, ...]:
             stack=kept.stack[:_TEXT_LENGTH_MAX],
             service=kept.service[:_TEXT_LENGTH_MAX],
             target=kept.target[:_TEXT_LENGTH_MAX],
-            reason=CONFLICT if kept.reason == CONFLICT else DISCARDED,
+            reason=kept.reason if kept.reason in ALERTING_REASONS else DISCARDED,
             kept_at=kept.kept_at,
             paths=[path[-_TEXT_LENGTH_MAX:] for path in kept.paths[:_ALERTING_PATHS_MAX]],
             count=kept.count,
@@ -69,6 +71,8 @@ def describe_paths(kept: KeptFileSet) -> str:
 def describe_kept(kept: KeptFileSet) -> str:
     """Return what happened to the files. The paths are not escaped."""
     files, place = describe_paths(kept), f"{kept.target} of service {kept.service}"
+    if kept.reason in (ABANDONED, TEMPORARY):
+        return f"a task of service {kept.service} wrote {files} outside its volumes, and no later task has them"
     if kept.reason == DISCARDED:
         ran = f"ran for {human_duration(kept.run_seconds).lower()}" if kept.run_seconds else "has ended"
         return f"a task that {ran} wrote {files} in its private copy {place}"

@@ -32,9 +32,18 @@ def decide_keeps(spec: ServiceSpec, named_volumes: tuple[ReplicaVolume, ...] = (
         named_volumes=named_volumes,
         folders=bool(protected_folders(spec)) and not always_fails_over(spec),
         files=is_persistent(spec),
+        sets_files_aside=_sets_files_aside(spec),
         identity=keeps_identity(spec),
         is_sole_writer=_is_sole_writer(spec),
     )
+
+
+def _sets_files_aside(spec: ServiceSpec) -> bool:
+    """Whether a replica's files may be the only copy of something. Interchangeable replicas cannot rely on theirs."""
+    if spec.persistence is Persistence.DISPOSABLE:
+        return False
+    is_unique = spec.mode.replicated is not None and (spec.replicas_max == 1 or bool(spec.stable_slots))
+    return is_unique or is_persistent(spec)
 
 
 def _is_sole_writer(spec: ServiceSpec) -> bool:

@@ -3,13 +3,13 @@
 History is for people: the reaper deletes it at any time, so no decision reads it. A dead task is history unless it is
 its slot's newest, or the result of a job. While the newest has not reached a node it can still be cancelled and
 deleted, so until then the last task that has reached one is not history either. Nor is the task that has a persistent
-replica's files, because they are deleted with it.
+replica's files, or task volumes for the newest, because they are deleted with it.
 """
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
-from pyswarm.common.rules.storage.container_files import has_had_files
+from pyswarm.common.rules.storage.container_files import has_had_files, has_started
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState
 
@@ -34,6 +34,8 @@ def history_ids(service: Service, tasks: Collection[Task]) -> set[str]:
             dead.difference_update(task.id for task in (attempts[-1], *placed[-1:]))
             if attempts[-1].keeps_files:
                 dead.difference_update([task.id for task in attempts if has_had_files(task)][-1:])
+            elif attempts[-1].earlier is not None and not has_started(attempts[-1]):
+                dead.discard(attempts[-1].earlier.files_task_id)
     return dead
 
 

@@ -4,6 +4,7 @@
         <name>/_data/     a task volume; for one in memory, <name> is the mount point of its tmpfs
         _shm/_data/       the /dev/shm of a task with several containers
         .fs-group/<name>  exists once `fs_group` has been applied to that named volume for this task
+        .initialized      or .retained: the next task may take it over (worker/volumes/task_volumes.py)
 
 After a reboot the tmpfs and its `_data` are gone, so data meant for memory is never written to disk.
 """

@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.slot_history import slot_key
 from pyswarm.common.rules.tasks.task_ends import is_node_fault
@@ -61,7 +62,7 @@ from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
 from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
-from pyswarm.proto.model.objects import Node, Revision, Service, Task
+from pyswarm.proto.model.objects import PROJECT_LABEL, Node, Revision, Service, Task
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 STEPS_MAX = 30
@@ -253,7 +254,21 @@ def _failure_remedies(snapshot: Snapshot, service: Service, health: ServiceHealt
         advice += host_path_remedies(snapshot, service, failed)
     if is_update_retrying or has_unreplaced_failures or health.state == HealthState.CRASH_LOOP:
         advice.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
+    if health.state == HealthState.CRASH_LOOP and keeps_of(service).files:
+        advice.append(_stale_files_remedy(service))
     return advice
+
+
+def _stale_files_remedy(service: Service) -> str:
+    labels, name = service.spec.labels, service.spec.name
+    if PROJECT_LABEL in labels:
+        command = f"up --force-recreate {name.removeprefix(f'{labels[PROJECT_LABEL]}_')}"
+    else:
+        command = f"service update --force {name}"
+    return (
+        "Each restart continues with the container's files. If a stale one, such as a pid file, is the cause, "
+        f"`pyswarm {command}` discards all files outside its volumes."
+    )
 
 
 def _failed_update_remedy(snapshot: Snapshot, service: Service) -> str:

@@ -19,6 +19,7 @@ from pyswarm.manager.core.dispatcher.required_volumes import (
 )
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images, relocated_volumes_on
 from pyswarm.manager.core.operations.registry_logins import logins_for
+from pyswarm.manager.core.orchestrator.ended_files import was_deleted_on_request
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
 from pyswarm.manager.core.tasks.dependencies import dependency_graph
 from pyswarm.manager.core.volumes.locations import locations_on, services_needing
@@ -40,7 +41,7 @@ from pyswarm.proto.model.spec import (
     replaced_files,
     secrets_of,
 )
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.states import FilesFate, TaskState
 
 
 class AssignedTask(Struct, frozen=True):
@@ -111,7 +112,7 @@ def affects_assignments(event: Event) -> bool:
 
 def _assignment_fields(task: Task) -> tuple[object, ...]:
     stop = task.desired_state, task.drain_connections_until
-    return (task.node_id, stop, task.port_wait, task.revision_id, _is_assigned(task), task.is_live)
+    return (task.node_id, stop, task.files_fate, task.port_wait, task.revision_id, _is_assigned(task), task.is_live)
 
 
 def _is_assigned(task: Task) -> bool:
@@ -325,6 +326,16 @@ def difference(old: Assignments, new: Assignments) -> AssignmentDiff:
     )
 
 
+def with_final_updates(snapshot: Snapshot, sent: Assignments, changed: AssignmentDiff) -> AssignmentDiff:
+    """Add a last update for each removed task whose files a user has asked to discard. Agents apply removals last."""
+    final = [
+        replace(assigned, task=replace(assigned.task, desired_state=TaskState.REMOVE, files_fate=FilesFate.DISCARD))
+        for assigned in (sent.tasks[id] for id in changed.remove)
+        if was_deleted_on_request(snapshot, assigned.task, assigned.revision)
+    ]
+    return replace(changed, update=(*changed.update, *final)) if final else changed
+
+
 def _dependency_changed(sent: Dependency | None, current: Dependency) -> bool:
     return (
         sent is None
@@ -340,4 +351,5 @@ def _assignment_changed(sent: AssignedTask | None, current: AssignedTask) -> boo
 def _decided_fields(assigned: AssignedTask) -> tuple[object, ...]:
     task = assigned.task
     waits = task.port_wait, task.required_folders
-    return task.desired_state, task.drain_connections_until, waits, assigned.revision.id, assigned.in_place
+    end = task.desired_state, task.drain_connections_until, task.files_fate
+    return end, waits, assigned.revision.id, assigned.in_place

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from pyswarm.common.rules.storage.host_folders import awaited_folder
 from pyswarm.common.rules.tasks.member_groups import is_too_large_to_guess, member_key
+from pyswarm.manager.core.orchestrator.ended_files import settles_predecessor
 from pyswarm.manager.core.orchestrator.revalidate import affects_decisions
 from pyswarm.manager.core.orchestrator.steady_state import stays_steady
 from pyswarm.manager.core.tasks.conditions import blocking_types
@@ -95,6 +96,8 @@ class DirtySet:
         """Whether a task event may change the decisions about the task's service."""
         old, new = event.old, event.object
         if event.action != "update" or not (isinstance(old, Task) and isinstance(new, Task)):
+            return True
+        if new.state is not old.state and settles_predecessor(new):
             return True
         if new.service_id in self.steady and stays_steady(commit.snapshot, old, new):
             return False

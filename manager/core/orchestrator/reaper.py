@@ -16,6 +16,7 @@ from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.slot_history import SlotKey, age_key, history_ids, is_dead, is_job_result, slot_key
 from pyswarm.manager.core.legacy import tasks as legacy
+from pyswarm.manager.core.orchestrator.ended_files import settle_files
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -55,6 +56,7 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
         changes += _remove_tasks(snapshot, remaining)
     else:
         changes += _orphan_tasks(snapshot, on_lost_nodes, patience_seconds, now)
+        changes += settle_files(snapshot, service, remaining)
     for revision in _unused_revisions(snapshot, service_id, service, remaining):
         changes.append(Delete("revision", revision.id, revision.version))
 

@@ -4,13 +4,14 @@ from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.storage.container_files import has_had_files
+from pyswarm.common.rules.storage.container_files import has_had_files, has_started, leaves_task_volumes
 from pyswarm.common.rules.storage.mount_claims import data_mounts
 from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.served_ports import runs_as_worker
 from pyswarm.common.rules.tasks.servers import has_served
 from pyswarm.common.rules.tasks.slot_history import age_key
+from pyswarm.common.rules.tasks.task_ends import has_exited
 from pyswarm.manager.core.orchestrator.updates.restarts import runs_same_containers
 from pyswarm.manager.core.tasks.attempts import earlier_attempts, version_in_use
 from pyswarm.manager.core.tasks.node_failures import inherited_failures
@@ -27,6 +28,8 @@ def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Colle
     keeps = keeps_of(service)
     if keeps.files and can_store(snapshot, "Task.keeps_files"):
         task = replace(task, keeps_files=True)
+    if keeps.sets_files_aside and can_store(snapshot, "Task.sets_files_aside"):
+        task = replace(task, sets_files_aside=True)
     if not others:
         return task
     task = replace(task, attempt=max(other.attempt for other in others) + 1)
@@ -42,7 +45,8 @@ def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Colle
         data_changed_at=_data_changed_at(snapshot, service, predecessors, task),
         follows_worker=keeps.files and _follows_worker(predecessors, task),
     )
-    if task.keeps_files and (source := _files_source(snapshot, service, predecessors, task)):
+    find_source = _files_source if task.keeps_files else _task_volumes_source
+    if source := find_source(snapshot, service, predecessors, task):
         # A replica that was asked to move uses its files only if it comes back to their node.
         earlier = replace(earlier, files_task_id=source.id, files_node_id="" if source.move else source.node_id)
     return replace(task, earlier=earlier)
@@ -55,6 +59,20 @@ def _files_source(snapshot: Snapshot, service: Service, predecessors: Sequence[T
         if revision is not None and runs_same_containers(service, snapshot.revision_of(task), revision):
             return task
     return None
+
+
+def _task_volumes_source(
+    snapshot: Snapshot, service: Service, predecessors: Sequence[Task], successor: Task
+) -> Task | None:
+    """Return the task that has ended by itself and left its task volumes. Each run of a job starts afresh."""
+    revision = snapshot.revision_of(successor)
+    if revision is None or service.spec.mode.is_job or not leaves_task_volumes(revision.task_template):
+        return None
+
+    last = next(filter(has_started, reversed(predecessors)), None)
+    if last is None or not has_exited(last):
+        return None
+    return last if runs_same_containers(service, snapshot.revision_of(last), revision) else None
 
 
 def _follows_worker(predecessors: Sequence[Task], successor: Task) -> bool:

@@ -139,9 +139,9 @@ def place_batch(
         decided += place_prefetched(prefetched, group)
         tasks = _undecided(tasks, decided)
 
-    persistent = [task for task in tasks if task.keeps_files and not task.node_id]
-    if persistent:
-        decided += _place_with_files(persistent, group)
+    with_files = [task for task in tasks if task.earlier and task.earlier.files_node_id and not task.node_id]
+    if with_files:
+        decided += _place_with_files(with_files, group)
         tasks = _undecided(tasks, decided)
 
     if not tasks:

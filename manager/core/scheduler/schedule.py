@@ -169,7 +169,7 @@ class _Round:
     def place(self, revision: Revision, tasks: list[Task]) -> None:
         """Place the pending tasks of one revision."""
         task = tasks[0]
-        prefers_a_node = task.prefetch or task.keeps_files
+        prefers_a_node = task.prefetch or task.keeps_files or (task.earlier and task.earlier.files_node_id)
         if len(tasks) == 1 and not prefers_a_node:
             node_id = place_fast_path(task, revision, self._table)
             if node_id:

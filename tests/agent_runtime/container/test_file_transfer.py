@@ -95,3 +95,62 @@ async def test_private_copies_that_were_taken_over_are_no_longer_kept_files(shar
     assert "x" not in await kept_task_ids()
     await shared_host.remove("y")
     assert "y" in await kept_task_ids()
+
+
+WRITE = (
+    "mkdir -p /srv /tmp /var/cache/app /var/log /etc/app; echo $0 | tee /tmp/upload /var/cache/app/page /var/log/app "
+    "/etc/app/generated.conf /srv/app.pid; touch /srv/lock"
+)
+
+
+async def left_behind(host: RuntimeHost, name: str, script: str, **config: Any) -> None:
+    labels = {"pyswarm.task": name, "pyswarm.service.name": name}
+    await host.create(name, "sh", "-ec", script, name, sets_files_aside=True, labels=labels, **config)
+    await run(host, name)
+
+
+async def kept_paths(host: RuntimeHost, service: str) -> dict[str, list[str]]:
+    sets = (await host.stub.ListKeptFiles(pb.ListKeptFilesRequest())).sets
+    return {each.reason: list(each.paths) for each in sets if each.service == service}
+
+
+async def has_files(host: RuntimeHost, name: str) -> bool:
+    return bool((await host.stub.GetContainer(pb.ContainerId(id=name))).has_files)
+
+
+@pytest.mark.parametrize("config", [{}, {"layer_limit_bytes": 16 << 20}], ids=["plain", "limited"])
+async def test_data_is_set_aside_once(shared_host: RuntimeHost, config: dict[str, Any]) -> None:
+    name = f"data{len(config)}"
+    script = f"{WRITE}; echo rows > /srv/rows; mkdir /etc/ui; printf 'SQLite format 3\\0' > /etc/ui/state"
+    await left_behind(shared_host, name, script, **config)
+    assert await has_files(shared_host, name)
+
+    await shared_host.stub.SettleFiles(pb.SettleFilesRequest(id=name))
+    assert (await kept_paths(shared_host, name))["abandoned"] == ["etc/ui/state", "srv/lock", "srv/rows"]
+    assert not await has_files(shared_host, name)
+
+    for each in (await shared_host.stub.ListKeptFiles(pb.ListKeptFilesRequest())).sets:
+        await shared_host.stub.RemoveKeptFiles(pb.KeptFilesRequest(id=each.id, service=each.service))
+    await shared_host.stub.SettleFiles(pb.SettleFilesRequest(id=name))
+    assert await kept_paths(shared_host, name) == {}
+
+
+async def test_temporary_files_are_kept_without_an_alert(shared_host: RuntimeHost) -> None:
+    await left_behind(shared_host, "quiet", WRITE)
+    await shared_host.kill_daemon()
+    await shared_host.start_daemon()
+    await shared_host.stub.RemoveContainer(pb.RemoveContainerRequest(id="quiet", set_files_aside=True))
+
+    assert list(await kept_paths(shared_host, "quiet")) == ["temporary"]
+    alerting = await shared_host.stub.ListKeptFiles(pb.ListKeptFilesRequest(only_alerting=True))
+    assert "quiet" not in [each.service for each in alerting.sets]
+
+
+async def test_discarded_files_are_freed_and_logs_stay(shared_host: RuntimeHost) -> None:
+    await left_behind(shared_host, "large", "mkdir /srv; head -c 8000000 /dev/zero > /srv/large; echo done")
+    await shared_host.stub.SettleFiles(pb.SettleFilesRequest(id="large", discard=True))
+    assert (await shared_host.stub.GetDiskUsage(pb.GetDiskUsageRequest())).containers["large"] < 1_000_000
+    assert await shared_host.lines("large") == ["done"]
+
+    await shared_host.stub.RemoveContainer(pb.RemoveContainerRequest(id="large", set_files_aside=True))
+    assert await kept_paths(shared_host, "large") == {}

@@ -29,3 +29,10 @@ def test_companions_are_listed_and_are_pruned_only_with_their_main_container(mai
 def test_a_companion_that_is_about_to_start_is_not_pruned():
     views = join_records([container("a", "migrate", pb.CREATED)], local_pb2.ListOwnContainersResponse())
     assert select_containers(views, {}, Filters({}), now=1.0) == []
+
+
+def test_a_container_that_has_a_replicas_files_is_not_pruned():
+    stopped = container("t1", "app", pb.STOPPED)
+    stopped.has_files = True
+    views = join_records([stopped], local_pb2.ListOwnContainersResponse())
+    assert select_containers(views, {}, Filters({}), now=1.0) == []

@@ -119,7 +119,7 @@ class CompanionRuntime(FakeRuntime):
             await asyncio.sleep(seconds + 1e-6)
         return await self._respond(container_id)
 
-    async def remove(self, container_id: str, *, force: bool = False) -> None:
+    async def remove(self, container_id: str, *, force: bool = False, discard_files: bool = False) -> None:
         await self.fault()
         self._existing(container_id)
         self.exit(container_id, 137)
@@ -172,6 +172,15 @@ class FakeTaskVolumes:
     async def create(self, task_id: str, task: TaskSpec) -> str:
         self.tasks.add(task_id)
         return f"/tasks/{task_id}"
+
+    def mark_initialized(self, task_id: str, *, boot: str) -> None:
+        assert task_id in self.tasks
+
+    def retain(self, task_id: str) -> None:
+        """No later task comes for them."""
+
+    def is_retained(self, task_id: str) -> bool:
+        return False
 
     async def remove(self, task_id: str) -> None:
         self.tasks.discard(task_id)

@@ -31,6 +31,7 @@ class FakeRuntime:
         self.image_health = types_pb2.HealthConfig()
         self.exec_answer = ExecResult(0)
         self.executed: list[tuple[str, ...]] = []
+        self.are_files_discarded: dict[str, bool] = {}
         self.written: dict[str, WrittenFiles] = {}
         self.reported: list[pb.ContainerHealth] = []
 
@@ -105,11 +106,12 @@ class FakeRuntime:
         self._called(f"kill {signal}")
         self._require_alive(container_id)
 
-    async def remove(self, container_id: str, *, force: bool = False) -> None:
+    async def remove(self, container_id: str, *, force: bool = False, discard_files: bool = False) -> None:
         self._called("remove")
         if self._is_alive(container_id) and not force:
             raise FailedPrecondition(f"container {container_id} is running")
         del self.kept[container_id]
+        self.are_files_discarded.setdefault(container_id, discard_files)
         for changes in self._watched_by:
             changes.put_nowait(pb.Container(id=container_id, removed=True))
 
@@ -128,6 +130,11 @@ class FakeRuntime:
         self._called("take_files")
         source_id = self._existing(container_id).config.files_from
         return source_id not in self.kept or not self._is_alive(source_id)
+
+    async def settle_files(self, container_id: str, *, discard: bool) -> None:
+        self._called("settle_files")
+        self._existing(container_id)
+        self.are_files_discarded.setdefault(container_id, discard)
 
     async def written_files(self, task_id: str) -> WrittenFiles:
         self._called("written_files")

@@ -13,6 +13,7 @@ from pyswarm.proto.model.spec import Companion, ContainerSpec, Mount, TaskSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2 as types
+from pyswarm.worker.commands import run_command
 from pyswarm.worker.volumes.task_storage import add_task_storage
 from pyswarm.worker.volumes.task_volumes import TaskVolumes
 
@@ -111,3 +112,38 @@ def test_a_container_that_chooses_its_shared_memory_keeps_it(config: pb.Containe
     before = list(config.mounts)
     add_task_storage(config, TaskSpec(companions=(Companion(),)), "/tasks/t1")
     assert list(config.mounts) == before
+
+
+async def ended_with_files(volumes: TaskVolumes, *, is_initialized: bool = True) -> Path:
+    directory = Path(await volumes.create("t1", TASK))
+    for name in ("logs", "tmp"):
+        (directory / name / "_data/file").write_text(name)
+    if is_initialized:
+        volumes.mark_initialized("t1", boot="first")
+    volumes.retain("t1")
+    return directory
+
+
+def files_in(directory: str) -> list[str]:
+    return sorted(file.read_text() for file in Path(directory).glob("*/_data/file"))
+
+
+async def test_the_next_task_takes_retained_volumes_over(volumes: TaskVolumes) -> None:
+    await ended_with_files(volumes)
+    directory = await volumes.create("t2", TASK)
+    assert [await volumes.take_over("t2", source_id="t1") for _ in range(2)] == ["first"] * 2
+    await volumes.remove("t1")
+    assert files_in(directory) == ["logs", "tmp"]
+
+
+async def test_half_initialized_volumes_are_not_taken_over(volumes: TaskVolumes) -> None:
+    await ended_with_files(volumes, is_initialized=False)
+    directory = await volumes.create("t2", TASK)
+    assert (await volumes.take_over("t2", source_id="t1"), files_in(directory)) == (None, [])
+
+
+async def test_a_volume_in_memory_is_empty_and_in_memory_after_a_reboot(volumes: TaskVolumes) -> None:
+    await run_command("umount", str(await ended_with_files(volumes) / "tmp"))
+    directory = await volumes.create("t2", TASK)
+    await volumes.take_over("t2", source_id="t1")
+    assert (files_in(directory), size_of(Path(directory, "tmp/_data"))) == (["logs"], 1 << 20)

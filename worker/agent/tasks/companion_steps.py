@@ -28,6 +28,8 @@ class CompanionState(NamedTuple):
     """It has exited or been unhealthy at least once."""
     is_restarting: bool = False
     """It is being stopped as unhealthy, or its restart delay is not over."""
+    is_skipped: bool = False
+    """It is an init container whose work an earlier task has left in the task volumes."""
 
     @property
     def is_ready(self) -> bool:
@@ -87,7 +89,7 @@ def _next_in_order(main: pb.Container | None, companions: Sequence[CompanionStat
         if companion.is_sidecar:
             step = _sidecar_step(companion, has_successor_started=has_successor_started)
         else:
-            step = None if has_successor_started else _init_container_step(companion.container)
+            step = None if has_successor_started or companion.is_skipped else _init_container_step(companion.container)
         if step is not None:
             return CompanionStep(step, index)
     return None

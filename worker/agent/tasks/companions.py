@@ -125,7 +125,7 @@ class _Companion:
 
 class InitContainer(_Companion):
     def state(self) -> CompanionState:
-        return CompanionState(self.container.latest)
+        return CompanionState(self.container.latest, is_skipped=self._record.accepted.is_initialized)
 
     async def start(self) -> None:
         self._report_wait(runtime_wait_reason(self.member, "start", fs_group=self._record.accepted.spec.fs_group))

@@ -95,9 +95,12 @@ def compose_labels(accepted: AcceptedTask, member: TaskMember) -> dict[str, str]
 
 
 def add_kept_files(config: pb.ContainerConfig, accepted: AcceptedTask, member: TaskMember) -> None:
-    """Let a persistent replica's container continue with its predecessor's files. An init container starts afresh."""
+    """Say what becomes of a container's files, and whose it continues with. An init container's are never kept."""
     task = accepted.task
-    if not task.keeps_files or (member.companion is not None and not member.is_sidecar):
+    if member.companion is not None and not member.is_sidecar:
+        return
+    config.sets_files_aside = task.sets_files_aside
+    if not task.keeps_files:
         return
     config.keeps_files = True
     if source_id := earlier_of(task).files_task_id:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.rules.storage.container_files import is_discard_requested
 from pyswarm.common.rules.tasks.node_faults import node_condition_of
 from pyswarm.common.rules.tasks.pausing import PAUSED, is_paused
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
@@ -38,6 +39,7 @@ from pyswarm.worker.agent.tasks.health_watch import HealthWatch
 from pyswarm.worker.agent.tasks.host_folders import FolderWatch
 from pyswarm.worker.agent.tasks.host_ports import choose_host_ports
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
+from pyswarm.worker.agent.tasks.left_files import LeftFiles
 from pyswarm.worker.agent.tasks.listening import ListenerWatch, until_listening
 from pyswarm.worker.agent.tasks.members import members_of
 from pyswarm.worker.agent.tasks.network_request import (
@@ -86,6 +88,7 @@ class TaskController:
         one_off = accepted.spec.one_off
         self.client = AttachedClient(self._woken.set) if one_off is not None and one_off.is_attached else None
         self._file_updater = FileUpdater(context)
+        self._left_files = LeftFiles(context, self._record)
         self._is_assigned = True
         self._remark = ""
         self._expects_pause = False
@@ -187,6 +190,8 @@ class TaskController:
                     pass
                 if self._is_anything_alive:
                     await self._file_updater.update(self._record.accepted)
+                elif self._is_assigned and self._record.state.is_terminal:
+                    await self._left_files.settle()
             except Unavailable as error:
                 log.warning("task step failed; retrying", task=self.task_id, reason=error.message)
                 self._report_blocker(error.message)
@@ -368,6 +373,8 @@ class TaskController:
         earlier = earlier_of(self._record.accepted.task)
         if not earlier.files_task_id or self._record.state >= TaskState.STARTING:
             return True
+        await self._left_files.take_task_volumes()
+
         companions = () if self._companions is None else self._companions.containers.values()
         for container in (self._container, *companions):
             if container.latest is None or not container.latest.config.files_from:
@@ -391,6 +398,8 @@ class TaskController:
         await self._merge_folders()
         if not await self._take_files():
             return False
+        if companions.states()[index].is_skipped:
+            return True
         if self._record.state < TaskState.STARTING:
             self._record_state(TaskState.STARTING, "starting")
         if self._record.state is TaskState.STARTING:
@@ -418,6 +427,7 @@ class TaskController:
         # A task runs only once, so the journal must record the start durably before the container starts.
         self._wait.begin("waiting for the node's disk")
         await self._context.journal.synced()
+        self._left_files.mark_initialized()
         self._wait.begin(runtime_wait_reason(self._main, "start", fs_group=self.spec.fs_group))
         await self._container.start()
         if expected and self._container.latest is not None:
@@ -580,7 +590,7 @@ class TaskController:
                 log.debug("the container was already removed", task=self.task_id)
         if not self._record.state.is_terminal:
             await self._discarded_files()
-        await self._resources.release()
+        await self._resources.release(discard_files=is_discard_requested(self._record.accepted.task))
         self._record.forget()
         log.info("task removed", task=self.task_id)
 
@@ -602,6 +612,8 @@ class TaskController:
         container = self._container.latest if container is None else container
         await self._folders.check_after_exit()
         files = await self._discarded_files()
+        if state in (TaskState.COMPLETE, TaskState.FAILED):
+            self._left_files.retain_task_volumes()  # before the report, which may start the next task at once
         self._record_state(state, message, err, node_condition, container=container, discarded_files=files)
 
     async def _discarded_files(self) -> WrittenFiles | None:

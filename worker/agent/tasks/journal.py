@@ -50,6 +50,8 @@ class AcceptedTask(Struct, frozen=True, omit_defaults=True):
     merge_images_since: float = 0.0
     finished_hooks: int = 0
     """How many of its post-start hooks have succeeded."""
+    is_initialized: bool = False
+    """It continues with task volumes that an earlier task's init containers have filled, so its own do not run."""
 
 
 class _Line(Struct, frozen=True, omit_defaults=True):

@@ -67,6 +67,9 @@ class TaskRecord:
         if assignment.task.required_folders != self.accepted.task.required_folders:
             task = replace(self.accepted.task, required_folders=assignment.task.required_folders)
             self.accepted = replace(self.accepted, task=task)
+        if assignment.task.files_fate and not self.accepted.task.files_fate:
+            task = replace(self.accepted.task, files_fate=assignment.task.files_fate)
+            self.accepted = replace(self.accepted, task=task)
         if replaced := _with_files(before.spec, assignment.spec):
             self.accepted = replace(self.accepted, spec=replaced)
         if self.accepted != before:
@@ -161,6 +164,12 @@ class TaskRecord:
     def record_finished_hook(self) -> None:
         """Raises OSError."""
         accepted = replace(self.accepted, finished_hooks=self.accepted.finished_hooks + 1)
+        self._journal.write(accepted)
+        self.accepted = accepted
+
+    def record_initialized(self) -> None:
+        """Record that the task has its predecessor's initialized task volumes. Raises OSError."""
+        accepted = replace(self.accepted, is_initialized=True)
         self._journal.write(accepted)
         self.accepted = accepted
 

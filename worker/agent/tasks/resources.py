@@ -77,6 +77,10 @@ class TaskResource(ABC):
     async def release(self, task_id: str) -> None:  # noqa: B027
         """Release this resource of a task, or whatever part of it exists. Checks and images have none."""
 
+    async def release_after_exit(self, task_id: str) -> None:
+        if not self.outlives_task:
+            await self.release(task_id)
+
 
 class ImageResource(TaskResource):
     """An image outlives its tasks: others may need it, and `pyswarm image prune` removes unused ones."""
@@ -207,6 +211,10 @@ class TaskVolumesResource(TaskResource):
     async def release(self, task_id: str) -> None:
         await self._context.task_volumes.remove(task_id)
 
+    async def release_after_exit(self, task_id: str) -> None:
+        if not self._context.task_volumes.is_retained(task_id):
+            await self.release(task_id)
+
 
 class ContainerResource(TaskResource):
     """The logs of an exited container stay readable until its task is deleted."""
@@ -244,10 +252,10 @@ class ContainerResource(TaskResource):
         add_task_storage(config, task.spec, prepared.task_directory)
         return config
 
-    async def release(self, task_id: str) -> None:
+    async def release(self, task_id: str, *, discard_files: bool = False) -> None:
         """Remove one container. `TaskResources` also calls this with the id of each companion."""
         try:
-            await self._context.runtime.remove(task_id, force=True)
+            await self._context.runtime.remove(task_id, force=True, discard_files=discard_files)
         except NotFound:
             log.debug("the container was already removed", task=task_id)
 
@@ -340,14 +348,14 @@ class TaskResources:
     async def release_after_exit(self) -> None:
         """Release what an ended task no longer needs."""
         for resource in reversed(self._kinds[: self._prepared_count]):
-            if not resource.outlives_task:
-                await resource.release(self._task_id)
+            await resource.release_after_exit(self._task_id)
         self.needs_release = False
 
-    async def release(self) -> None:
+    async def release(self, *, discard_files: bool = False) -> None:
         """Release everything, including what the journal lost in a power failure."""
         for resource in reversed(self._kinds):
-            await resource.release(self._task_id)
             if isinstance(resource, ContainerResource):
-                for container_id in reversed(self._companion_ids):
-                    await resource.release(container_id)
+                for container_id in (self._task_id, *reversed(self._companion_ids)):
+                    await resource.release(container_id, discard_files=discard_files)
+            else:
+                await resource.release(self._task_id)

@@ -202,7 +202,7 @@ class EngineRuntime:
         action = f"send {signal} to container {container_id}"
         await self._client.call("POST", f"{target.path}/kill", action=action, query={"signal": signal})
 
-    async def remove(self, container_id: str, *, force: bool = False) -> None:
+    async def remove(self, container_id: str, *, force: bool = False, discard_files: bool = False) -> None:  # noqa: ARG002
         """Remove a container and its anonymous volumes."""
         self._execs.forget(container_id)
         target = await self._own.get(container_id)
@@ -238,6 +238,9 @@ class EngineRuntime:
 
     async def take_files(self, container_id: str) -> bool:
         raise AssertionError(f"container {container_id} is on Docker Engine, and so has no files_from")
+
+    async def settle_files(self, container_id: str, *, discard: bool) -> None:
+        """The Engine's writable layers cannot be reached. They go with their containers."""
 
     async def merge_folders(self, container_id: str, *, since: float) -> None:
         """An Engine node gets no task with a `merge_image`, so it has nothing to merge or undo."""

@@ -11,7 +11,13 @@ from contextlib import contextmanager, suppress
 
 from msgspec.structs import replace
 
-from pyswarm.manager.core.dispatcher.assignments import NO_DIFFERENCE, Assignments, assignments_of, difference
+from pyswarm.manager.core.dispatcher.assignments import (
+    NO_DIFFERENCE,
+    Assignments,
+    assignments_of,
+    difference,
+    with_final_updates,
+)
 from pyswarm.manager.core.dispatcher.networks.sent_networks import SentNetworks
 from pyswarm.manager.core.dispatcher.resume import digests_of, stored_statuses, without_unchanged
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
@@ -121,7 +127,8 @@ class Assigner:
             )
             if self._sequence and not current.tasks.keys() <= self.sent.tasks.keys():
                 self._dispatcher.count_placement_message()
-            changed, self.sent = difference(self.sent, current), current
+            changed = with_final_updates(table.snapshot, self.sent, difference(self.sent, current))
+            self.sent = current
             if self._images is not None:
                 needs, gone = self._dispatcher.images.next_update(self._images, table.snapshot, current.tasks.values())
                 changed = replace(changed, needs=(*changed.needs, *needs), remove_needs=(*changed.remove_needs, *gone))

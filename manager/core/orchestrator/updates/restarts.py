@@ -20,6 +20,12 @@ def is_restarted_with_files(snapshot: Snapshot, service: Service, task: Task) ->
     return before != after and runs_same_containers(service, old, new)
 
 
+def is_recreation(service: Service, old: Revision, new: Revision) -> bool:
+    """Whether a user has asked for new containers between two revisions, as `up --force-recreate` does."""
+    before, after = (with_restarts_apart(service, revision.task_template).force_update for revision in (old, new))
+    return after > before
+
+
 def runs_same_containers(service: Service, old: Revision | None, new: Revision) -> bool:
     """Whether only restarts, and changes for which no task is replaced, lie between two revisions of a service."""
     if old is None or old.id == new.id:

@@ -164,7 +164,7 @@ class Runtime(FakeRuntime):
         await self.is_up.wait()
         return await super().containers()
 
-    async def remove(self, container_id: str, *, force: bool = False) -> None:
+    async def remove(self, container_id: str, *, force: bool = False, discard_files: bool = False) -> None:
         await super().remove(container_id, force=force)
         self.gone.put_nowait(container_id)
 

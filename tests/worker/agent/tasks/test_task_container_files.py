@@ -2,13 +2,14 @@
 
 from pathlib import Path
 
+import pytest
 from lib.fakes.agent_on_fakes import assigned, running_agent
 from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.container_files import has_had_files
 from pyswarm.proto.model.attempts import EarlierAttempts
-from pyswarm.proto.model.states import TaskState
+from pyswarm.proto.model.states import FilesFate, TaskState
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.tasks.journal import AcceptedTask
@@ -63,3 +64,36 @@ async def test_docker_engine_is_not_asked_to_keep_files(tmp_path: Path) -> None:
 def test_a_running_task_fails_if_a_power_cut_has_erased_its_containers_start() -> None:
     running, container = TaskState.RUNNING, pb.Container(state=pb.CREATED)
     assert next_step(running, running, container, must_release=True, has_rebooted=True) is Step.REBOOTED
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_discarded"),
+    [
+        ({}, False),
+        ({"desired_state": TaskState.REMOVE, "slot": 1}, True),
+        ({"desired_state": TaskState.REMOVE, "slot": 0}, False),
+        ({"desired_state": TaskState.REMOVE, "slot": 0, "files_fate": FilesFate.DISCARD}, True),
+    ],
+    ids=["no word", "scaled down", "drained global task", "removed global service"],
+)
+async def test_a_removal_discards_files_only_on_request(tmp_path: Path, changes: dict, is_discarded: bool) -> None:
+    async with running_agent(tmp_path, paths=NodePaths(tmp_path)) as node:
+        accepted = assigned("t1")
+        node.agent.assign(accepted)
+        await node.until("t1", TaskState.RUNNING)
+        node.agent.assign(replace(accepted, task=replace(accepted.task, **changes)))
+        node.agent.forget("t1")
+        await eventually(lambda: "t1" not in node.runtime.kept)
+        assert node.runtime.are_files_discarded == {"t1": is_discarded}
+
+
+@pytest.mark.parametrize("fate", [FilesFate.SET_ASIDE, FilesFate.DISCARD])
+async def test_an_ended_tasks_files_meet_their_fate_at_once(tmp_path: Path, fate: FilesFate) -> None:
+    async with running_agent(tmp_path, paths=NodePaths(tmp_path)) as node:
+        node.agent.assign(assigned("t1"))
+        await node.until("t1", TaskState.RUNNING)
+        node.agent.assign(stopped := assigned("t1", TaskState.SHUTDOWN))
+        await node.until("t1", TaskState.SHUTDOWN)
+        node.agent.assign(replace(stopped, task=replace(stopped.task, files_fate=fate)))
+        await eventually(lambda: node.runtime.are_files_discarded == {"t1": fate is FilesFate.DISCARD})
+        assert "t1" in node.runtime.kept
