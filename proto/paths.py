@@ -90,6 +90,11 @@ class NodePaths:
         return self.worker / "volumes.json"
 
     @property
+    def former_volumes_file(self) -> Path:
+        """The volumes that held service data when the node left a cluster (node/kept_volumes.py)."""
+        return self.runtime / "former-service-volumes.json"
+
+    @property
     def required_volumes_file(self) -> Path:
         """The volumes that the managers require on this node (node/required_volumes.py)."""
         return self.worker / "required-volumes.json"

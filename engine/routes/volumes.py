@@ -111,7 +111,7 @@ async def prune(request: Request) -> Response:
         filters = request.filters(*VOLUME_FILTERS)
     else:
         filters = request.filters("label", "label!").with_value("all", "true")
-    service_data = read_kept_volumes_for_pruning(node.paths.kept_volumes_file)
+    service_data = read_kept_volumes_for_pruning(node.paths)
     matching = select_volumes(await _volumes(node), filters, service_data=service_data, now=SYSTEM_CLOCK.now()).removed
     usage = pb.DiskUsage()
     if matching:

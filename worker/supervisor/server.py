@@ -151,6 +151,7 @@ def _read_file(paths: NodePaths, relative_path: str) -> str | None:
         paths.settings_in_force,
         paths.kept_images_file,
         paths.kept_volumes_file,
+        paths.former_volumes_file,
         paths.required_volumes_file,
         paths.certificates / "root-ca.crt",
     )

@@ -107,7 +107,7 @@ def _lost_volume_warnings(settings: Settings, name: str) -> list[str]:
 def unused_volumes(settings: Settings, filters: Filters) -> list[str]:
     """Return the names of the volumes to prune, and print why other unused volumes are kept."""
     require_local_node(settings)
-    service_data = read_kept_volumes_for_pruning(settings.paths.kept_volumes_file, node_file_reader(settings.paths))
+    service_data = read_kept_volumes_for_pruning(settings.paths, node_file_reader(settings.paths))
 
     async def select() -> VolumeSelection:
         async with connect_runtime(settings) as runtime:

@@ -15,7 +15,7 @@ from pyswarm.cli.commands import confirmation, prune
 from pyswarm.cli.commands.images import prune as image_prune
 from pyswarm.cli.commands.volumes import history, remove
 from pyswarm.cli.flags.values import parse_mount
-from pyswarm.common.node.kept_volumes import write_kept_volumes
+from pyswarm.common.node.kept_volumes import read_kept_volumes, write_kept_volumes
 from pyswarm.common.procfs import ProcessStat
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.spec import Mount, VolumeSpec
@@ -23,6 +23,7 @@ from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, VolumeCopy
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc
+from pyswarm.worker.node_file import remove_cluster_state
 
 
 class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
@@ -135,6 +136,19 @@ def test_prune_keeps_service_data_and_names_the_service(pyswarm: Any, runtime: F
     assert (result.out, result.err) == ("Nothing to remove.\n", "left is kept: service db has its data in it.\n")
     assert "left" in runtime.kept
     assert pyswarm.ok("volume", "rm", "left") == "left\n"
+
+
+def test_prune_keeps_service_data_after_the_node_has_left(pyswarm: Any, runtime: FakeRuntime) -> None:
+    paths = pyswarm.paths
+    (paths.volumes / "left").mkdir(parents=True)
+    for services in ({"left": "db", "removed": "web"}, {"of-next-cluster": "cache"}):
+        paths.kept_volumes_file.parent.mkdir(parents=True)
+        write_kept_volumes(paths.kept_volumes_file, services)
+        remove_cluster_state(paths)
+
+    result = pyswarm.run("volume", "prune", "-a", "-f")
+    assert (result.out, result.err) == ("Nothing to remove.\n", "left is kept: service db has its data in it.\n")
+    assert "removed" not in read_kept_volumes(paths.former_volumes_file)
 
 
 @pytest.mark.parametrize("content", [b'{"left": ', b"[]", b"\xff"])

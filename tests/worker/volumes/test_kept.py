@@ -3,7 +3,7 @@
 from pathlib import Path
 from unittest.mock import Mock
 
-from pyswarm.common.node.kept_volumes import read_kept_volumes, read_kept_volumes_for_pruning
+from pyswarm.common.node.kept_volumes import is_damaged, read_kept_volumes
 from pyswarm.common.node.required_volumes import RequiredVolume
 from pyswarm.worker.volumes.kept import KeptVolumes
 
@@ -31,7 +31,7 @@ def test_a_damaged_file_is_rewritten_also_if_the_managers_send_no_volumes(tmp_pa
     file = tmp_path / "volumes.json"
     file.write_text('{"a": ')
     KeptVolumes(file).keep_only({})
-    assert read_kept_volumes_for_pruning(file) == {}
+    assert not is_damaged(file)
 
 
 def test_a_failed_write_is_repeated_at_the_next_update(tmp_path: Path):
