@@ -51,7 +51,7 @@ def config(
     if part:
         text = "".join(f"{line}\n" for line in _list(project, keys, part))
     else:
-        echo_warnings(translate_project(project, DeployedMounts()).stack.warnings)
+        echo_warnings(translate_project(project, DeployedMounts(is_known=False)).stack.warnings)
         text = _document(project, keys, directory="." if no_path_resolution else Path(project.directory).as_posix())
         text = _as_json(text) if format_ == "json" else text
     if output and not quiet:

@@ -4,6 +4,8 @@ import re
 from functools import lru_cache
 from typing import Final
 
+from pyswarm.common.specs.storage.database_files import is_database_file
+
 
 def _words(text: str) -> frozenset[str]:
     return frozenset(text.split())
@@ -22,7 +24,6 @@ _OTHER_FILE_EXTENSIONS = _words(
     "png jpg jpeg gif svg ico webp avif woff woff2 ttf otf eot map txt csv jar war wasm zip gz tar lock sock mmdb log"
 )
 _CONFIG_FILES = _words("caddyfile corefile dockerfile makefile procfile gemfile crontab htpasswd authorized_keys")
-_DATABASE_EXTENSIONS = _words("db db3 sqlite sqlite3 duckdb rdb aof mdb bolt boltdb kdbx")
 
 SQLITE_SUFFIXES: Final = ("-wal", "-shm", "-journal")
 
@@ -113,10 +114,6 @@ def is_certificate(path: str) -> bool:
 def is_project_file(path: str) -> bool:
     is_web_page = extension_of(path) in _WEB_EXTENSIONS
     return (is_program(path) or is_configuration(path) or is_web_page) and not is_state_file(path)
-
-
-def is_database_file(path: str) -> bool:
-    return extension_of(path) in _DATABASE_EXTENSIONS and not name_of(path).lower().startswith((".env.", "thumbs."))
 
 
 def is_state_file(path: str) -> bool:

@@ -28,6 +28,8 @@ class DeployedMounts(Struct, frozen=True):
     locations: tuple[StackVolume, ...] = ()
     unanswered: frozenset[str] = frozenset()
     private_copies: frozenset[tuple[str, str]] = frozenset()
+    is_known: bool = True
+    """False if the cluster was not asked."""
 
 
 class MountKind(StrEnum):

@@ -28,14 +28,14 @@ from pyswarm.cli.projects.mounts.model import DeployedMounts, MountKind, MountPl
 from pyswarm.cli.projects.mounts.paths import display_path, path_below
 from pyswarm.cli.projects.mounts.volume_contents import VolumeContents, file_name_in
 from pyswarm.cli.projects.mounts.volume_names import SLOT, replica_volume_name
+from pyswarm.common.specs.storage.database_files import MOUNTED_ALONE, is_database_file
 from pyswarm.common.specs.storage.volume_options import LOCAL
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.object_name import stack_service_name
 
-_DATABASE_ALONE = (
-    "is a database file in a mount of its own. SQLite writes its journal beside the file, and that is lost with the "
-    "task: in WAL mode, so are recent transactions. Before you store data, move the file into a directory such as "
-    "./data, and mount that."
+_DATABASE_ALONE_REMEDY = (
+    "Move the file into a directory such as ./data, mount that, and give the program the new path. "
+    "If it only reads the file, add `:ro`."
 )
 _OUTSIDE = (
     "is outside the project, but gets a volume of this stack: other projects that mount it see none of its writes, nor "
@@ -264,9 +264,10 @@ class _Rewriter:
         if _is_outside(volume.path):
             reason += "; not shared with other projects"
         if location.is_file and not mount.read_only and self._is_database(path):
+            # Once it is deployed, mounting the directory instead would leave the data behind.
+            if self._deployed.is_known and not volume.is_deployed:
+                raise failure(mount.node.location, f"{display_path(path)} {MOUNTED_ALONE}", _DATABASE_ALONE_REMEDY)
             reason += "; a journal beside it is not kept"
-            if not volume.is_deployed:  # later, mounting the directory instead would leave the data behind
-                self._warnings.add(mount.node.location, display_path(path), _DATABASE_ALONE)
         self._add_row(mount, kind, reason, volume.name)
 
         options: dict[str, _Value] = {
@@ -298,7 +299,9 @@ class _Rewriter:
 
     def _is_database(self, path: str) -> bool:
         source = self._sources.by_path.get(path)
-        return names.is_database_file(path) or (source is not None and any(e.is_database for e in source.entries))
+        if source is not None and source.type is FileType.FILE:
+            return any(entry.is_database for entry in source.entries)
+        return is_database_file(path)
 
     def _declare_data_volume(self, volume: DataVolume) -> None:
         at = location_of(volume.path, self._declarations)

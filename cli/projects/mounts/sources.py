@@ -20,6 +20,7 @@ from pyswarm.cli.projects.mounts.git_status import GitStatus, IgnoreState, Track
 from pyswarm.cli.projects.mounts.model import DeployedMounts, MountKind
 from pyswarm.cli.projects.mounts.paths import ProjectPaths, fold_spelling
 from pyswarm.cli.projects.mounts.volume_names import is_data_volume_name, path_of_volume
+from pyswarm.common.specs.storage.database_files import is_database_file
 from pyswarm.common.specs.storage.folder_manifest import USUAL_UMASK, checkout_umask
 
 _EXPECTED_DATA = ("data", "uploads")
@@ -299,7 +300,7 @@ def _file_entry(path: str, location: str, status: os.stat_result, *, is_tracked:
 
 def _is_database_file(location: str, is_tracked: bool) -> bool:
     """Git also tracks text with such a name, for example a name server's `example.com.db`."""
-    is_named_so = names.is_database_file(location)
+    is_named_so = is_database_file(location)
     if not (is_named_so and is_tracked):
         return is_named_so
     start = _read(Path(location), _SAMPLE_BYTES) if os.path.isfile(location) else b""

@@ -15,6 +15,7 @@ from pyswarm.common.rules.node_support.windows import check_windows_settings
 from pyswarm.common.specs.autoscale import manual_scaling_error
 from pyswarm.common.specs.inferred_settings import RESTART_LABEL, without_inferred
 from pyswarm.common.specs.storage.backup_labels import TARGET_LABEL, lacks_target, policy_of
+from pyswarm.common.specs.storage.database_files import check_database_mounts
 from pyswarm.common.specs.storage.image_mounts import service_without_seeds
 from pyswarm.common.specs.storage.volume_options import CLUSTER
 from pyswarm.common.values.image_reference import parse_reference, without_digest
@@ -96,6 +97,7 @@ def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service
     _check_format(snapshot, spec)
     _check_root(snapshot, spec)
     _check_backup_targets(snapshot, spec, None)
+    check_database_mounts(spec, None)
     runs_immediately = spec.mode.is_job and spec.schedule is None
     job_status = JobStatus(iteration=1) if runs_immediately else JobStatus()
     service = Service(
@@ -361,6 +363,7 @@ def changed_service(
     _check_root(snapshot, spec)
     if not rollback:
         _check_backup_targets(snapshot, spec, service)
+        check_database_mounts(spec, service.spec)
     ports = allocate_ports(snapshot, spec, service)
     affects_tasks = spec.task_template != service.spec.task_template or ports != service.ports
     is_job = spec.mode.is_job

@@ -53,9 +53,8 @@ CASES = [
     ("./db:/docker-entrypoint-initdb.d", {"db/init.sql": "x"}, "files", ["db/init.sql"]),
     ("./nginx.conf:/etc/nginx/nginx.conf", {"nginx.conf": "x"}, "merge", ["nginx.conf"]),
     ("./.env.db:/app/.env", {".env.db": "A=1", ".gitignore": ".env*"}, "merge", [".env.db"]),
-    ("./app.db:/app.db", {"app.db": "x"}, "data", []),
+    ("./data.json:/data.json", {"data.json": "x"}, "data", []),
     ("./app.db:/app.db:ro", {"app.db": "x"}, "files", ["app.db"]),
-    ("./main:/main", {"main": "SQLite format 3\0"}, "data", []),
     ("./acme.json:/etc/traefik/acme.json", {"acme.json": "{}"}, "data", []),
     ("./app.log:/app.log", {}, "data", []),
     ("./data.ms:/data.ms", {}, "data", []),
@@ -277,15 +276,15 @@ def test_untracked_data_needs_a_confirmation_or_is_left_out(folder: Folder) -> N
 
 
 def test_a_state_file_is_the_only_file_of_its_volume(folder: Folder) -> None:
-    folder.write({"app.db": "mine", "other": "x"})
-    planned = folder.plan(web=["./app.db:/srv/app.db", "./acme.json:/acme.json"])
+    folder.write({"data.json": "mine", "other": "x"})
+    planned = folder.plan(web=["./data.json:/srv/data.json", "./acme.json:/acme.json"])
 
-    database = planned.mounts["web:/srv/app.db"]
-    assert (database.source, database.subpath) == ("shop_file.app.db", "app.db")
-    assert planned.seeded("web:/srv/app.db") == {"app.db"}
+    database = planned.mounts["web:/srv/data.json"]
+    assert (database.source, database.subpath) == ("shop_file.data.json", "data.json")
+    assert planned.seeded("web:/srv/data.json") == {"data.json"}
     assert len(planned.plan.uploads) == 1
     assert "--chmod=600" in (planned.build("web:/acme.json").dockerfile_text or "")
-    assert folder.plan(start_empty=True).seeded("web:/srv/app.db") == set()
+    assert folder.plan(start_empty=True).seeded("web:/srv/data.json") == set()
 
 
 @pytest.mark.parametrize("files", [{}, {"nginx.conf/": ""}])
@@ -341,14 +340,19 @@ def test_nested_data_stays_where_it_was_first_deployed(folder: Folder) -> None:
     }
 
 
-def test_a_database_file_that_is_mounted_alone_gets_a_warning_until_it_is_deployed(folder: Folder) -> None:
-    folder.write({"app.db": "x", "data/other.db": "x"})
-    first = folder.plan(web=["./app.db:/app.db", "./data:/data", "./acme.json:/acme.json"])
-    (warning,) = first.stack.warnings
-    assert "./app.db is a database file in a mount of its own" in warning
-    later = folder.plan(first.running())
-    assert not later.stack.warnings
-    assert "a journal beside it is not kept" in later.plan.rows[0].reason
+@pytest.mark.parametrize(("name", "content"), [("app.db", "x"), ("app.db", None), ("main", "SQLite format 3\0")])
+def test_a_database_file_that_is_mounted_alone_is_refused(folder: Folder, name: str, content: str | None) -> None:
+    folder.write({} if content is None else {name: content})
+    with pytest.raises(InvalidStackFile, match=f"{name} is a database file in a mount of its own"):
+        folder.plan(web=[f"./{name}:/{name}"])
+    assert folder.plan(DeployedMounts(is_known=False)).mounts, "`compose config` cannot tell whether it is deployed"
+
+
+def test_a_deployed_file_that_has_become_a_database_stays_mounted(folder: Folder) -> None:
+    folder.write({"data.json": "x"})
+    first = folder.plan(web=["./data.json:/data.json"])
+    folder.write({"data.json": "SQLite format 3\0"})
+    assert "a journal beside it is not kept" in folder.plan(first.running()).plan.rows[0].reason
 
 
 def test_configuration_inside_a_data_directory_is_shipped(folder: Folder) -> None:
@@ -378,12 +382,13 @@ def test_the_project_directory_is_sent_without_its_data_and_ignored_files(folder
 
 
 def test_data_inside_shipped_code_is_mounted_also_from_a_checkout_that_lacks_it(folder: Folder) -> None:
-    folder.write({"app.py": "x", "app.db": "x"})
+    folder.write({"app.py": "x", "uploads/a.png": "x"})
     first = folder.plan(web=[".:/app"], top={"x-pyswarm": {".": "files"}})
-    (folder.path / "app.db").unlink()
+    (folder.path / "uploads/a.png").unlink()
+    (folder.path / "uploads").rmdir()
     folder.write({".gitignore": "/data\n"})
 
-    assert list(folder.plan(first.after_down()).mounts) == ["web:/app", "web:/app/app.db", "web:/app/data"]
+    assert list(folder.plan(first.after_down()).mounts) == ["web:/app", "web:/app/data", "web:/app/uploads"]
 
 
 def test_untracked_storage_inside_configuration_or_code_is_data(folder: Folder) -> None:

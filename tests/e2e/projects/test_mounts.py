@@ -28,7 +28,7 @@ services:
     user: "1234"
     init: true
     command: [sleep, "600"]
-    volumes: [./data:/data, ./data/inner:/inner, ./app.db:/app.db]
+    volumes: [./data:/data, ./data/inner:/inner, ./db.json:/db.json]
 """
 
 
@@ -36,7 +36,7 @@ def test_files_roll_out_and_data_stays(developer: Developer) -> None:
     def shell(service: str, script: str) -> str:
         return developer.ok("service", "exec", f"{developer.name}_{service}", "sh", "-ec", script).strip()
 
-    developer.write({"compose.yaml": COMPOSE, "index.html": "one", "data/first": "seed", "app.db": "rows"})
+    developer.write({"compose.yaml": COMPOSE, "index.html": "one", "data/first": "seed", "db.json": "rows"})
     developer.write({"private.conf": "secret", "node_modules/local.js": "", "notes/.gitkeep": ""})
     (developer.folder / "private.conf").chmod(0o600)
 
@@ -46,11 +46,11 @@ def test_files_roll_out_and_data_stays(developer: Developer) -> None:
     developer.ok("up", "--upload-data")
     assert developer.get(developer.url(8040)) == "one"
     assert (
-        shell("web", "cat /etc/private.conf /app/app.db; find /etc/conf.d /app/node_modules -mindepth 1")
+        shell("web", "cat /etc/private.conf /app/db.json; find /etc/conf.d /app/node_modules -mindepth 1")
         == "secretrows"
     )
     shell("web", "echo note > /notes/a; echo key > /acme.json")
-    shell("writer", "echo written > /data/first; echo nested > /inner/a; echo more >> /app.db; hostname > /data/host")
+    shell("writer", "echo written > /data/first; echo nested > /inner/a; echo more >> /db.json; hostname > /data/host")
     assert developer.get(developer.url(8040, "/data/inner/a")) == "nested\n"
 
     developer.write({"index.html": "two", "data/first": "local edit"})
@@ -61,7 +61,7 @@ def test_files_roll_out_and_data_stays(developer: Developer) -> None:
     developer.ok("down")
     developer.write({"notes/index.html": "added\n"})
     developer.ok("up")
-    assert shell("web", "cat /notes/* /acme.json /app/data/first /app/app.db") == "note\nadded\nkey\nwritten\nrowsmore"
+    assert shell("web", "cat /notes/* /acme.json /app/data/first /app/db.json") == "note\nadded\nkey\nwritten\nrowsmore"
 
 
 SEEDED = f"""
