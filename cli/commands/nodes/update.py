@@ -49,7 +49,7 @@ _role_wait_options = wait_options("the role takes effect")
     "--availability",
     type=AVAILABILITY,
     help="Availability of the node. At a shell prompt, a drain asks first if a service would stay down. "
-    "Tasks that a drain moves lose their files outside volumes",
+    "Tasks that a drain moves start without their files outside volumes",
 )
 @click.option(
     "--drain-timeout",

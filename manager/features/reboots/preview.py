@@ -75,7 +75,7 @@ def _effects(snapshot: Snapshot, service: Service, preview: ServicePreview) -> I
     elif not preview.kept and not starts_first(snapshot, service):
         yield "is interrupted, because its task stops before its replacement starts"
     if placed and keeps_of(service).files:
-        yield "moves, and loses its files outside volumes"
+        yield "moves, and its node sets its files outside volumes aside"
 
 
 def _cause(service: Service, preview: ServicePreview) -> str:

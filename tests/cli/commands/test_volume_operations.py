@@ -172,7 +172,7 @@ def test_the_move_of_a_member_says_what_it_discards_and_what_it_waits_for(
     volumes.script = [Phase.STOPPING, Phase.STOPPING]
 
     error = pyswarm.run("volume", "move", "shop_data", "--to", "w2").err
-    assert "lose their files outside volumes: shop_db\n" in error
+    assert "which become kept files: shop_db\n" in error
     assert error.count("`pyswarm why shop_db` names") == (desired is TaskState.RUNNING)
 
 

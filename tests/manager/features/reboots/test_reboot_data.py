@@ -213,7 +213,7 @@ def test_the_dry_run_names_single_replicas_missing_capacity_and_the_api():
 
 def test_the_dry_run_names_the_persistent_replicas_that_move():
     world, home = world_with(replace(database(), persistence=Persistence.PERSISTENT))
-    assert "service db moves, and loses its files outside volumes" in dry_run(world, home)
+    assert "service db moves, and its node sets its files outside volumes aside" in dry_run(world, home)
 
     for spec in (database(), replace(database(LOCAL), persistence=Persistence.PERSISTENT)):
         world, home = world_with(spec)
