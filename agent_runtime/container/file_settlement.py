@@ -12,6 +12,7 @@ from pyswarm.agent_runtime.container.entry import Entry
 from pyswarm.agent_runtime.container.mounts.layer_files import erase_layer, set_layer_aside
 from pyswarm.agent_runtime.container.record import ContainerRecord
 from pyswarm.agent_runtime.container.state_directory import HAS_FILES_MARKER, StateDirectory
+from pyswarm.agent_runtime.kernel.files.trees import tree_bytes
 from pyswarm.agent_runtime.threads import run_to_completion
 from pyswarm.agent_runtime.volume.kept.store import KeptFiles
 from pyswarm.common.log import get_logger
@@ -20,6 +21,7 @@ from pyswarm.proto.errors import DISK_FULL_REMEDY, FailedPrecondition, ResourceE
 
 log = get_logger(__name__)
 
+_READABLE_LAYER_BYTES_MAX: Final = 16 << 20
 _SETTLED_MARKER: Final = "files-settled"
 """Keeps files from returning after a user has removed their set."""
 
@@ -57,7 +59,14 @@ class FileSettlement:
             set_layer_aside(self.store, record, upper)
         (directory / HAS_FILES_MARKER).unlink(missing_ok=True)
 
-        # As in Swarm, `docker cp` can still read a failed task's files. A persistent replica's have always moved on.
-        if has_layer and (discard or record.config.keeps_files):
+        if has_layer and (discard or not _stays_readable(record, upper)):
             erase_layer(upper)
         (directory / _SETTLED_MARKER).touch()
+
+
+def _stays_readable(record: ContainerRecord, upper: Path) -> bool:
+    """As in Swarm, `docker cp` can still read a failed task's files. A persistent replica's have always moved on.
+
+    A large layer goes, so that removing its kept files frees the space.
+    """
+    return not record.config.keeps_files and tree_bytes(str(upper)) <= _READABLE_LAYER_BYTES_MAX

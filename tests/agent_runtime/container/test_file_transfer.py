@@ -154,3 +154,14 @@ async def test_discarded_files_are_freed_and_logs_stay(shared_host: RuntimeHost)
 
     await shared_host.stub.RemoveContainer(pb.RemoveContainerRequest(id="large", set_files_aside=True))
     assert await kept_paths(shared_host, "large") == {}
+
+
+@pytest.mark.parametrize(("megabytes", "stays"), [(2, True), (20, False)])
+async def test_only_a_small_layer_stays_after_it_was_set_aside(
+    shared_host: RuntimeHost, megabytes: int, stays: bool
+) -> None:
+    name = f"sized{megabytes}"
+    await left_behind(shared_host, name, f"head -c {megabytes}000000 /dev/zero > /rows")
+    await shared_host.stub.SettleFiles(pb.SettleFilesRequest(id=name))
+    assert await kept_paths(shared_host, name) == {"abandoned": ["rows"]}
+    assert ((await shared_host.stub.GetDiskUsage(pb.GetDiskUsageRequest())).containers[name] > 1_000_000) is stays
