@@ -140,8 +140,8 @@ class _DeployPlanner:
         services = (*pinned, *self._selection.kept.values())
 
         stale = self._stale_volumes(services)
-        recreated = self._recreation_reasons(services, stale)
-        restarted = self._restart_reasons(services)
+        recreated = self._recreation_reasons(services)
+        restarted = self._restart_reasons(services, stale)
         deploy = self._deploy_request(services, recreated=recreated, restarted=restarted)
         planned = await self._ask_managers(deploy)
 
@@ -197,12 +197,10 @@ class _DeployPlanner:
         ]
         return stale_volumes(with_same_files, self._deployed.tasks, self._inputs.deployed_mounts)
 
-    def _recreation_reasons(self, services: Sequence[ServiceSpec], stale: StaleVolumes) -> dict[str, str]:
+    def _recreation_reasons(self, services: Sequence[ServiceSpec]) -> dict[str, str]:
         """Return the deployed services that get new containers even if they are unchanged, with the reason of each."""
         deployed = self._deployed
         states = {spec.name: deployed.states[spec.name] for spec in services if spec.name in deployed.states}
-
-        with_stale_files = {name: f"{volumes[0].name} has other files" for name, volumes in stale.items()}
 
         completed = [name for name, state in states.items() if state.has_completed]
         after_deploy = deployed.specs | {spec.name: spec for spec in services}
@@ -215,17 +213,21 @@ class _DeployPlanner:
         forced = dict.fromkeys(self._selection.named & recreatable, flag) if flag else {}
 
         # Of several reasons, the last is shown.
-        return with_stale_files | outdated | forced
+        return outdated | forced
 
-    def _restart_reasons(self, services: Sequence[ServiceSpec]) -> dict[str, str]:
-        """Return the deployed services that have stopped, which Compose also starts, with the reason of each."""
+    def _restart_reasons(self, services: Sequence[ServiceSpec], stale: StaleVolumes) -> dict[str, str]:
+        """Return the deployed services that are started again with their files, with the reason of each."""
         deployed = self._deployed
         states = {spec.name: deployed.states[spec.name] for spec in services if spec.name in deployed.states}
         completed = [name for name, state in states.items() if state.has_completed]
         after_deploy = deployed.specs | {spec.name: spec for spec in services}
 
+        with_stale_files = {name: f"{volumes[0].name} has other files" for name, volumes in stale.items()}
+
+        # Compose also starts what has stopped.
         failed = {name: "it has failed" for name, state in states.items() if state.has_given_up}
-        return failed | dict.fromkeys(exited_servers(completed, list(after_deploy.values())), "it has exited")
+        exited = dict.fromkeys(exited_servers(completed, list(after_deploy.values())), "it has exited")
+        return with_stale_files | failed | exited
 
     def _deploy_request(
         self, services: Sequence[ServiceSpec], *, recreated: Collection[str], restarted: Collection[str]

@@ -117,7 +117,9 @@ def test_a_folder_with_other_files_is_still_repaired_after_a_failed_build(pyswar
         patch.setattr(rollout, "build_images", AsyncMock(side_effect=FailedPrecondition("the build failed")))
         assert "the build failed" in pyswarm.fails("up", "--no-wait")
 
-    assert "shop_dir.src has other files" in pyswarm.ok("up", "--no-wait")
+    plan = pyswarm.ok("up", "--no-wait")
+    assert "shop_dir.src has other files" in plan
+    assert "lose their files" not in plan
     assert storage.merged == {}
 
 
