@@ -27,8 +27,8 @@ from pyswarm.cli.projects.mounts.layout import PRIVATE_COPY, DataVolume, lay_out
 from pyswarm.cli.projects.mounts.model import DeployedMounts, MountKind, MountPlan, MountRow
 from pyswarm.cli.projects.mounts.paths import display_path, path_below
 from pyswarm.cli.projects.mounts.volume_contents import VolumeContents, file_name_in
-from pyswarm.cli.projects.mounts.volume_names import SLOT, replica_volume_name
 from pyswarm.common.specs.storage.database_files import MOUNTED_ALONE, is_database_file
+from pyswarm.common.specs.storage.replica_volumes import SLOT, replica_volume_name
 from pyswarm.common.specs.storage.volume_options import LOCAL
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.object_name import stack_service_name

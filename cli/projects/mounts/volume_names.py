@@ -1,4 +1,4 @@
-"""Name the volumes that replace local paths and anonymous volumes (pure).
+"""Name the volumes that replace local paths (pure).
 
 These names are the only record that a path was deployed as data, so they must never change. A path can be read back
 from its name, unless it is very long or has unusual characters:
@@ -8,8 +8,6 @@ from its name, unless it is very long or has unusual characters:
 
 import hashlib
 import re
-
-SLOT = "{{.Task.Slot}}"
 
 _PLAIN = re.compile(r"[A-Za-z0-9_.-]{0,150}")
 _NAME = re.compile(r"(dir|file)(?:-(home|root)|-up([0-9]{1,2}))?(?:\.(.+))?")
@@ -41,16 +39,6 @@ def path_of_volume(stack: str, name: str) -> tuple[str, bool] | None:
     kind, anchor, depth, text = match.groups()
     start = {"home": ["~"], "root": [""]}.get(anchor, [".."] * int(depth or 0))
     return "/".join([*start, *(text.split("--") if text else ())]) or ".", kind == "file"
-
-
-def replica_volume_name(service: str, container: str, target: str, *, is_per_node: bool) -> str:
-    """Return a name such as `shop_db-data-0a1b2c3d-{{.Task.Slot}}`, for an anonymous volume or an image's `VOLUME`.
-
-    `service` is the full name, and `container` is "" for the main one.
-    """
-    last_part = re.sub(r"[^A-Za-z0-9_.]", "_", target.rpartition("/")[2])[:32]
-    digest = hashlib.sha256(f"{container}:{target}".encode()).hexdigest()[:8]
-    return f"{service}-{last_part}-{digest}" + ("" if is_per_node else f"-{SLOT}")
 
 
 def slug(text: str) -> str:

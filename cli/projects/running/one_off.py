@@ -12,9 +12,9 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import container_name_of, sidecar_places
 from pyswarm.cli.compose.trees import services_of, table_node, text_node, with_services, without_keys
 from pyswarm.cli.projects.volumes.image_volumes import Origins, replica_volumes
-from pyswarm.cli.projects.volumes.renewed_volumes import first_generation
 from pyswarm.common.rules.node_support.windows import split_short_mount
 from pyswarm.common.rules.storage.mount_claims import Writer, blocking_claim, claims_of, slot_values
+from pyswarm.common.specs.storage.replica_volumes import first_generation
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument

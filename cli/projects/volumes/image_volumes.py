@@ -17,14 +17,17 @@ from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import container_name_of, sidecar_places
 from pyswarm.cli.compose.trees import services_of
 from pyswarm.cli.projects.mounts.model import MountKind, MountRow
-from pyswarm.cli.projects.mounts.volume_names import replica_volume_name
-from pyswarm.cli.projects.volumes.renewed_volumes import first_generation
 from pyswarm.common.clients.stored_logins import StoredLogins
 from pyswarm.common.concurrency.dedicated_task import run_together
 from pyswarm.common.printable import escape_message
 from pyswarm.common.rules.node_support.windows import is_windows_path
 from pyswarm.common.specs.storage.image_volumes import uncovered_targets
-from pyswarm.common.specs.storage.replica_volumes import can_name, with_replica_volume
+from pyswarm.common.specs.storage.replica_volumes import (
+    can_name,
+    first_generation,
+    replica_volume_name,
+    with_replica_volume,
+)
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount
 from pyswarm.common.values.image_reference import parse_reference, pinned, without_digest
 from pyswarm.common.values.object_name import stack_service_name

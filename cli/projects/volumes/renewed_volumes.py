@@ -4,17 +4,14 @@
 The names are the only record of that, so they work with any manager, and a rollback returns to the earlier volume.
 """
 
-import re
 from collections.abc import Collection, Iterator, Sequence
-from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.cli.projects.mounts.model import DeployedMounts, MountRow
+from pyswarm.common.specs.storage.replica_volumes import REPLICA_VOLUME_NAME, first_generation
 from pyswarm.proto.model.spec import ServiceSpec, map_mounts, mounts_of
-
-_NAME: Final = re.compile(r"(.*-[0-9a-f]{8})(?:\.([0-9]{1,9}))?(-[0-9]+|-\{\{\.Task\.Slot\}\}|)$")
 
 
 class Generations(Struct, frozen=True):
@@ -43,12 +40,7 @@ class Generations(Struct, frozen=True):
         mounted = _numbers(name, [mount.source for mount in self.deployed.mounts])
         existing = _numbers(name, self.deployed.volumes)
         number = max(mounted | existing, default=0) + 1 if is_renewed else max(mounted or existing, default=1)
-        return name if number == 1 else _NAME.sub(rf"\1.{number}\3", name)
-
-
-def first_generation(name: str) -> str:
-    match = _NAME.fullmatch(name)
-    return name if match is None else match[1] + match[3]
+        return name if number == 1 else REPLICA_VOLUME_NAME.sub(rf"\1.{number}\3", name)
 
 
 def with_current_names(rows: Sequence[MountRow], specs: Sequence[ServiceSpec]) -> list[MountRow]:
@@ -59,5 +51,5 @@ def with_current_names(rows: Sequence[MountRow], specs: Sequence[ServiceSpec]) -
 
 def _numbers(name: str, others: Collection[str]) -> set[int]:
     """Return the generations of this volume that are among `others`, for any replica."""
-    own, matches = _NAME.fullmatch(name), map(_NAME.fullmatch, others)
+    own, matches = REPLICA_VOLUME_NAME.fullmatch(name), map(REPLICA_VOLUME_NAME.fullmatch, others)
     return {int(match[2] or 1) for match in matches if own and match and match[1] == own[1]}

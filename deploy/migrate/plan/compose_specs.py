@@ -11,10 +11,10 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.projects.mounts.volume_names import SLOT
 from pyswarm.cli.projects.volumes.takeover import MACHINE_LABEL
 from pyswarm.common.specs.compose_labels import spec_labels
 from pyswarm.common.specs.privileges import task_privileges
+from pyswarm.common.specs.storage.replica_volumes import SLOT
 from pyswarm.common.template.placeholders import escape_placeholders
 from pyswarm.common.validation.specs import service_problems
 from pyswarm.common.values.object_name import stack_service_name

@@ -8,9 +8,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.cli.projects.mounts.volume_names import SLOT, replica_volume_name
 from pyswarm.common.docker_api.container_body.create import parse_create_request
 from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.specs.storage.replica_volumes import SLOT, replica_volume_name
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.deploy.migrate.plan.compose_containers import (
     LABEL_PREFIX,

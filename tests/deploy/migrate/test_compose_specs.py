@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from pyswarm.cli.projects.mounts.volume_names import replica_volume_name
 from pyswarm.common.docker_api.container_networks_mounts import exposed_ports
 from pyswarm.common.docker_api.json_object import JsonObject
 from pyswarm.common.specs.compose_labels import task_labels
+from pyswarm.common.specs.storage.replica_volumes import replica_volume_name
 from pyswarm.common.values.container_name import COMPOSE_NAME_LABEL
 from pyswarm.deploy.migrate.plan.compose_containers import service_containers, start_order
 from pyswarm.deploy.migrate.plan.compose_specs import translate_project
