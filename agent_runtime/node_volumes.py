@@ -5,6 +5,8 @@ import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from pyswarm.agent_runtime.bundle.spec_inputs import HostInfo
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.mounts.anonymous_volumes import (
@@ -42,7 +44,8 @@ class NodeVolumes:
             stored = await asyncio.to_thread(self._volumes.all)
         users = self._users()
         named = [self._named_message(volume, users) for volume in stored]
-        return [*named, *map(_anonymous_message, self._anonymous_volumes())]
+        anonymous = (volume for volume in self._anonymous_volumes() if not _is_adopted(volume))
+        return [*named, *map(_anonymous_message, anonymous)]
 
     async def removals(self) -> list[str]:
         """Return the names of the volumes that were recently removed on request."""
@@ -103,6 +106,8 @@ class NodeVolumes:
             if place == (request.task_id, request.container, request.target):
                 with disk_errors(f"move the files into volume {request.name}", self._volumes.root):
                     await asyncio.to_thread(self._volumes.adopt, Path(volume.directory), request.name, request.labels)
+                if (entry := self._inventory.find(volume.record.id)) is not None:
+                    entry.record = replace(entry.record, adopted_volumes=entry.record.adopted_volumes | {request.name})
                 return True
         return False
 
@@ -140,6 +145,10 @@ class NodeVolumes:
                 self._volumes.required.record_removal(name)
         except OSError as error:
             log.warning("failed to record a volume's removal; a new service may wait for it", volume=name, error=error)
+
+
+def _is_adopted(volume: AnonymousVolume) -> bool:
+    return bool(volume.record.adopted_volumes) and Path(volume.directory).is_symlink()
 
 
 def _anonymous_message(volume: AnonymousVolume) -> pb.Volume:

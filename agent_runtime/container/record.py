@@ -131,6 +131,8 @@ class ContainerRecord(msgspec.Struct, frozen=True):
     """The profile that the latest start applied."""
     has_files: bool = False
     """Its writable layer has a replica's files, which were neither passed on, set aside nor discarded."""
+    adopted_volumes: frozenset[str] = frozenset()
+    """The names that its anonymous volumes have got since its creation. It goes on using them."""
 
     @property
     def ids(self) -> IdRange:
@@ -144,7 +146,7 @@ class ContainerRecord(msgspec.Struct, frozen=True):
         return bool(name) and not (self.config.volatile and name in self.created.anonymous)
 
     def writes_to(self, volume_names: Collection[str]) -> bool:
-        return any(
+        return not self.adopted_volumes.isdisjoint(volume_names) or any(
             mount.type == types.VOLUME and not mount.read_only and mount.source in volume_names
             for mount in self.config.mounts
         )

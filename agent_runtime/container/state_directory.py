@@ -50,6 +50,7 @@ from pyswarm.agent_runtime.kernel.files import small_files
 from pyswarm.agent_runtime.kernel.files.top_directory import mark_top_directory
 from pyswarm.agent_runtime.kernel.files.trees import remove_tree
 from pyswarm.agent_runtime.kernel.process import ProcessId
+from pyswarm.agent_runtime.volume import CONTAINER_VOLUMES
 from pyswarm.common.log import get_logger
 from pyswarm.common.stored_paths import list_matching, path_exists
 from pyswarm.proto.errors import FailedPrecondition
@@ -259,11 +260,17 @@ class StateDirectory:
             oom_kills=_read(path / run_files.OOM_KILLS_FILE, int) or 0,
             apparmor_profile=(_read(path / SPEC_FILE, _SpecExcerpt) or _SpecExcerpt()).process.apparmor_profile,
             has_files=(config.keeps_files or config.sets_files_aside) and path_exists(path / HAS_FILES_MARKER),
+            adopted_volumes=_adopted_volumes(path / CONTAINER_VOLUMES),
         )
         if config.restartable:
             record = run_files.load_into(path, record)
         record = msgspec.structs.replace(record, etc_directory=etc_mounts.existing_directory(self.root, record))
         return StoredContainer(record, process, _read(path / EXIT_FILE, ExitRecord))
+
+
+def _adopted_volumes(directory: Path) -> frozenset[str]:
+    """An adopted volume has left a link to its new place (`Volumes.adopt`)."""
+    return frozenset(link.readlink().parent.name for link in directory.glob("*") if link.is_symlink())
 
 
 def _root_of(layers: Sequence[str]) -> tuple[int, int, int]:

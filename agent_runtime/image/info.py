@@ -7,6 +7,7 @@ from typing import Any
 
 from pyswarm.agent_runtime.image.manifest import Manifest, chain_ids, diff_ids
 from pyswarm.common.log import get_logger
+from pyswarm.common.specs.storage.image_volumes import declared_volumes
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
@@ -44,6 +45,7 @@ def read_image_info(digest: str, manifest: Manifest, config: Mapping[str, Any]) 
         platform=platform,
         healthcheck=_healthcheck(config),
         exposed_tcp_ports=_exposed_tcp_ports(config),
+        volumes=declared_volumes(config),
         shell=config["config"].get("Shell", ()),
     )
     stack = diff_ids(config, digest)

@@ -17,6 +17,7 @@ from pyswarm.common.problems import (
     raise_if_any,
     size_problems,
 )
+from pyswarm.common.rules.storage.persistence import PERSISTENT_LABEL, PERSISTENT_VALUES, requested_persistence
 from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.common.specs.autoscale import autoscale_problems
 from pyswarm.common.specs.canary import canary_problems
@@ -157,8 +158,10 @@ def _fs_group_problems(group: str) -> Iterator[Problem]:
 
 
 def _persistence_problems(spec: ServiceSpec) -> Iterator[Problem]:
-    if spec.persistence is Persistence.PERSISTENT and spec.mode.is_job:
+    if requested_persistence(spec) is Persistence.PERSISTENT and spec.mode.is_job:
         yield Problem("a job cannot be persistent: each run starts anew", "Remove `persistent`, or mount a volume.")
+    if (value := spec.labels.get(PERSISTENT_LABEL)) is not None and value not in PERSISTENT_VALUES:
+        yield Problem(f"invalid value {value!r} of the label {PERSISTENT_LABEL}", "Write true or false.")
     if spec.member_group and not is_object_name(spec.member_group):
         yield Problem(f"invalid member_group {spec.member_group!r}", NAME_REMEDY)
 

@@ -16,6 +16,7 @@ from pyswarm.common.docker_api.cluster.meta_json import Json
 from pyswarm.common.docker_api.cluster.service_json import spec_json
 from pyswarm.common.docker_api.cluster.template_json import CONTAINER_EXTENSIONS, template_json
 from pyswarm.common.docker_api.shown_ids import built_in_id
+from pyswarm.common.specs.storage.replica_volumes import without_added_volumes
 from pyswarm.proto.model.networks import BUILT_IN, PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import AS_SENT_BYTES_MAX, AsSent
 from pyswarm.proto.model.spec import ConfigReference, Mount, SecretReference, ServiceSpec, TaskSpec
@@ -69,7 +70,8 @@ def docker_template(task: TaskSpec) -> Json:
 
 
 def docker_spec(spec: ServiceSpec) -> Json:
-    document = without(spec_json(replace(spec, task_template=_without_hidden(spec.task_template))), PYSWARM_FIELDS)
+    template = _without_hidden(without_added_volumes(spec.task_template))
+    document = without(spec_json(replace(spec, task_template=template)), PYSWARM_FIELDS)
     _with_required_fields(document["TaskTemplate"])
     return document
 

@@ -154,6 +154,9 @@ SINCE: Final[Mapping[str, int]] = {
     "TaskStatus.has_served": 8,
     "Task.files_fate": 8,
     "Task.sets_files_aside": 8,
+    "DataUse.replica_volume": 8,
+    "Task.keeps_volumes": 8,
+    "TaskStatus.named_volumes": 8,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum
 value ("Role.WITNESS"). The fields of a service's spec declare theirs in proto/model.

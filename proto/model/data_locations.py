@@ -5,6 +5,7 @@ See docs/contributing/design/data-locations.md.
 
 from enum import IntEnum
 
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.states import FolderState
 from pyswarm.proto.model.strict import Struct
 
@@ -60,6 +61,8 @@ class DataUse(Struct, frozen=True, omit_defaults=True, gc=False):
     """Whether a task has got as far as running, so that the node is certain to have had the copy."""
     was_unmounted: bool = False
     """Whether an update has removed the mount since. A user may then delete the volume to start afresh."""
+    replica_volume: ReplicaVolume | None = None
+    """Set if the copy stands for an anonymous volume, so that a service of the same name gets the mount again."""
 
 
 class DataLocation(Struct, frozen=True, omit_defaults=True, gc=False, tag="location"):

@@ -20,7 +20,7 @@ class Keeps(Struct, frozen=True, omit_defaults=True, gc=False):
     volumes: bool = False
     """Its anonymous volumes and its image's `VOLUME`s get names, and so outlive its tasks."""
     named_volumes: tuple[ReplicaVolume, ...] = ()
-    """Those that the managers have named. They add these mounts to every spec that a client sends."""
+    """Those that have their names by now. The managers add these mounts to every spec that a client sends."""
     folders: bool = False
     """It mounts host folders, and moves only to a node that has their content."""
     files: bool = False

@@ -10,7 +10,7 @@ from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.attempts import Booking, EarlierAttempts, NodeFailure
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
-from pyswarm.proto.model.keeps import Keeps
+from pyswarm.proto.model.keeps import Keeps, ReplicaVolume
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.networks import (
     DataPath,
@@ -326,6 +326,8 @@ class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     """The task's `required_folders` as its node saw them last."""
     has_served: bool = False
     """Whether it has ever passed a check or listened. The managers set it, and it stays after the task has ended."""
+    named_volumes: tuple[ReplicaVolume, ...] = ()
+    """The anonymous volumes to which its node has given names."""
 
 
 class Move(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -407,6 +409,8 @@ class Task(Struct, frozen=True, omit_defaults=True, gc=False, tag="task"):
     """Whether its node sets those files aside when it removes the containers, unless it was told to discard them."""
     files_fate: FilesFate = FilesFate.UNDECIDED
     """Written once, after the task has ended."""
+    keeps_volumes: bool = False
+    """Whether its node is to give names to its anonymous volumes. This may be set while it runs."""
 
     @property
     def state(self) -> TaskState:

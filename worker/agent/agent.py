@@ -91,6 +91,7 @@ class Agent:
             node_id=node_id,
             node=node,
             acquire_mounts=self._writers.acquire,
+            update_mounts=self._writers.assign,
             affected_service=affected_service,
             has_volume=has_volume,
             paths=paths,
@@ -197,7 +198,7 @@ class Agent:
         controller = self._controllers.get(assignment.task.id)
         if controller is not None:
             if not controller.status.state.is_terminal:
-                self._writers.assign(assignment)
+                self._writers.assign(replace(assignment, spec=controller.spec))
             controller.assign(assignment)
         elif assignment.task.state.is_terminal:
             log.debug("ignoring a task that has already ended", task=assignment.task.id)

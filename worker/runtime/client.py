@@ -87,6 +87,9 @@ class RuntimeClient:
             request = pb.SettleFilesRequest(id=container_id, discard=discard)
             await self.stub.SettleFiles(request, timeout=TAKE_FILES_SECONDS)
 
+    async def adopt_volume(self, request: pb.AdoptVolumeRequest) -> bool:
+        return (await self.stub.AdoptVolume(request, timeout=TAKE_FILES_SECONDS)).is_adopted
+
     async def start(self, container_id: str) -> pb.Container:
         return await self.stub.StartContainer(pb.ContainerId(id=container_id), timeout=CREATE_SECONDS)
 

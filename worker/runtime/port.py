@@ -45,6 +45,9 @@ class RuntimePort(Protocol):
     async def settle_files(self, container_id: str, *, discard: bool) -> None:
         """Set aside or erase what a stopped container has in its writable layer, once."""
 
+    async def adopt_volume(self, request: pb.AdoptVolumeRequest) -> bool:
+        """Give a name to an anonymous volume of a task's container. Returns False if the container has none there."""
+
     async def start(self, container_id: str) -> pb.Container: ...
 
     async def stop(self, container_id: str, *, grace_seconds: float) -> pb.Container: ...

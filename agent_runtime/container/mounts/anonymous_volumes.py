@@ -42,7 +42,8 @@ def containers_by_volume(
     """Map each named volume to the ids of the containers that mount it or will do so when started."""
     users: defaultdict[str, list[str]] = defaultdict(list)
     for record in records:
-        mounts = filter(include, record.config.mounts)
+        adopted = (types.Mount(type=types.VOLUME, source=name) for name in record.adopted_volumes)
+        mounts = filter(include, (*record.config.mounts, *adopted))
         for name in {mount.source for mount in mounts if mount.type == types.VOLUME and mount.source}:
             users[name].append(record.id)
     return {name: sorted(ids) for name, ids in users.items()}

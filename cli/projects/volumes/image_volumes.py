@@ -158,7 +158,7 @@ def newly_named_volumes(spec: ServiceSpec, deployed: ServiceSpec, origins: Origi
         for mount in container.mounts
         if first_generation(mount.source) == _volume_name(spec, origin, mount.target)
     )
-    return [volume for volume in volumes if can_name(deployed, volume)]
+    return [volume for volume in volumes if can_name(deployed.task_template, volume)]
 
 
 def image_volume_rows(spec: ServiceSpec, origins: Origins) -> Iterator[MountRow]:

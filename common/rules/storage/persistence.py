@@ -12,10 +12,14 @@ from pyswarm.common.rules.storage.host_data import is_reachable_from_other_nodes
 from pyswarm.common.rules.storage.host_folders import protected_folders
 from pyswarm.common.rules.storage.mount_claims import claims_of, has_exclusive_mount, slot_values
 from pyswarm.common.specs.storage.failover import always_fails_over
-from pyswarm.proto.model.keeps import Keeps, ReplicaVolume
+from pyswarm.common.specs.storage.replica_volumes import replica_volumes_of
+from pyswarm.proto.model.keeps import Keeps
 from pyswarm.proto.model.objects import PROJECT_LABEL, Service
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 from pyswarm.proto.model.states import Persistence, UpdateOrder
+
+PERSISTENT_LABEL: Final = "com.pyswarm.persistent"
+PERSISTENT_VALUES: Final = {"true": Persistence.PERSISTENT, "false": Persistence.DISPOSABLE}
 
 _LABEL_CHARACTERS_MAX: Final = 63
 _HOSTNAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?", re.IGNORECASE)
@@ -26,9 +30,10 @@ def keeps_of(service: Service) -> Keeps:
     return service.keeps or decide_keeps(service.spec)
 
 
-def decide_keeps(spec: ServiceSpec, named_volumes: tuple[ReplicaVolume, ...] = ()) -> Keeps:
-    """`named_volumes` are the anonymous volumes that the managers have named for this service so far."""
+def decide_keeps(spec: ServiceSpec) -> Keeps:
+    named_volumes = replica_volumes_of(spec)
     return Keeps(
+        volumes=bool(named_volumes) or keeps_anonymous_volumes(spec),
         named_volumes=named_volumes,
         folders=bool(protected_folders(spec)) and not always_fails_over(spec),
         files=is_persistent(spec),
@@ -64,9 +69,27 @@ def _is_sole_writer(spec: ServiceSpec) -> bool:
 
 def is_persistent(spec: ServiceSpec) -> bool:
     """Whether a service's replicas behave like containers of Compose. Jobs never do."""
-    if spec.persistence is Persistence.UNSET:
+    persistence = requested_persistence(spec)
+    if persistence is Persistence.UNSET:
         return PROJECT_LABEL in spec.labels and not spec.mode.is_job
-    return spec.persistence is Persistence.PERSISTENT and not spec.mode.is_job
+    return persistence is Persistence.PERSISTENT and not spec.mode.is_job
+
+
+def requested_persistence(spec: ServiceSpec) -> Persistence:
+    """Return `deploy.persistent`, which Docker's client sends as a label."""
+    return spec.persistence or PERSISTENT_VALUES.get(spec.labels.get(PERSISTENT_LABEL, ""), Persistence.UNSET)
+
+
+def keeps_anonymous_volumes(spec: ServiceSpec) -> bool:
+    """Whether the managers have a service's anonymous volumes named. A project's spec arrives with those names.
+
+    Several replicas that are interchangeable keep none, and so stay free to move.
+    """
+    if spec.mode.is_job or PROJECT_LABEL in spec.labels:
+        return False
+    if persistence := requested_persistence(spec):
+        return persistence is Persistence.PERSISTENT
+    return spec.mode.is_per_node or bool(spec.stable_slots) or spec.replicas_max in (0, 1)
 
 
 def keeps_identity(spec: ServiceSpec) -> bool:

@@ -1,20 +1,37 @@
 """The named volumes that stand for anonymous volumes and `VOLUME`s, one for each replica (pure)."""
 
 import hashlib
+import posixpath
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.storage.volume_options import LOCAL
 from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import STACK_LABEL
-from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec, named_containers
+from pyswarm.proto.model.spec import (
+    ContainerSpec,
+    Mount,
+    ServiceSpec,
+    TaskSpec,
+    VolumeSpec,
+    map_containers,
+    mounts_of,
+    named_containers,
+)
 from pyswarm.proto.model.states import MountType
 
 SLOT: Final = "{{.Task.Slot}}"
 
 REPLICA_VOLUME_NAME: Final = re.compile(r"(.*-[0-9a-f]{8})(?:\.([0-9]{1,9}))?(-[0-9]+|-\{\{\.Task\.Slot\}\}|)$")
 """Its groups are the stem, the generation that `up --renew-anon-volumes` adds, and the slot."""
+
+_ORIGIN_LABEL: Final = "com.pyswarm.stands-for"
+"""On the volume of a mount that the managers have added: one of the two values below."""
+_FROM_IMAGE: Final = "image-volume"
+_FROM_MOUNT: Final = "anonymous-volume"
 
 
 def replica_volume_name(service: str, container: str, target: str, *, is_per_node: bool) -> str:
@@ -33,25 +50,107 @@ def first_generation(name: str) -> str:
     return name if match is None else match[1] + match[3]
 
 
-def can_name(spec: ServiceSpec, volume: ReplicaVolume) -> bool:
-    """Whether the spec has the container, and mounts nothing but an anonymous volume at the target."""
-    container = named_containers(spec.task_template).get(volume.container)
-    return container is not None and all(
-        mount.type is MountType.VOLUME and not mount.source
-        for mount in container.mounts
-        if mount.target == volume.target
-    )
+def replica_volumes_of(spec: ServiceSpec) -> tuple[ReplicaVolume, ...]:
+    """Return the mounts that stand for anonymous volumes, whether the managers, `up` or `migrate` has named them."""
+    is_per_node = spec.mode.is_per_node
+    volumes = []
+    for index, (name, container) in enumerate(named_containers(spec.task_template).items()):
+        for mount in container.mounts:
+            target = posixpath.normpath(mount.target)
+            own_name = replica_volume_name(spec.name, name if index else "", target, is_per_node=is_per_node)
+            if first_generation(mount.source) == own_name:
+                volumes.append(ReplicaVolume(name, target, mount.source))
+    return tuple(volumes)
+
+
+def is_plain_anonymous(mount: Mount) -> bool:
+    """Whether a mount is a writable directory of the node that has no name."""
+    volume = mount.volume or VolumeSpec()
+    is_directory = mount.type is MountType.VOLUME and volume.driver in ("", LOCAL) and not volume.options
+    return is_directory and not mount.source and not mount.read_only
+
+
+def can_name(template: TaskSpec, volume: ReplicaVolume) -> bool:
+    """Whether the task has the container, and mounts nothing but an anonymous volume at the target."""
+    container = named_containers(template).get(volume.container)
+    return container is not None and all(map(is_plain_anonymous, _mounts_at(container, volume.target)))
 
 
 def with_replica_volume(spec: ServiceSpec, volume: ReplicaVolume) -> ServiceSpec:
-    """Return the spec with an exclusive mount of the volume, if `can_name` allows that."""
-    if not can_name(spec, volume):
+    """Return a project's spec with an exclusive mount of the volume, if `can_name` allows that."""
+    if not can_name(spec.task_template, volume):
         return spec
-    template, labels = spec.task_template, {STACK_LABEL: spec.labels.get(STACK_LABEL, "")}
+    labels = {STACK_LABEL: spec.labels.get(STACK_LABEL, "")}
     named = Mount(MountType.VOLUME, volume.source, volume.target, volume=VolumeSpec(labels=labels), exclusive=True)
+    return replace(spec, task_template=_with_mount(spec.task_template, volume.container, named))
+
+
+def with_added_volumes(template: TaskSpec, volumes: Iterable[ReplicaVolume]) -> TaskSpec:
+    """Return the template with these volumes too, as far as `can_name` allows. The first for a target counts.
+
+    The mounts have one order, whenever each was added, so that an unchanged spec compares equal.
+    """
+    added = [
+        ReplicaVolume(name, mount.target, mount.source)
+        for name, container in named_containers(template).items()
+        for mount in filter(_origin, container.mounts)
+    ]
+    template = without_added_volumes(template)
+    for volume in sorted((*added, *volumes), key=lambda volume: (volume.container, posixpath.normpath(volume.target))):
+        if can_name(template, volume):
+            template = _with_mount(template, volume.container, _added_mount(template, volume))
+    return template
+
+
+def without_added_volumes(template: TaskSpec) -> TaskSpec:
+    """Return the template as its client wrote it."""
+    if not any(map(_origin, mounts_of(template))):
+        return template
+
+    def as_written(container: ContainerSpec) -> ContainerSpec:
+        written = (mount for mount in container.mounts if _origin(mount) != _FROM_IMAGE)
+        return replace(container, mounts=tuple(_anonymous(mount) if _origin(mount) else mount for mount in written))
+
+    return map_containers(template, as_written)
+
+
+def _added_mount(template: TaskSpec, volume: ReplicaVolume) -> Mount:
+    written = _mounts_at(named_containers(template)[volume.container], volume.target)
+    mount = written[0] if written else Mount(MountType.VOLUME, target=volume.target)
+    options = mount.volume or VolumeSpec()
+
+    labels = {**options.labels, _ORIGIN_LABEL: _FROM_MOUNT if written else _FROM_IMAGE}
+    stack = template.container_spec.labels.get(STACK_LABEL)
+    if stack and STACK_LABEL not in labels:
+        labels[STACK_LABEL] = stack
+    return replace(mount, source=volume.source, exclusive=True, volume=replace(options, labels=labels))
+
+
+def _anonymous(mount: Mount) -> Mount:
+    assert mount.volume is not None
+    labels = {key: value for key, value in mount.volume.labels.items() if key not in (_ORIGIN_LABEL, STACK_LABEL)}
+    options = replace(mount.volume, labels=labels)
+    return replace(mount, source="", exclusive=False, volume=None if options == VolumeSpec() else options)
+
+
+def _origin(mount: Mount) -> str:
+    return "" if mount.volume is None else mount.volume.labels.get(_ORIGIN_LABEL, "")
+
+
+def _mounts_at(container: ContainerSpec, target: str) -> list[Mount]:
+    return [mount for mount in container.mounts if posixpath.normpath(mount.target) == posixpath.normpath(target)]
+
+
+def _with_mount(template: TaskSpec, container_name: str, mount: Mount) -> TaskSpec:
+    """Put the mount in place of the container's mount at its target, or else last."""
     containers = named_containers(template)
-    mounts = (mount for mount in containers[volume.container].mounts if mount.target != volume.target)
-    containers[volume.container] = replace(containers[volume.container], mounts=(*mounts, named))
+    container = containers[container_name]
+    if replaced := _mounts_at(container, mount.target):
+        mounts = tuple(mount if other in replaced else other for other in container.mounts)
+    else:
+        mounts = (*container.mounts, mount)
+    containers[container_name] = replace(container, mounts=mounts)
+
     main, *others = containers.values()
     companions = (replace(item, container_spec=other) for item, other in zip(template.companions, others, strict=True))
-    return replace(spec, task_template=replace(template, container_spec=main, companions=tuple(companions)))
+    return replace(template, container_spec=main, companions=tuple(companions))

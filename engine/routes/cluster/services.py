@@ -22,6 +22,7 @@ from pyswarm.common.specs.constraint import preference_warnings
 from pyswarm.common.specs.log_settings import log_driver_warnings
 from pyswarm.common.specs.newer_fields import removes_newer_fields
 from pyswarm.common.specs.quotas import default_warnings
+from pyswarm.common.specs.storage.replica_volumes import without_added_volumes
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.engine.docker_json.docker_form import PYSWARM_FIELDS, as_sent_of, at
@@ -120,7 +121,7 @@ async def update(request: Request) -> Response:
             raise InvalidArgument(f"unrecognized rollback option {rollback}", remedy="Use rollback=previous.")
         body = RecordingObject((await request.json()).sent)
         listing = await list_services(request.node, request.name)
-        service = from_message(listing.services[0], Service)
+        service = _as_written(from_message(listing.services[0], Service))
         if version > service.version:  # the leader decides whether an earlier version still applies
             check_version(service.version, version)
         _check_registry_auth_from(request, service)
@@ -156,6 +157,12 @@ async def remove(request: Request) -> Response:
         with docker_not_found("service", request.name):
             await control.RemoveService(pb.RemoveServiceRequest(id=request.name))
     return empty(200)
+
+
+def _as_written(service: Service) -> Service:
+    """The client has not seen the mounts that the managers have added, and they add them again."""
+    template = without_added_volumes(service.spec.task_template)
+    return replace(service, spec=replace(service.spec, task_template=template))
 
 
 async def _roll_back(call: _Update, rpc_request: pb.UpdateServiceRequest, service: Service) -> list[str]:

@@ -11,6 +11,7 @@ from itertools import islice
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.node_support.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.node_support.rootless import is_rootless_cluster
+from pyswarm.common.rules.storage.anonymous_volumes import volumes_to_name
 from pyswarm.common.rules.storage.mount_claims import (
     EXCLUSIVE_MOUNTS,
     Claim,
@@ -20,10 +21,12 @@ from pyswarm.common.rules.storage.mount_claims import (
     has_exclusive_mount,
     slot_values,
 )
+from pyswarm.common.rules.storage.persistence import PERSISTENT_LABEL, keeps_anonymous_volumes, requested_persistence
 from pyswarm.common.specs.storage.cluster_volumes import INSTALL_REMEDY, cluster_mounts
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
 from pyswarm.manager.api.explain.data_warnings import data_warnings, next_destination
 from pyswarm.manager.api.explain.host_data import HostPathWarnings
+from pyswarm.manager.core.orchestrator.named_volumes import with_named_volumes
 from pyswarm.manager.core.scheduler.mounts.single_node import VolumeGroups
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.task_data import local_volumes
@@ -31,8 +34,8 @@ from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service
-from pyswarm.proto.model.spec import ServiceSpec, mounts_of
-from pyswarm.proto.model.states import Concurrency, MountType, UpdateOrder
+from pyswarm.proto.model.spec import ServiceSpec, container_names, mounts_of
+from pyswarm.proto.model.states import Concurrency, UpdateOrder
 
 _RISK = "which corrupts data that is made for one writer, such as a database's"
 _ADD_EXCLUSIVE = "add `exclusive` to the mount (`x-exclusive: true` in a stack file)"
@@ -70,39 +73,26 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
 def _anonymous_volume_warnings(snapshot: Snapshot, spec: ServiceSpec) -> Iterator[str]:
     """Warn that anonymous volumes start empty in each task, while under Compose they outlive a restart.
 
-    Jobs are exempt, because they do not expect the data of their last run.
+    That leaves several interchangeable replicas. Jobs do not expect the data of their last run.
     """
-    targets = [] if spec.mode.is_job else _anonymous_targets(spec)
+    if spec.mode.is_job or requested_persistence(spec) or keeps_anonymous_volumes(spec):
+        return
+    targets = _anonymous_targets(with_named_volumes(snapshot, spec))
     if not targets:
         return
     subject = "the anonymous volumes at {} are" if targets[1:] else "the anonymous volume at {} is"
-    remedy = f"give the volume a name, as in NAME:{targets[0]} or source=NAME"
-    deployed = snapshot.service_by_name(spec.name)
-    if deployed is not None and (in_use := [path for path in _anonymous_targets(deployed.spec) if path in targets]):
-        remedy = f"save it with `pyswarm service cp {spec.name}:{in_use[0]} DIRECTORY`, then {remedy}"
     yield (
-        f"service {spec.name}: {subject.format(', '.join(targets))} deleted with the task, so each restart or update "
-        f"starts empty. To keep the data, {remedy}. For temporary files, use the mount type task."
+        f"service {spec.name}: {subject.format(', '.join(targets))} deleted with the task, because its replicas are "
+        f"interchangeable. To keep the data, set `deploy.persistent: true` or the label {PERSISTENT_LABEL}=true. "
+        "For temporary files, use the mount type task."
     )
 
 
 def _anonymous_targets(spec: ServiceSpec) -> list[str]:
-    """Skip volumes with a `device` option: they are backed by persistent storage or by an intentional tmpfs."""
-    targets = (
-        mount.target
-        for mount in mounts_of(spec.task_template)
-        if mount.type is MountType.VOLUME and not mount.source and not mount.read_only
-        if mount.volume is None or "device" not in mount.volume.options
-        if not _holds_dependencies(mount.target, spec)
-    )
-    return list(dict.fromkeys(targets))
-
-
-def _holds_dependencies(target: str, spec: ServiceSpec) -> bool:
-    """Whether a volume shows the image's dependencies next to shipped code. With a name it would keep stale ones."""
-    mounts = mounts_of(spec.task_template)
-    shipped = [mount.target for mount in mounts if mount.type is MountType.IMAGE or mount.merge_image]
-    return any(target.startswith(f"{parent}/") or target.endswith("/node_modules") for parent in shipped)
+    template = spec.task_template
+    names = container_names(template)
+    volumes = (volume for name in names for volume in volumes_to_name(template, name, (), service_name="", slot=1))
+    return list(dict.fromkeys(volume.target for volume in volumes))
 
 
 def _overlap_warnings(spec: ServiceSpec, claim: Claim) -> Iterator[str]:

@@ -112,7 +112,8 @@ def affects_assignments(event: Event) -> bool:
 
 def _assignment_fields(task: Task) -> tuple[object, ...]:
     stop = task.desired_state, task.drain_connections_until
-    return (task.node_id, stop, task.files_fate, task.port_wait, task.revision_id, _is_assigned(task), task.is_live)
+    requests = task.files_fate, task.port_wait, task.keeps_volumes
+    return (task.node_id, stop, requests, task.revision_id, _is_assigned(task), task.is_live)
 
 
 def _is_assigned(task: Task) -> bool:
@@ -350,6 +351,6 @@ def _assignment_changed(sent: AssignedTask | None, current: AssignedTask) -> boo
 
 def _decided_fields(assigned: AssignedTask) -> tuple[object, ...]:
     task = assigned.task
-    waits = task.port_wait, task.required_folders
+    requests = task.port_wait, task.required_folders, task.keeps_volumes
     end = task.desired_state, task.drain_connections_until, task.files_fate
-    return end, waits, assigned.revision.id, assigned.in_place
+    return end, requests, assigned.revision.id, assigned.in_place

@@ -12,11 +12,13 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.storage.anonymous_volumes import volumes_to_name
 from pyswarm.common.rules.storage.host_folders import data_folders
 from pyswarm.common.rules.tasks.served_ports import LISTENERS_MAX
 from pyswarm.common.rules.tasks.servers import shows_server
 from pyswarm.common.rules.tasks.slot_health import is_ready
 from pyswarm.common.specs.storage.image_mounts import WRITTEN_PATHS_MAX
+from pyswarm.common.specs.storage.replica_volumes import without_added_volumes
 from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.core.dispatcher.networks.data_paths import can_store_network_fields
 from pyswarm.manager.core.dispatcher.prefetch import pull_id, reported_task_id, with_pull_status
@@ -26,12 +28,17 @@ from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import HostFolder, Listeners, Task, TaskStatus, WrittenFiles
 from pyswarm.proto.model.reasons import AGENT_CODES, ReasonCode, StateReason
+from pyswarm.proto.model.spec import container_names
 from pyswarm.proto.model.states import TaskState
 
 TEXT_MAX: Final = 2_000
 """The maximum stored length of a message, of an error, and of all arguments of a reason together."""
+
+NAMED_VOLUMES_MAX: Final = 32
+"""A task with more of them has the others stored when its successor reports them."""
 
 _PATH_MAX: Final = 256
 ID_MAX: Final = 64
@@ -147,6 +154,8 @@ def _storable_status(snapshot: Snapshot, task: Task, reported: TaskStatus) -> Ta
     folders = status.folders or task.status.folders
     if folders:
         status = replace(status, folders=_storable_folders(snapshot, task, folders))
+    if status.named_volumes or task.status.named_volumes:
+        status = replace(status, named_volumes=task.status.named_volumes or _valid_volumes(snapshot, task, status))
     return status
 
 
@@ -178,6 +187,21 @@ def _storable_folders(snapshot: Snapshot, task: Task, folders: Sequence[HostFold
         return ()
     reported = {folder.path: HostFolder(folder.path, folder.state, folder.is_created) for folder in folders}
     return tuple(reported[path] for path in data_folders(revision.task_template) if path in reported)
+
+
+def _valid_volumes(snapshot: Snapshot, task: Task, reported: TaskStatus) -> tuple[ReplicaVolume, ...]:
+    """They become mounts of the service, so a node may report only the names that the rule gives to this task's."""
+    revision, volumes = snapshot.revision_of(task), reported.named_volumes[:NAMED_VOLUMES_MAX]
+    if revision is None or not task.keeps_volumes:
+        return ()
+
+    # Another task's report may have added them to the revision already.
+    template = without_added_volumes(revision.task_template)
+    allowed: list[ReplicaVolume] = []
+    for name in container_names(template):
+        targets = [volume.target for volume in volumes if volume.container == name]
+        allowed += volumes_to_name(template, name, targets, service_name=revision.service_name, slot=task.slot)
+    return tuple(volume for volume in allowed if volume in volumes)
 
 
 def _storable_files(snapshot: Snapshot, files: WrittenFiles) -> WrittenFiles | None:

@@ -27,6 +27,7 @@ from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.operations.shared_volumes import with_shared_volumes
 from pyswarm.manager.core.operations.storage_changes import check_storage_changes
 from pyswarm.manager.core.orchestrator.cron import with_manual_run
+from pyswarm.manager.core.orchestrator.named_volumes import with_named_volumes
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
@@ -76,6 +77,7 @@ def create_service(
 ) -> Plan:
     """Raises AlreadyExists when the name or a port is taken."""
     spec = with_defaults(snapshot, with_networks(snapshot, with_references(snapshot, spec)))
+    spec = with_named_volumes(snapshot, spec)
     existing = snapshot.service_by_name(spec.name)
     if existing is not None:
         raise AlreadyExists(
@@ -155,6 +157,7 @@ def update_service(
         (spec,) = with_shared_volumes(snapshot, [spec], is_edit=True)
     if not (rollback and service.update_status.state is UpdateState.PAUSED):  # the defaults may be why it failed
         spec = with_defaults(snapshot, spec, is_edit=True, is_rollback=rollback)
+    spec = with_named_volumes(snapshot, spec)
     if is_on_proxy_network and has_routes_after(snapshot, (spec,)):
         spec = with_proxy_network_kept(service, spec)
     if service.deferred_defaults and not rollback and _is_deploy(service, spec, as_sent):

@@ -55,6 +55,7 @@ from pyswarm.manager.core.operations.stack_payloads import (
     restore_payloads,
 )
 from pyswarm.manager.core.operations.storage_changes import check_storage_changes
+from pyswarm.manager.core.orchestrator.named_volumes import with_named_volumes
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.references.networks import with_networks
 from pyswarm.manager.core.references.payloads import with_references
@@ -401,7 +402,7 @@ def _service_step(
 ) -> tuple[tuple[Change, ...], StackChange]:
     if requested.labels.get(STACK_LABEL) != name:
         raise InvalidArgument(f"service {requested.name} does not carry the label of stack {name}, {STACK_LABEL}")
-    spec = with_networks(view, with_references(view, requested))
+    spec = with_named_volumes(view, with_networks(view, with_references(view, requested)))
     existing = view.service_by_name(spec.name)
     if existing is None:
         created = new_service(view, spec, new_id)

@@ -44,6 +44,7 @@ from pyswarm.manager.core.orchestrator.moves.volume_moves import (
     may_wait_for_move,
     why_update_awaits_move,
 )
+from pyswarm.manager.core.orchestrator.named_volumes import add_reported_volumes, ask_for_names
 from pyswarm.manager.core.orchestrator.restart import (
     RestartDecision,
     first_start_time,
@@ -125,6 +126,8 @@ def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId
 
     Only an automatic rollback calls `hooks`, so a caller that does not write the plan may leave them out.
     """
+    if (naming := add_reported_volumes(snapshot, service)).changes:
+        return naming
     if (adoption := adopt_identities(snapshot, service)).changes:
         return adoption
     if service.is_stopped:
@@ -132,6 +135,8 @@ def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId
     else:
         plan = apply_start_order(snapshot, service, _plan_tasks(snapshot, service, now, new_id, hooks), now=now)
         plan = apply_identities(snapshot, service, plan)
+    if not plan.changes:  # otherwise it could name the volumes of slots that are about to be removed
+        plan += ask_for_names(snapshot, service)
     plan = legacy.storable_plan(snapshot, plan)
     location_changes = record_data_locations(snapshot, service.id)
     return replace(plan, changes=(*plan.changes, *location_changes)) if location_changes else plan

@@ -129,7 +129,7 @@ def affects_decisions(old: Task, new: Task) -> bool:
     """
     if old.version == new.version:
         return False
-    if not (_is_starting(old) and _is_starting(new)):
+    if not (_is_starting(old) and _is_starting(new)) or new.status.named_volumes != old.status.named_volumes:
         return True
     if new.port_wait is not None and new.status.listeners != old.status.listeners:
         return True

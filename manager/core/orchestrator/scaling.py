@@ -13,10 +13,12 @@ from itertools import islice
 
 from msgspec import Struct
 
+from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.slot_history import SlotKey
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.tasks.placement import is_stopping
+from pyswarm.manager.core.volumes.locations import locations_of_service
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import StableSlots, TaskState
@@ -38,6 +40,8 @@ class ScalingStep(Struct, frozen=True):
 
 def decide_scaling(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey, Slot], desired: int) -> ScalingStep:
     """Return the next step from `slots`, which are in ascending order, towards `desired` replicas."""
+    if not slots and desired == 1 and (recorded := _slots_with_data(snapshot, service)):
+        return ScalingStep(add=(min(recorded),))
     if len(slots) < desired:
         return _scale_up(service, slots, desired)
     if service.spec.stable_slots is StableSlots.UNSET:
@@ -48,6 +52,15 @@ def decide_scaling(snapshot: Snapshot, service: Service, slots: Mapping[SlotKey,
 def slot_being_removed(snapshot: Snapshot, tasks: Iterable[Task], slots: Mapping[SlotKey, Slot]) -> int:
     """Return the number of a slot that was removed and whose task may still run; 0 if there is none."""
     return max((task.slot for task in tasks if task.slot not in slots and is_stopping(snapshot, task)), default=0)
+
+
+def _slots_with_data(snapshot: Snapshot, service: Service) -> list[int]:
+    """An only replica need not have had the first slot, and its anonymous volumes are named after its number."""
+    name = service.spec.name
+    if service.spec.stable_slots or not keeps_of(service).named_volumes:
+        return []
+    uses = (use for location in locations_of_service(snapshot, name) for use in location.slots)
+    return [use.slot for use in uses if use.service_name == name and use.replica_volume and use.slot]
 
 
 def _scale_up(service: Service, slots: Mapping[SlotKey, Slot], desired: int) -> ScalingStep:
@@ -62,7 +75,7 @@ def _scale_down(service: Service, slots: Mapping[SlotKey, Slot], desired: int) -
     surplus = len(slots) - desired
     if not surplus:
         return ScalingStep()
-    if has_cluster_mount(service.spec.task_template):
+    if has_cluster_mount(service.spec.task_template) or keeps_of(service).named_volumes:
         return ScalingStep(remove=tuple(slots.values())[desired:])  # so that users can predict which volumes stay
     return ScalingStep(remove=tuple(slots_to_remove(slots, surplus)))
 

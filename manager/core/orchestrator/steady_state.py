@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from pyswarm.common.rules.storage.persistence import keeps_of
+from pyswarm.manager.core.orchestrator.named_volumes import awaits_names
 from pyswarm.manager.core.tasks.placement import is_eligible
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.core.tasks.task_data import mounted_storage
@@ -27,7 +28,7 @@ def is_steady(snapshot: Snapshot, service: Service) -> bool:
     """Whether every slot has exactly one wanted task, which is current, has not ended and may stay where it is."""
     if service.spec.mode.replicated is None or _needs_full_reconcile(service):
         return False
-    if snapshot.ids_by(DataLocation, "service", service.spec.name):
+    if snapshot.ids_by(DataLocation, "service", service.spec.name) or awaits_names(snapshot, service):
         return False
 
     tasks = snapshot.tasks_of_service(service.id)
@@ -55,7 +56,7 @@ def is_steady(snapshot: Snapshot, service: Service) -> bool:
 def stays_steady(snapshot: Snapshot, old: Task, new: Task) -> bool:
     """Whether a steady service is still steady after this change of one of its tasks, which led to `snapshot`."""
     is_same = old.slot == new.slot and old.desired_state is new.desired_state
-    if not (is_same and _fills_slot(new, old.spec_version)):
+    if new.status.named_volumes or not (is_same and _fills_slot(new, old.spec_version)):
         return False
     if old.node_id == new.node_id and (new.node_id or not _needs_node(new)):
         return True

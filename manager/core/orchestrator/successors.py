@@ -14,6 +14,7 @@ from pyswarm.common.rules.tasks.slot_history import age_key
 from pyswarm.common.rules.tasks.task_ends import has_exited
 from pyswarm.manager.core.orchestrator.updates.restarts import runs_same_containers
 from pyswarm.manager.core.tasks.attempts import earlier_attempts, version_in_use
+from pyswarm.manager.core.tasks.keeps import names_volumes
 from pyswarm.manager.core.tasks.node_failures import inherited_failures
 from pyswarm.manager.core.tasks.placement import is_drained
 from pyswarm.manager.core.tasks.revisions import spec_of_revision
@@ -30,6 +31,8 @@ def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Colle
         task = replace(task, keeps_files=True)
     if keeps.sets_files_aside and can_store(snapshot, "Task.sets_files_aside"):
         task = replace(task, sets_files_aside=True)
+    if names_volumes(service):
+        task = replace(task, keeps_volumes=True)
     if not others:
         return task
     task = replace(task, attempt=max(other.attempt for other in others) + 1)

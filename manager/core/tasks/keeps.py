@@ -3,9 +3,16 @@
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.persistence import decide_keeps
+from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.objects import PROJECT_LABEL, Service
+
+
+def names_volumes(service: Service) -> bool:
+    """Whether the nodes are to name the anonymous volumes of the service's tasks."""
+    is_named_by_others = PROJECT_LABEL in service.spec.labels or is_managed(service.spec)
+    return service.keeps is not None and service.keeps.volumes and not is_named_by_others
 
 
 def with_first_keeps(snapshot: Snapshot, service: Service) -> Service:
@@ -16,4 +23,4 @@ def with_keeps(service: Service) -> Service:
     """Decide again, for a new spec. A service without the value is left to the migration."""
     if service.keeps is None:
         return service
-    return replace(service, keeps=decide_keeps(service.spec, service.keeps.named_volumes))
+    return replace(service, keeps=decide_keeps(service.spec))

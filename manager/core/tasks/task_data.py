@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator, Mapping
 
+from msgspec.structs import replace
+
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.common.rules.storage.host_folders import data_folders, project_stack
@@ -13,6 +15,7 @@ from pyswarm.common.template.placeholders import expand_placeholders, has_placeh
 from pyswarm.manager.core.tasks.revisions import fallback_revision
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, location_id
+from pyswarm.proto.model.keeps import Keeps
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import TaskState
@@ -35,8 +38,10 @@ class MountReader:
         service = self._snapshot.service(task.service_id)
         service = service or Service(task.service_id, spec=ServiceSpec(name=revision.service_name))
         identity = revision.service_name, task.slot, task.service_id, task.id
+        named = {name_in_slot(each.source, "", task.slot): each for each in (service.keeps or Keeps()).named_volumes}
         for storage, is_written in self._read(service, task.spec_version, revision.task_template, task.slot).items():
-            yield storage, DataUse(*identity, is_read_only=not is_written, is_job=service.spec.mode.is_job)
+            use = DataUse(*identity, is_read_only=not is_written, is_job=service.spec.mode.is_job)
+            yield storage, replace(use, replica_volume=named[storage.name]) if storage.name in named else use
 
     def of_slot(self, service: Service, slot: int) -> Mapping[Storage, bool]:
         """Return what the slot's next task mounts, whether it gets the current or the last working version."""

@@ -29,6 +29,8 @@ class FakeRuntime:
         self._watched_by: list[asyncio.Queue[pb.Container | None]] = []
         self.on_start: Callable[[str], None] | None = None
         self.image_health = types_pb2.HealthConfig()
+        self.image_volumes: list[str] = []
+        self.adopted: list[pb.AdoptVolumeRequest] = []
         self.exec_answer = ExecResult(0)
         self.executed: list[tuple[str, ...]] = []
         self.are_files_discarded: dict[str, bool] = {}
@@ -74,10 +76,10 @@ class FakeRuntime:
 
     async def pull(self, reference: str, login: Login = ANONYMOUS) -> AsyncIterator[pb.PullProgress]:
         self._called("pull")
-        yield pb.PullProgress(image=pb.Image(id=reference, healthcheck=self.image_health))
+        yield pb.PullProgress(image=pb.Image(id=reference, healthcheck=self.image_health, volumes=self.image_volumes))
 
     async def images(self) -> list[pb.Image]:
-        return []
+        return [pb.Image(volumes=self.image_volumes)] if self.image_volumes else []
 
     async def create(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
         self._called("create")
@@ -135,6 +137,11 @@ class FakeRuntime:
         self._called("settle_files")
         self._existing(container_id)
         self.are_files_discarded.setdefault(container_id, discard)
+
+    async def adopt_volume(self, request: pb.AdoptVolumeRequest) -> bool:
+        self._called("adopt_volume")
+        self.adopted.append(request)
+        return True
 
     async def written_files(self, task_id: str) -> WrittenFiles:
         self._called("written_files")

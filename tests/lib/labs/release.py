@@ -17,6 +17,7 @@ from pyswarm.deploy.lab.machine import LabHost
 from pyswarm.proto.packages import PACKAGES
 
 REPOSITORY = Path(__file__).resolve().parents[3]
+LAST_RELEASE = "d92dfe31"
 _BUILD_LIBRARIES = ("grpcio", "grpcio-tools", "protobuf", "setuptools")
 _COMMAND_LINE = "from pyswarm.manager.cli.main import main; main()"
 """As the console script of every version begins."""

@@ -17,6 +17,7 @@ from lib.specs.builders import FakeClock, a_cluster, a_node, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import IMAGE_PREFETCH
+from pyswarm.common.rules.storage.anonymous_volumes import volumes_to_name
 from pyswarm.manager.core.dispatcher.prefetch import pull_id
 from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.operations import services
@@ -33,7 +34,7 @@ from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Network, Node, Service, Task, TaskStatus
-from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.spec import ServiceSpec, container_names
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
 ROUNDS_MAX = 400
@@ -65,6 +66,8 @@ class World:
         """Images whose health checks never pass."""
         self.crash_after: dict[str, float] = {}
         """Images whose containers end badly after so many seconds."""
+        self.image_volumes: dict[str, tuple[str, ...]] = {}
+        """The `VOLUME`s of images, which agents name if a task keeps them."""
         self.dead: set[str] = set()
         """Nodes whose agents do nothing."""
         self.has_websockets = False
@@ -241,7 +244,7 @@ class World:
             node = self.snapshot.node(task.node_id)
             if node is None or node.id in self.dead or not TaskState.ASSIGNED <= task.state <= TaskState.RUNNING:
                 continue
-            acted |= self._agent_step(task)
+            acted |= self._name_volumes(task) or self._agent_step(task)
         return acted
 
     def _pulled_at(self, task: Task) -> float | None:
@@ -253,6 +256,16 @@ class World:
         if self._image(task) in self.missing:
             return self.report_pull(task, TaskStatus(TaskState.REJECTED, err="image not found"))
         return self.report_pull(task, TaskStatus(TaskState.COMPLETE))
+
+    def _name_volumes(self, task: Task) -> bool:
+        revision = self.snapshot.revision_of(task)
+        if revision is None or not task.keeps_volumes or task.status.named_volumes or task.state < TaskState.READY:
+            return False
+        template, declared = revision.task_template, self.image_volumes.get(self._image(task), ())
+        main = container_names(template)[0]
+        volumes = volumes_to_name(template, main, declared, service_name=revision.service_name, slot=task.slot)
+        report = Report(task.node_id, task.id, replace(task.status, named_volumes=tuple(volumes)))
+        return bool(volumes) and self.apply(fold(self.snapshot, [report], now=self.clock.now()).changes)
 
     def _agent_step(self, task: Task) -> bool:
         if self.has_websockets and task.is_draining_connections:
@@ -318,6 +331,7 @@ class World:
         now = self.clock.now()
         running_at = now if state is TaskState.RUNNING else task.status.running_at
         status = TaskStatus(state=state, timestamp=now, err=err, running_at=running_at)
+        status = replace(status, named_volumes=task.status.named_volumes)
         return self.apply([Update(replace(task, status=status))])
 
     def set_state(self, node_id: str, state: NodeState) -> None:

@@ -38,6 +38,8 @@ class TaskContext(Struct, frozen=True):
     """The reporters of all tasks that are waiting for something now."""
     acquire_mounts: Callable[[str, Callable[[], None]], Awaitable[Why]] = _never_wait
     """`WriterGuard.acquire`: returns why a task may not start its container yet, or ""."""
+    update_mounts: Callable[[AcceptedTask], None] = lambda _task: None
+    """`WriterGuard.assign`, for a task whose anonymous volumes have got names."""
     affected_service: Callable[[str], str] = lambda _volume: ""
     """`RequiredVolumes.affected_service`: returns the service whose data has vanished with a volume, or ""."""
     has_volume: Callable[[str], bool] = lambda _volume: False

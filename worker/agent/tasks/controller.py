@@ -28,6 +28,7 @@ from pyswarm.proto.model.spec import TaskSpec, mounts_of
 from pyswarm.proto.model.states import MountType, RestartCondition, TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.healthcheck.checks import Checks
+from pyswarm.worker.agent.tasks.anonymous_volumes import adopt_volumes
 from pyswarm.worker.agent.tasks.attached_client import AttachedClient
 from pyswarm.worker.agent.tasks.companion_steps import next_companion_step
 from pyswarm.worker.agent.tasks.companions import Companions
@@ -204,6 +205,7 @@ class TaskController:
 
     async def _step(self, group: asyncio.TaskGroup) -> bool:
         """Perform one step, and return whether another may follow immediately."""
+        await self._adopt_volumes()
         checks = await self._health.update(group)
         self._hooks.update(group)
         if self.client is not None:
@@ -343,9 +345,24 @@ class TaskController:
         self._container.observe_response(prepared.containers[self.task_id])
         if self._companions is not None:
             self._companions.take_prepared(prepared)
+        if prepared.named_volumes is not None:
+            self._record.record_named_volumes(prepared.named_volumes)
+            self._context.update_mounts(self._record.accepted)
         self._record.set_boot(boot_identity())
         self._has_rebooted = False
         self._record_state(TaskState.READY, "prepared")
+
+    async def _adopt_volumes(self) -> None:
+        """Name the volumes of a task that was prepared before the managers asked for that."""
+        accepted = self._record.accepted
+        if not accepted.task.keeps_volumes or accepted.has_named_volumes or not self._container.is_alive:
+            return
+        volumes = []
+        for member in members_of(accepted):
+            if (container := self.container(member.id)) is not None:
+                volumes += await adopt_volumes(self._context, accepted, member, container)
+        self._record.record_named_volumes(volumes)
+        self._context.update_mounts(self._record.accepted)
 
     async def _choose_host_ports(self) -> None:
         if not self.status.host_ports and any(map(is_chosen_by_node, self._record.accepted.ports)):

@@ -52,6 +52,8 @@ class AcceptedTask(Struct, frozen=True, omit_defaults=True):
     """How many of its post-start hooks have succeeded."""
     is_initialized: bool = False
     """It continues with task volumes that an earlier task's init containers have filled, so its own do not run."""
+    has_named_volumes: bool = False
+    """Whether all its anonymous volumes that get names have them. `spec` then has their mounts."""
 
 
 class _Line(Struct, frozen=True, omit_defaults=True):

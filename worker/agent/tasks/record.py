@@ -4,6 +4,7 @@ Every change is journaled and reported to the managers. Both the observed and th
 """
 
 import sys
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
@@ -11,6 +12,8 @@ from pyswarm.common.log import get_logger
 from pyswarm.common.procfs import machine_identity, read_stat
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.task_waits import PHASES
+from pyswarm.common.specs.storage.replica_volumes import with_added_volumes
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import ContainerStatus, HostFolder, Listeners, TaskStatus, WrittenFiles
 from pyswarm.proto.model.reasons import WAIT_CODES, StateReason, Why
 from pyswarm.proto.model.spec import ContainerSpec, TaskSpec, configs_of, named_containers, secrets_of
@@ -70,6 +73,8 @@ class TaskRecord:
         if assignment.task.files_fate and not self.accepted.task.files_fate:
             task = replace(self.accepted.task, files_fate=assignment.task.files_fate)
             self.accepted = replace(self.accepted, task=task)
+        if assignment.task.keeps_volumes and not self.accepted.task.keeps_volumes:
+            self.accepted = replace(self.accepted, task=replace(self.accepted.task, keeps_volumes=True))
         if replaced := _with_files(before.spec, assignment.spec):
             self.accepted = replace(self.accepted, spec=replaced)
         if self.accepted != before:
@@ -116,6 +121,7 @@ class TaskRecord:
             listeners=self.status.listeners if state <= TaskState.RUNNING or self.unserved_ports else None,
             discarded_files=discarded_files,
             folders=self.status.folders,
+            named_volumes=self.status.named_volumes,
             is_checked=(is_checked or self.status.is_checked) and state is TaskState.RUNNING,
         )
         if state <= TaskState.STARTING:
@@ -156,6 +162,17 @@ class TaskRecord:
             if self.state >= TaskState.STARTING:
                 self._persist()
                 self._report(self.task_id, self.status)
+
+    def record_named_volumes(self, volumes: Sequence[ReplicaVolume]) -> None:
+        """Before the task is prepared, they are journaled and reported with its next status."""
+        accepted = replace(self.accepted, has_named_volumes=True)
+        if volumes:
+            status = replace(self.status, named_volumes=tuple(volumes))
+            accepted = replace(accepted, spec=with_added_volumes(accepted.spec, volumes), status=status)
+        self.accepted = accepted
+        if self.state >= TaskState.READY:
+            self._persist()
+            self._report(self.task_id, self.status)
 
     def set_boot(self, boot: str) -> None:
         """Set in which boot of the machine the task was prepared. It is journaled with the next state."""

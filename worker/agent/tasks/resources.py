@@ -19,14 +19,17 @@ from msgspec.structs import replace
 from pyswarm.common.log import get_logger
 from pyswarm.common.specs.privileges import denial_reason, privileges_of, remedy_for
 from pyswarm.common.specs.storage.image_mounts import merges_of
+from pyswarm.common.specs.storage.replica_volumes import with_added_volumes
 from pyswarm.common.specs.storage.volume_options import is_node_local_volume
 from pyswarm.common.template.placeholders import render_placeholders
 from pyswarm.common.values.volume_name import is_volume_name
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import Mount, map_containers, mounts_of
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2 as pb
+from pyswarm.worker.agent.tasks.anonymous_volumes import anonymous_volumes_of
 from pyswarm.worker.agent.tasks.container_config import add_kept_files, compose_labels, container_config, expand_spec
 from pyswarm.worker.agent.tasks.context import TaskContext
 from pyswarm.worker.agent.tasks.docker_paths import map_docker_paths
@@ -54,6 +57,8 @@ class Prepared(Struct, frozen=True):
     files: Mapping[str, tuple[Mount, ...]] = {}
     task_directory: str = ""
     containers: Mapping[str, pb.Container] = {}
+    named_volumes: tuple[ReplicaVolume, ...] | None = None
+    """None unless the task keeps its anonymous volumes."""
     report_wait: Callable[[WaitReason], None] = lambda _: None
     """Called before a step that can block. If the step is slow, `service ps`, `why` and deploys show the reason."""
 
@@ -222,6 +227,15 @@ class ContainerResource(TaskResource):
     outlives_task = True
 
     async def prepare(self, task: AcceptedTask, prepared: Prepared) -> Prepared:
+        if task.task.keeps_volumes:
+            volumes = tuple(
+                volume
+                for member in members_of(task)
+                for volume in anonymous_volumes_of(task, member, prepared.images[member.id].image.volumes)
+            )
+            task = replace(task, spec=with_added_volumes(task.spec, volumes))
+            prepared = replace(prepared, named_volumes=volumes)
+
         containers = {}
         for member in members_of(task):
             with with_companion_in_errors(member):

@@ -83,8 +83,9 @@ class WriterGuard:
                 task.id, accepted.service_name, task.slot, claims, "", not task.is_wanted, is_removed
             )
             self._reindex(task.id)
-            if accepted.spec.companions and accepted.status.state >= TaskState.STARTING:
-                # A previous agent allowed it to start.
+            # It was allowed to start by a previous agent, or before its anonymous volumes had names.
+            has_no_turn = accepted.spec.companions or accepted.status.named_volumes
+            if has_no_turn and accepted.status.state >= TaskState.STARTING:
                 self._activate(task.id)
 
     def unassign(self, task_id: str) -> None:

@@ -124,6 +124,7 @@ def parse_image(inspection: JsonObject) -> pb.Image:
         ),
         shell=config.words("Shell") or (_WINDOWS_SHELL if inspection.text("Os") == WINDOWS else ()),
         exposed_tcp_ports=sorted(port for port in tcp_ports if port),
+        volumes=sorted(config.by_key("Volumes")),
     )
 
 

@@ -242,6 +242,12 @@ class EngineRuntime:
     async def settle_files(self, container_id: str, *, discard: bool) -> None:
         """The Engine's writable layers cannot be reached. They go with their containers."""
 
+    async def adopt_volume(self, request: pb.AdoptVolumeRequest) -> bool:
+        raise FailedPrecondition(
+            f"Docker Engine cannot rename the anonymous volume at {request.target}",
+            remedy="Copy its files before the task is replaced. The next task's volume has a name from the start.",
+        )
+
     async def merge_folders(self, container_id: str, *, since: float) -> None:
         """An Engine node gets no task with a `merge_image`, so it has nothing to merge or undo."""
 

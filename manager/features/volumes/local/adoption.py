@@ -35,7 +35,7 @@ class Adoption(NamedTuple):
 
 def plan_adoptions(snapshot: Snapshot, service: Service, volume: ReplicaVolume) -> list[Adoption]:
     """Return a request for the task that has each slot's latest files. Raises FailedPrecondition."""
-    if not can_name(service.spec, volume):
+    if not can_name(service.spec.task_template, volume):
         return []
     locations, adoptions = VolumeLocations(snapshot), []
     for task in _tasks_with_files(snapshot, service):
