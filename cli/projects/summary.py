@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.cli.projects.mounts import MountRow
 from pyswarm.cli.projects.selection import build_name_of
@@ -40,6 +41,9 @@ class ServiceSummary(Struct, frozen=True):
     spec: ServiceSpec | None = None
     replaces_tasks: bool = False
     """Whether running tasks may be stopped."""
+    keeps: str = ""
+    """What each replica keeps, if the service is new or that changes."""
+    new_defaults: tuple[str, ...] = ()
 
 
 class BuildSummary(Struct, frozen=True):
@@ -113,15 +117,16 @@ def summarize_services(
         nodes = tuple(dict.fromkeys(task.node for task in service.tasks if task.node))
         unplaced = tuple(dict.fromkeys(f"no node fits: {task.why_not}" for task in service.tasks if task.why_not))
         if service.change.action == "created":
-            yield ServiceSummary(spec.name, "create", unplaced, nodes, spec)
+            yield ServiceSummary(spec.name, "create", unplaced, nodes, spec, keeps=service.keeps)
             continue
         reasons = dict.fromkeys(_reasons(spec, deployed.get(spec.name, spec), service.differences, unbuilt))
         if spec.name in restarted and not reasons:
-            yield ServiceSummary(spec.name, "restart", (restarted[spec.name], *unplaced), nodes, spec, True)
+            summary = ServiceSummary(spec.name, "restart", (restarted[spec.name], *unplaced), nodes, spec, True)
         else:
             action = "update" if reasons else _ACTIONS.get(service.change.action, "unchanged")
             replaces_tasks = bool(service.stopped) or "image" in reasons or "shipped files" in reasons
-            yield ServiceSummary(spec.name, action, (*reasons, *unplaced), nodes, spec, replaces_tasks)
+            summary = ServiceSummary(spec.name, action, (*reasons, *unplaced), nodes, spec, replaces_tasks)
+        yield replace(summary, keeps=service.keeps, new_defaults=tuple(service.new_defaults))
     yield from (ServiceSummary(name, "remove", replaces_tasks=True) for name in planned)
 
 

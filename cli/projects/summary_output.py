@@ -1,6 +1,6 @@
 """Render the plan of `pyswarm up` as text and as JSON (no I/O)."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -24,6 +24,7 @@ def summary_text(summary: Summary) -> str:
     lines = [f"Plan for stack {summary.stack}:"]
     lines += _columns(list(_change_rows(summary)))
     lines += map(_member_line, summary.member_groups)
+    lines += _replica_lines(summary.services)
     if summary.mounts:
         lines += ["Mounts:", *_columns([_mount_row(mount) for mount in summary.mounts])]
     if any(mount.is_new and mount.row.kind is MountKind.MERGE and not mount.row.read_only for mount in summary.mounts):
@@ -83,6 +84,20 @@ def _details(service: ServiceSummary) -> str:
     if companions:
         parts.append(f"with the sidecar{'s' * (len(companions) > 1)} {', '.join(item.name for item in companions)}")
     return "; ".join(parts)
+
+
+def _replica_lines(services: Sequence[ServiceSummary]) -> Iterator[str]:
+    """Services that keep the same, or get the same default, share a line."""
+    keeping: defaultdict[str, list[str]] = defaultdict(list)
+    getting: defaultdict[str, list[str]] = defaultdict(list)
+    for service in services:
+        if service.keeps:
+            keeping[service.keeps].append(service.name)
+        for default in service.new_defaults:
+            getting[default].append(service.name)
+
+    yield from (f"Each replica of {first_few(names)} {text}." for text, names in keeping.items())
+    yield from (f"New default for {first_few(names)}: {text}." for text, names in getting.items())
 
 
 def _member_line(group: MemberGroupSummary) -> str:

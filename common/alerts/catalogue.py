@@ -553,6 +553,16 @@ _RULES: Final = (
         resolution="No files of service {name} are set aside any more.",
     ),
     AlertRule(
+        "PyswarmDefaultsPending",
+        "warning",
+        "",
+        "",
+        "Service {service} still runs without a safer default of this version.",
+        _WHY_SERVICE,
+        hold_seconds=0,
+        resolution="Service {name} no longer lacks any default of this version.",
+    ),
+    AlertRule(
         "PyswarmQuotaExceeded",
         "warning",
         "",

@@ -44,6 +44,9 @@ def _service(service: pb.PlannedService) -> Iterator[str]:
     if service.starts_after:
         yield f"    starts once {service.starts_after}"
     yield from (f"    {line}" for line in service.differences)
+    if service.keeps:
+        yield f"    each replica {service.keeps}"
+    yield from (f"    new default: {text}" for text in service.new_defaults)
     for task in service.tasks[:_TASKS_SHOWN]:
         name = f"{change.name}.{task.slot}" if task.slot else change.name
         origin = f"{task.instead_of} -> " if task.instead_of else "-> "

@@ -6,6 +6,8 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
+from pyswarm.common.rules.deferred_defaults import DESCRIPTIONS
+from pyswarm.common.rules.storage.keeps_text import describe_keeps
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.differences import differences
 from pyswarm.common.specs.newer_fields import check_keeps_inheritance, check_keeps_route_options
@@ -234,6 +236,8 @@ def _planned_service(
     specs = changed_specs(snapshot, after, change.id)
     service = after.service(change.id)
     starts_after = describe_dependencies(service.spec.depends_on) if service and service.hold is not None else ""
+    stored = snapshot.service(change.id)
+    keeps, kept_before = (describe_keeps(each, is_new=stored is None) if each else "" for each in (service, stored))
     return pb.PlannedService(
         change=_change_message(change),
         differences=() if specs is None else differences(*map(as_requested, specs)),
@@ -244,6 +248,8 @@ def _planned_service(
             for t in prediction.starts
         ],
         starts_after=starts_after,
+        keeps="" if keeps == kept_before else keeps,
+        new_defaults=[DESCRIPTIONS[name] for name in stored.deferred_defaults] if stored and service else (),
     )
 
 

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
+from pyswarm.common.rules.deferred_defaults import describe_deferred_defaults
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.health import Assessment
@@ -35,6 +36,7 @@ from pyswarm.manager.api.explain.service_facts import (
     health_fact,
     image_fallback_facts,
     job_facts,
+    keeps_facts,
     member_facts,
     move_facts,
     pending_facts,
@@ -170,6 +172,8 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
         *schedule_facts(service),
         *move_facts(snapshot, service, tasks, health),
         *member_facts(snapshot, service, tasks, now),
+        *keeps_facts(service),
+        *describe_deferred_defaults(service),
         *pending_facts(tasks),
         *failure_facts(failed),
         *wait_facts(service, tasks),

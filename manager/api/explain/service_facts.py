@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from pyswarm.common.rules.state_reasons import task_reason
+from pyswarm.common.rules.storage.keeps_text import describe_keeps
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.task_waits import update_wait_reason, wait_reason
 from pyswarm.common.specs.storage.image_mounts import describe_written_files, without_seeds
@@ -40,6 +41,10 @@ CAUSES_MAX = 10
 def health_fact(health: ServiceHealth) -> str:
     since = f" since {iso_time(health.since)}" if health.since else ""
     return f"{health.state}{since}: {health.message}"
+
+
+def keeps_facts(service: Service) -> list[str]:
+    return [f"each replica {text}"] if (text := describe_keeps(service)) else []
 
 
 def update_facts(service: Service) -> list[str]:

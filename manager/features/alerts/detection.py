@@ -23,6 +23,7 @@ from pyswarm.manager.features.alerts.counter_window import GAP_SECONDS_MAX, Coun
 from pyswarm.manager.features.alerts.predicates import cluster
 from pyswarm.manager.features.alerts.predicates.cluster import floating_address_alerts
 from pyswarm.manager.features.alerts.predicates.daemons import daemon_alerts
+from pyswarm.manager.features.alerts.predicates.deferred_defaults import deferred_default_alerts
 from pyswarm.manager.features.alerts.predicates.failures import failure_alerts, follower_failure_alerts
 from pyswarm.manager.features.alerts.predicates.findings import (
     Findings,
@@ -72,6 +73,7 @@ SNAPSHOT_RULES: Final[tuple[tuple[str, tuple[str, ...], Callable[[Snapshot, floa
     ("the scheduled jobs", _rules("CronRunOverdue"), overdue_run_alerts),
     ("the floating address", _rules("FloatingAddress"), floating_address_alerts),
     ("the quotas", _rules("Quota"), disk_quota_alerts),
+    ("the deferred defaults", _rules("DefaultsPending"), deferred_default_alerts),
 )
 """Further sources, their rules, and predicates that need only the store and the time. They run on the event loop."""
 
