@@ -100,15 +100,14 @@ def test_making_a_mount_exclusive_on_an_older_agent_is_warned_of():
     assert "the agent of node n1 is too old" in warning
 
 
-def test_anonymous_volumes_get_one_warning_whose_remedy_saves_the_present_data_first():
-    spec = mounting(*(replace(LOCAL, source="", target=path) for path in ("/data", "/log")), update=START_FIRST)
+def test_only_interchangeable_replicas_get_a_warning_about_anonymous_volumes():
+    mounts = [replace(LOCAL, source="", target=path) for path in ("/data", "/log")]
     world = VolumeWorld()
-    (warning,) = world.warnings(spec)
+    assert world.warnings(mounting(*mounts)) == []
+
+    (warning,) = world.warnings(mounting(*mounts, replicas=2))
     assert "anonymous volumes at /data, /log" in warning
-    assert ("starts empty" in warning, "NAME:/data" in warning, "service cp" in warning) == (True, True, False)
-    world.run(spec)
-    (warning,) = world.warnings(spec)
-    assert warning.index("pyswarm service cp db:/data") < warning.index("NAME:/data")
+    assert "deploy.persistent: true" in warning
 
 
 @pytest.mark.parametrize(
@@ -117,5 +116,6 @@ def test_anonymous_volumes_get_one_warning_whose_remedy_saves_the_present_data_f
 def test_an_anonymous_volume_that_uncovers_dependencies_in_a_projects_code_gets_no_warning(fields):
     code = replace(LOCAL, source="shop_files", target="/app", **fields)
     volumes = (replace(LOCAL, source="", target=path) for path in ("/app/vendor", "/opt/node_modules", "/data"))
-    (warning,) = (text for text in VolumeWorld().warnings(mounting(code, *volumes)) if "anonymous" in text)
+    spec = mounting(code, *volumes, replicas=2)
+    (warning,) = (text for text in VolumeWorld().warnings(spec) if "anonymous" in text)
     assert "anonymous volume at /data is" in warning
