@@ -45,7 +45,7 @@ def decide_keeps(spec: ServiceSpec) -> Keeps:
 
 def _sets_files_aside(spec: ServiceSpec) -> bool:
     """Whether a replica's files may be the only copy of something. Interchangeable replicas cannot rely on theirs."""
-    if spec.persistence is Persistence.DISPOSABLE:
+    if requested_persistence(spec) is Persistence.DISPOSABLE:
         return False
     is_unique = spec.mode.replicated is not None and (spec.replicas_max == 1 or bool(spec.stable_slots))
     return is_unique or is_persistent(spec)
