@@ -15,8 +15,9 @@ from pyswarm.cli.compose.document import FilePosition, Node, Sequence, Table, fa
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import PRE_START, SIDECAR
 from pyswarm.cli.compose.reader import Section
-from pyswarm.proto.model.spec import COMPANIONS_MAX, Companion, ContainerSpec, FileTarget, Mount
-from pyswarm.proto.model.states import CompanionKind, MountType
+from pyswarm.common.specs.storage.step_volumes import INHERITS_LABEL, is_anonymous
+from pyswarm.proto.model.spec import COMPANIONS_MAX, Companion, ContainerSpec, FileTarget
+from pyswarm.proto.model.states import CompanionKind
 
 
 class CompanionEntry(NamedTuple):
@@ -106,25 +107,29 @@ def _step(
     step.check_keys(PRE_START, warnings)
     is_sidecar = step.flag("sidecar")
     kind = CompanionKind.SIDECAR if is_sidecar else CompanionKind.INIT
-    is_per_replica = step.flag("per_replica", default=is_sidecar)
+    # Docker Compose refuses `per_replica: true`, but ignores extensions.
+    is_per_replica = step.flag("x-per-replica") or step.flag("per_replica", default=is_sidecar)
     if not is_per_replica and not has_one_task:
         raise failure(
             entry.location,
             f"{step.path} would run once for all replicas, which is not supported",
-            "Write per_replica: true to run it in each task, or make it a service with deploy.mode: replicated-job "
+            "Write x-per-replica: true to run it in each task, or make it a service with deploy.mode: replicated-job "
             "and name that in depends_on.",
         )
     if not is_per_replica:
         predicate = "runs before each task, also after a restart, not once for the service"
-        warnings.add(entry.location, step.path, f"{predicate}: write per_replica: true to confirm")
+        warnings.add(entry.location, step.path, f"{predicate}: write x-per-replica: true to confirm")
     container = container_of(step, step.section("resources"), context, warnings)
     if step.flag("inherit", default=True):
-        container = _inherit_from_main(container, main, step, warnings)
+        container = _inherit_from_main(container, main, step)
+        for mount in filter(is_anonymous, () if has_one_task else main.mounts):
+            predicate = f"does not share the volume at {mount.target}, which has no name"
+            warnings.add(step.location, step.path, f"{predicate}: to share it, give it type: task and a source")
     container = replace(container, image=container.image or main.image)
     return Companion(entry.name, kind, container, resources_of(step, step, warnings), blocks_start=is_sidecar)
 
 
-def _inherit_from_main(own: ContainerSpec, main: ContainerSpec, step: Section, warnings: Warnings) -> ContainerSpec:
+def _inherit_from_main(own: ContainerSpec, main: ContainerSpec, step: Section) -> ContainerSpec:
     """Return `own` with what it inherits from `main`. Its own variables, mounts and files take precedence."""
     own_values = {entry.partition("=")[0]: entry for entry in own.env}
     own_secrets = {secret.variable for secret in own.secrets}
@@ -132,9 +137,6 @@ def _inherit_from_main(own: ContainerSpec, main: ContainerSpec, step: Section, w
     targets = {mount.target.rstrip("/") for mount in own.mounts} | {config.path for config in own.configs}
     targets |= {secret.path for secret in own.secrets if not secret.variable}
     mounts = tuple(mount for mount in main.mounts if mount.target.rstrip("/") not in targets)
-    for mount in filter(_is_anonymous, mounts):
-        predicate = f"does not share the volume at {mount.target}, which has no name"
-        warnings.add(step.location, step.path, f"{predicate}: to share it, give it type: task and a source")
     secrets = (
         replace(secret, file=_without_signal(secret.file))
         for secret in main.secrets
@@ -149,16 +151,13 @@ def _inherit_from_main(own: ContainerSpec, main: ContainerSpec, step: Section, w
         own,
         env=tuple(entry for name, entry in values.items() if name not in own_secrets),
         expand_variables=step.flag("expand_variables", default=main.expand_variables),
+        labels={**own.labels, INHERITS_LABEL: "true"},
         dir=own.dir or main.dir,
         user=own.user or ("" if own.image else main.user),
         mounts=(*mounts, *own.mounts),
         secrets=(*secrets, *own.secrets),
         configs=(*configs, *own.configs),
     )
-
-
-def _is_anonymous(mount: Mount) -> bool:
-    return mount.type is MountType.VOLUME and not mount.source
 
 
 def _without_signal(file: FileTarget) -> FileTarget:

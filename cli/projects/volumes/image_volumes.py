@@ -28,6 +28,7 @@ from pyswarm.common.specs.storage.replica_volumes import (
     replica_volume_name,
     with_replica_volume,
 )
+from pyswarm.common.specs.storage.step_volumes import with_main_volumes
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount
 from pyswarm.common.values.image_reference import parse_reference, pinned, without_digest
 from pyswarm.common.values.object_name import stack_service_name
@@ -138,10 +139,11 @@ def add_image_volumes(
         paths = declared.get(container.image)
         if paths is None:
             paths = () if deployed is None else _image_volume_targets(deployed, origin)
+        mounts = with_main_volumes(container, spec.task_template.container_spec).mounts
         for target in uncovered_targets(
             [path for path in paths if not is_windows_path(path)],
-            mounted=[mount.target for mount in container.mounts],
-            cluster_mounted=[mount.target for mount in container.mounts if is_cluster_mount(mount)],
+            mounted=[mount.target for mount in mounts],
+            cluster_mounted=[mount.target for mount in mounts if is_cluster_mount(mount)],
         ):
             spec = with_replica_volume(spec, ReplicaVolume(name, target, _volume_name(spec, origin, target)))
     return spec

@@ -154,8 +154,12 @@ pre_start:
 
 
 def test_a_step_is_warned_of_where_it_differs_from_composes() -> None:
-    once, anonymous = stack(web("volumes: [/cache]\npre_start: [{command: x}]")).warnings
+    (once,) = stack(web("volumes: [/cache]\npre_start: [{command: x}]")).warnings
     assert once.startswith("0.yml:5:17: services.web.pre_start[0] runs before each task")
+    assert "x-per-replica: true" in once
+
+    replicas = "volumes: [/cache]\npre_start: [{command: x, x-per-replica: true}]\ndeploy: {replicas: 2}"
+    (anonymous,) = stack(web(replicas)).warnings
     assert "does not share the volume at /cache" in anonymous
 
 

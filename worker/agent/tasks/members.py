@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.compose_labels import SERVICE_LABEL
 from pyswarm.common.specs.devices.gpu_reservations import units_by_container
+from pyswarm.common.specs.storage.step_volumes import with_main_volumes
 from pyswarm.proto.model.resources import GenericResource, Resources
 from pyswarm.proto.model.spec import Companion, ContainerSpec, TaskSpec
 from pyswarm.proto.model.states import CompanionKind
@@ -77,7 +78,7 @@ def companion_id(task_id: str, name: str) -> str:
 def _with_task_settings(companion: ContainerSpec, main: ContainerSpec) -> ContainerSpec:
     """Return a companion's spec with the task-wide settings from the main container's spec."""
     return replace(
-        companion,
+        with_main_volumes(companion, main),
         # A service of a Compose file has only its own labels: a proxy would get the other's routes twice.
         labels=companion.labels if SERVICE_LABEL in companion.labels else {**main.labels, **companion.labels},
         hostname=main.hostname,
