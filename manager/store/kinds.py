@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Any, Final, Literal, NamedTuple
 
-from pyswarm.common.rules.storage.host_folders import project_stack
+from pyswarm.common.rules.storage.host_folders import folder_stack, project_stack, protected_folders
 from pyswarm.common.rules.storage.mount_claims import claims_of, slot_values
 from pyswarm.common.rules.tasks.member_groups import member_key
 from pyswarm.common.specs.storage.volume_options import VOLUMES_OF_LABEL, is_named_volume
@@ -94,6 +94,7 @@ By = Literal[
     "fallback",
     "challenge",
     "project",
+    "folders",
     "members",
     "stack",
     "address",
@@ -367,6 +368,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("fallback", lambda service: YES if service.fallback_version else ""),
             Index("routed", lambda service: YES if service.spec.endpoint_spec.routes else ""),
             Index("project", lambda service: project_stack(service.spec)),
+            Index("folders", lambda service: folder_stack(service.spec) if protected_folders(service.spec) else ""),
             Index("members", lambda service: member_key(service.spec)),
             _BY_STACK,
         ),

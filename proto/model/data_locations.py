@@ -16,15 +16,15 @@ class StorageKind(IntEnum):
     SHARED_VOLUME = 1
     """A plugin's or a file server's volume. Mounted by name only, it is empty on a node that never had it."""
     HOST_PATH = 2
-    """A host path that replicas write. They prefer its node."""
+    """A host path that replicas have written before it was a `FOLDER`. Only earlier releases add such records."""
     FOLDER = 3
-    """A host path of a Compose project, whose content the node checks before a task starts."""
+    """A host path whose content the node checks before a task starts."""
 
 
 class Storage(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A volume or host path, on whichever node. Only a folder has a `stack`.
+    """A volume or host path, on whichever node. Only the folder of a stack's service has a `stack`.
 
-    In a volume's name, the service's name and the slot are filled in. Other placeholders stay.
+    In its name, the service's name and the slot are filled in. Other placeholders stay.
     """
 
     name: str = ""

@@ -1,11 +1,11 @@
 """Which host paths hold a service's data, as opposed to files that every node has (pure)."""
 
 import posixpath
+from functools import lru_cache
 from typing import Final
 
 from pyswarm.common.rules.storage.mount_claims import Claim, Scope, claims_of
 from pyswarm.common.specs.storage.failover import always_fails_over
-from pyswarm.common.specs.storage.volume_options import is_node_local_volume
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
 
 _SYSTEM_DIRECTORIES: Final = (
@@ -37,21 +37,14 @@ def host_data_paths(task: TaskSpec) -> frozenset[str]:
     return frozenset(filter(may_hold_data, paths))
 
 
-def preferred_host_paths(spec: ServiceSpec) -> frozenset[str]:
-    """Return the host paths that make a replica prefer its previous node. Jobs and global services have none."""
+def written_folders(spec: ServiceSpec) -> frozenset[str]:
+    """Return the host paths whose data a replica waits for. Jobs and global services have none."""
     if spec.mode.is_per_node or spec.mode.is_job or always_fails_over(spec):
         return frozenset()
     return host_data_paths(spec.task_template)
 
 
-def movable_host_paths(spec: ServiceSpec) -> frozenset[str]:
-    """Return the host paths that a replica leaves behind if its node rejects it and it moves to another node.
-
-    The result is empty for a replica with a local volume, which waits for its node instead of moving.
-    """
-    return frozenset() if any(map(is_node_local_volume, mounts_of(spec.task_template))) else preferred_host_paths(spec)
-
-
+@lru_cache(maxsize=4096)  # each placement asks several times
 def may_hold_data(path: str) -> bool:
     is_system = path in _SYSTEM_PATHS or posixpath.join(path, "").startswith((*_SYSTEM_DIRECTORIES, _NAMED_PIPES))
     return not is_system and not path.endswith(".sock") and not any(field in path for field in _PER_TASK_FIELDS)

@@ -1,4 +1,4 @@
-"""Which host paths of a Compose project are protected as its data, and what `up` has found there (pure).
+"""Which host paths are protected as a service's data, and what `up` has found there (pure).
 
 docs/contributing/decisions/host-folders.md describes how the client, the managers and the agents work together.
 """
@@ -7,9 +7,9 @@ import posixpath
 from typing import Final
 
 from pyswarm.common.rules.state_reasons import task_reason
-from pyswarm.common.rules.storage.host_data import may_hold_data
+from pyswarm.common.rules.storage.host_data import host_data_paths, may_hold_data
 from pyswarm.common.specs.storage.volume_options import is_bind_volume
-from pyswarm.common.template.placeholders import has_placeholder
+from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used, has_placeholder
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import Mount, ServiceSpec, TaskSpec, mounts_of
@@ -19,6 +19,9 @@ FOLDER_LABEL: Final = "com.pyswarm.compose.folder:"
 """With a path, a service's label for what `up` has found there: `TO_CREATE`, or `empty:NODE_ID` or `filled:NODE_ID`."""
 
 TO_CREATE: Final = "create"
+
+_LASTING_PLACEHOLDERS: Final = SLOT_PLACEHOLDERS | {".Service.Name", ".Node.ID", ".Node.Hostname"}
+"""A path with others is not the same for the next task, or the managers cannot expand it."""
 
 DOCKER_SOCKETS: Final = ("/var/run/docker.sock", "/run/docker.sock")
 DOCKER_ROOT: Final = "/var/lib/docker"
@@ -33,23 +36,62 @@ def project_stack(spec: ServiceSpec) -> str:
     return spec.labels.get(STACK_LABEL, "") if PROJECT_LABEL in spec.labels else ""
 
 
+def folder_stack(spec: ServiceSpec) -> str:
+    """Return the stack whose services share a service's folders. A service outside a stack shares them with none."""
+    return spec.labels.get(STACK_LABEL, "")
+
+
 def protected_folders(spec: ServiceSpec) -> tuple[str, ...]:
     """Return the host paths without whose content a task must not start. Global services have none."""
-    return () if not project_stack(spec) or spec.mode.is_per_node else data_folders(spec.task_template)
+    return () if spec.mode.is_per_node else data_folders(spec.task_template)
+
+
+def shared_folders(spec: ServiceSpec) -> tuple[str, ...]:
+    """Return the protected folders in which a new replica must find what other tasks have put there.
+
+    Outside a project, several replicas that write a path may mean a folder on each node, as in Swarm. Each of them then
+    needs only what it has written itself.
+    """
+    folders = protected_folders(spec)
+    has_replicas = spec.mode.replicated is not None and spec.replicas_max != 1
+    if not folders or project_stack(spec) or not has_replicas:
+        return folders
+    written = host_data_paths(spec.task_template)
+    return tuple(path for path in folders if path not in written)
 
 
 def data_folders(task: TaskSpec) -> tuple[str, ...]:
-    """Return the mounted host paths that may hold data, also the read-only ones."""
-    return tuple(sorted({path for mount in mounts_of(task) if (path := host_path(mount)) and may_hold_data(path)}))
+    """Return the mounted host paths that may hold data, also the read-only ones, with their placeholders."""
+    paths = {path for path in map(_bound_path, mounts_of(task)) if path and may_hold_data(path)}
+    return tuple(
+        sorted(path for path in paths if not has_placeholder(path) or fields_used(path) <= _LASTING_PLACEHOLDERS)
+    )
+
+
+def created_sources(task: TaskSpec) -> list[str]:
+    """Return the host paths whose mounts ask for them to be created where they are missing."""
+    return [_bound_path(mount) for mount in mounts_of(task) if mount.create_source]
 
 
 def host_path(mount: Mount) -> str:
     """Return the normalized Linux path that a mount binds, or "" if there is none or it differs between tasks."""
-    options = mount.volume.options if mount.volume is not None else {}
-    path = (
-        mount.source if mount.type is MountType.BIND else options.get("device", "") if is_bind_volume(options) else ""
-    )
-    return posixpath.normpath(f"/{path.lstrip('/')}") if path.startswith("/") and not has_placeholder(path) else ""
+    path = _bound_path(mount)
+    return "" if has_placeholder(path) else path
+
+
+def _bound_path(mount: Mount) -> str:
+    if mount.type is MountType.BIND:
+        path = mount.source
+    elif mount.volume is not None and is_bind_volume(mount.volume.options):
+        path = mount.volume.options.get("device", "")
+    else:
+        return ""
+    return posixpath.normpath(f"/{path.lstrip('/')}") if path.startswith("/") else ""
+
+
+def is_to_create(spec: ServiceSpec, path: str) -> bool:
+    """Whether `up` has found the folder on no node, so that the first task's node creates it."""
+    return spec.labels.get(FOLDER_LABEL + path) == TO_CREATE
 
 
 def is_within(path: str, directory: str) -> bool:

@@ -10,7 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from pyswarm.common.rules.storage.host_folders import protected_folders
+from pyswarm.common.rules.storage.host_folders import shared_folders
 from pyswarm.common.rules.storage.mount_claims import has_writable_mount, slot_values, writes_data
 from pyswarm.common.rules.storage.persistence import is_persistent
 from pyswarm.common.specs.storage.volume_options import is_node_local_volume, single_node_volumes
@@ -55,7 +55,7 @@ def shared_node_storage(group: Sequence[ServiceSpec]) -> list[str]:
     """Return the volumes and host folders that keep several members of a group on one node."""
     users: Counter[str] = Counter()
     for spec in group:
-        for source in {*single_node_volumes(spec.task_template), *protected_folders(spec)}:
+        for source in {*single_node_volumes(spec.task_template), *shared_folders(spec)}:
             users[source] += 1 if ".Task.Slot" in source else spec.replicas_max or 0
     return sorted(source for source, count in users.items() if count > 1 and "{{" not in source)
 

@@ -18,7 +18,7 @@ from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.tables import Tables, positions_of
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.model.data_locations import DataLocation, StorageKind
+from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import (
     STACK_LABEL,
@@ -77,7 +77,7 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
 def _visible_locations(snapshot: Snapshot, scope: Scope) -> Iterator[DataLocation]:
     """Yield the copies that the scope's services have used, without the uses of other services."""
     for location in snapshot.all(DataLocation):
-        if location.storage.kind is StorageKind.FOLDER:
+        if location.storage.stack:
             if scope.has_stack(location.storage.stack):
                 yield location
             continue

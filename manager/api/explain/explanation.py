@@ -19,7 +19,7 @@ from pyswarm.common.rules.tasks.task_waits import is_retrying, wait_reason
 from pyswarm.common.values.human import iso_time, plural
 from pyswarm.manager.api.explain.conditions import conditions_of_node, conditions_of_tasks, down_node_remedies
 from pyswarm.manager.api.explain.history import Commits, HistoryStep, enum_text, histories_of, history_of
-from pyswarm.manager.api.explain.host_data import host_path_facts, host_path_remedies
+from pyswarm.manager.api.explain.host_folders import host_path_remedies
 from pyswarm.manager.api.explain.networks import networks_of_node, networks_of_service, networks_of_task
 from pyswarm.manager.api.explain.placement_advice import (
     desired_revision,
@@ -179,7 +179,6 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
         *wait_facts(service, tasks),
         *discarded_file_facts(tasks),
         *image_fallback_facts(tasks),
-        *host_path_facts(snapshot, service),
     ]
     advice = [*lost_writer_remedies(snapshot, tasks), *lost_volume_remedies(snapshot, tasks)]
 

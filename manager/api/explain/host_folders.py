@@ -6,7 +6,7 @@ from itertools import islice
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS
 from pyswarm.common.rules.state_reasons import task_reason
-from pyswarm.common.rules.storage.host_folders import awaited_folder, host_path, protected_folders
+from pyswarm.common.rules.storage.host_folders import awaited_folder, folder_stack, host_path, protected_folders
 from pyswarm.common.specs.storage.failover import always_fails_over, failover_advice
 from pyswarm.manager.api.explain.host_paths import NODES_QUERIED_MAX
 from pyswarm.manager.api.explain.volume_waits import TASKS_MAX, awaited_volume_nodes
@@ -14,15 +14,15 @@ from pyswarm.manager.core.scheduler.mounts.folder_placement import FolderGroup
 from pyswarm.manager.core.tasks.names import name_of_node, node_reference
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.tasks.revisions import spec_of_revision
-from pyswarm.manager.core.volumes.host_folders import ProjectFolders, project_folders
-from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list, reattach_command
+from pyswarm.manager.core.volumes.host_folders import StackFolders, stack_folders
+from pyswarm.manager.core.volumes.locations import VolumeLocations, locations_of_service, name_list, reattach_command
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.objects import HostFolder, Node, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
-from pyswarm.proto.model.states import Availability, FolderState
+from pyswarm.proto.model.states import Availability, FolderState, MountType
 from pyswarm.proto.v1 import needs_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
@@ -43,7 +43,9 @@ def found_folders(
     """Return what the nodes' `answers` and the project's history say about each path of each service."""
     results = []
     for spec in specs:
-        nodes, history = _nodes_of(snapshot, spec), ProjectFolders(snapshot, spec)
+        if not _paths_of(spec):
+            continue
+        nodes, history = _nodes_of(snapshot, spec), _history_of(snapshot, spec)
         unanswered = [node_name(node) for node in nodes if node.id not in answers]
         for path in _paths_of(spec) if len(unanswered) < len(nodes) else ():
             folders = {node.id: _folder_on(node, path, answers[node.id]) for node in nodes if node.id in answers}
@@ -75,11 +77,11 @@ def folder_remedies(snapshot: Snapshot, service: Service, tasks: Iterable[Task])
     spec = spec_of_revision(service, snapshot.revision_of(waiting[0]))
     if not protected_folders(spec):
         return ()
-    folders, advice = project_folders(snapshot, spec), list[str]()
+    folders, advice = stack_folders(snapshot, spec), list[str]()
     group = FolderGroup(VolumeLocations(snapshot), spec)
     for task in waiting:
         if path := awaited_folder(task):
-            advice += _steps(snapshot, spec, folders.find(spec, task.slot, path) or HostFolder(path), task.node_id)
+            advice += _steps(snapshot, spec, folders.awaited(spec, task) or HostFolder(path), task.node_id)
         elif (route := group.route(task.slot)) is not None and not awaited_volume_nodes(snapshot, (task,)):
             advice += _steps(snapshot, spec, route.home, "")
             if tried := [name_of_node(snapshot, id) for id in group.tried_nodes(task)]:
@@ -88,6 +90,17 @@ def folder_remedies(snapshot: Snapshot, service: Service, tasks: Iterable[Task])
                     f"empty. Then run `pyswarm service update --force {spec.name}`."
                 )
     return tuple(dict.fromkeys((*advice, _start_empty_step(spec)))) if advice else ()
+
+
+def host_path_remedies(snapshot: Snapshot, service: Service, failed: Sequence[Task]) -> list[str]:
+    """Return a remedy for each bind mount whose source the latest failure names."""
+    last = max(failed, key=lambda task: task.status.timestamp)
+    return [
+        f"Check host path {mount.source} on node {name_of_node(snapshot, last.node_id)}. If it is missing, copy it "
+        "there with its files, or constrain the service to nodes that have it."
+        for mount in mounts_of(service.spec.task_template)
+        if mount.type is MountType.BIND and f" {mount.source} " in f"{last.status.err} "
+    ]
 
 
 def _steps(snapshot: Snapshot, spec: ServiceSpec, folder: HostFolder, task_node_id: str) -> Iterator[str]:
@@ -141,6 +154,15 @@ def _wait_warning(snapshot: Snapshot, spec: ServiceSpec, known: HostFolder, fold
         f"service {spec.name} will wait: it has used host folder {known.path} on node {known.node_name}, and "
         f"{problem}. {remedy}; `pyswarm why {spec.name}` lists other ways after the deploy."
     )
+
+
+def _history_of(snapshot: Snapshot, spec: ServiceSpec) -> StackFolders:
+    """The reading that a stack's services share lacks the records of a service that is not in it yet."""
+    service = snapshot.service_by_name(spec.name)
+    is_in_stack = service is not None and folder_stack(service.spec) == folder_stack(spec)
+    if is_in_stack or not locations_of_service(snapshot, spec.name):
+        return stack_folders(snapshot, spec)
+    return StackFolders(snapshot, spec)
 
 
 def _waits_for_node(task: Task) -> bool:

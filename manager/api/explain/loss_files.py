@@ -10,17 +10,18 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.storage.host_data import host_data_paths, may_hold_data, movable_host_paths
+from pyswarm.common.rules.storage.host_data import host_data_paths, may_hold_data, written_folders
 from pyswarm.common.rules.storage.host_folders import DOCKER_SOCKETS, host_path, protected_folders
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
+from pyswarm.common.specs.storage.failover import failover_advice
 from pyswarm.common.specs.storage.volume_options import is_bind_volume
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.manager.api.explain.loss_scenario import LossScenario
 from pyswarm.manager.core.operations.cluster_images import is_up, may_be_in_registry
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_drained, satisfies
-from pyswarm.manager.core.tasks.task_data import has_run
-from pyswarm.manager.core.volumes.host_folders import project_folders
+from pyswarm.manager.core.tasks.task_data import has_run, name_in_slot
+from pyswarm.manager.core.volumes.host_folders import stack_folders
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.node_loss import DataImpact, NodeLoss, Outcome, ServiceImpact
 from pyswarm.proto.model.objects import ClusterImage, Service, Task
@@ -39,7 +40,6 @@ class _DoubtfulPath(NamedTuple):
 
 
 def with_lost_files(scenario: LossScenario, loss: NodeLoss) -> NodeLoss:
-    loss = replace(loss, warnings=(*loss.warnings, *_paths_left_behind(scenario, loss)))
     loss = _with_lost_images(scenario, loss)
 
     services = tuple(_with_host_paths_checked(scenario, impact) for impact in loss.services)
@@ -108,8 +108,14 @@ def _with_host_paths_checked(scenario: LossScenario, impact: ServiceImpact) -> S
     node = name_of_node(scenario.before, doubt.node_id)
     remedy = f"Keep the files of {path} in a cluster volume or a config, or on storage that each node mounts there."
     if doubt.is_missing:
-        return _without_restarts(impact, Outcome.STAYS_DOWN, f"node {node} lacks host path {path}", remedy)
-    return _without_restarts(impact, Outcome.UNCERTAIN, f"node {node} may lack host path {path}", remedy)
+        impact = _without_restarts(impact, Outcome.STAYS_DOWN, f"node {node} lacks host path {path}", remedy)
+    else:
+        impact = _without_restarts(impact, Outcome.UNCERTAIN, f"node {node} may lack host path {path}", remedy)
+
+    if path not in written_folders(service.spec):
+        return impact
+    last_resort = f"If those files are not needed, let it start on an empty folder: {failover_advice(impact.name)}."
+    return replace(impact, remedies=(remedy, last_resort))
 
 
 def _doubtful_paths(scenario: LossScenario, service: Service) -> Iterator[_DoubtfulPath]:
@@ -122,7 +128,9 @@ def _doubtful_paths(scenario: LossScenario, service: Service) -> Iterator[_Doubt
             if path in mounted:
                 continue
             if path in protected_folders(spec):
-                required = project_folders(before, spec).requirement(spec, slot, path, node_id)
+                required = stack_folders(before, spec).requirement(
+                    spec, slot, name_in_slot(path, spec.name, slot), node_id
+                )
                 must_exist = required.state is not FolderState.MISSING
                 if must_exist:
                     yield _DoubtfulPath(path, node_id, is_missing=required.is_created)
@@ -165,23 +173,6 @@ def _bound_paths(template: TaskSpec) -> dict[str, bool]:
             if (is_optional or may_hold_data(path)) and path not in DOCKER_SOCKETS:
                 paths[path] = mount.create_source
     return paths
-
-
-def _paths_left_behind(scenario: LossScenario, loss: NodeLoss) -> Iterator[str]:
-    """Warn of the tasks that leave a node which stays up, as in a drain."""
-    are_all_nodes_lost = scenario.node_ids.issuperset(loss.node_ids)
-    if are_all_nodes_lost:
-        return
-
-    for impact in loss.services:
-        service = scenario.view.service(impact.service_id)
-        if service is None or not impact.restarted:
-            continue
-        if paths := movable_host_paths(service.spec):
-            yield (
-                f"service {impact.name} moves, and its data in host path {', '.join(sorted(paths))} stays there. "
-                "Its next task gets the files of another node, unless the nodes share that path."
-            )
 
 
 def _lost_host_paths(scenario: LossScenario) -> Iterator[DataImpact]:

@@ -25,7 +25,6 @@ from pyswarm.common.rules.storage.persistence import PERSISTENT_LABEL, keeps_ano
 from pyswarm.common.specs.storage.cluster_volumes import INSTALL_REMEDY, cluster_mounts
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
 from pyswarm.manager.api.explain.data_warnings import data_warnings, next_destination
-from pyswarm.manager.api.explain.host_data import HostPathWarnings
 from pyswarm.manager.core.orchestrator.named_volumes import with_named_volumes
 from pyswarm.manager.core.scheduler.mounts.single_node import VolumeGroups
 from pyswarm.manager.core.tasks.placement import satisfies
@@ -50,7 +49,6 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
     writers = _Writers(snapshot, specs)
     locations = VolumeLocations(snapshot)
     locations.groups = VolumeGroups(locations, specs)
-    host_paths = HostPathWarnings(snapshot)
 
     warnings: list[str] = []
     for spec in with_mounts:
@@ -63,7 +61,6 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
                 warnings += _start_first_warnings(spec, claim)
         warnings += writers.warnings(spec)
         warnings += data_warnings(locations, spec)
-        warnings += host_paths.of(spec)
         warnings += _cluster_warnings(locations, spec)
         warnings += _agent_warnings(locations, spec)
         warnings += _anonymous_volume_warnings(snapshot, spec)

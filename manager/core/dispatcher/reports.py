@@ -13,7 +13,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.anonymous_volumes import volumes_to_name
-from pyswarm.common.rules.storage.host_folders import data_folders
 from pyswarm.common.rules.tasks.served_ports import LISTENERS_MAX
 from pyswarm.common.rules.tasks.servers import shows_server
 from pyswarm.common.rules.tasks.slot_health import is_ready
@@ -23,6 +22,7 @@ from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.core.dispatcher.networks.data_paths import can_store_network_fields
 from pyswarm.manager.core.dispatcher.prefetch import pull_id, reported_task_id, with_pull_status
 from pyswarm.manager.core.tasks.dependencies import dependency_graph
+from pyswarm.manager.core.tasks.task_data import folders_of_slot, name_on_node
 from pyswarm.manager.core.tasks.transitions import Actor, may_change
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
@@ -186,7 +186,11 @@ def _storable_folders(snapshot: Snapshot, task: Task, folders: Sequence[HostFold
     if revision is None:
         return ()
     reported = {folder.path: HostFolder(folder.path, folder.state, folder.is_created) for folder in folders}
-    return tuple(reported[path] for path in data_folders(revision.task_template) if path in reported)
+    node = snapshot.node(task.node_id)
+    paths = (
+        name_on_node(path, node) for path in folders_of_slot(revision.task_template, revision.service_name, task.slot)
+    )
+    return tuple(reported[path] for path in paths if path in reported)
 
 
 def _valid_volumes(snapshot: Snapshot, task: Task, reported: TaskStatus) -> tuple[ReplicaVolume, ...]:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS
-from pyswarm.common.rules.storage.host_folders import data_folders, protected_folders
+from pyswarm.common.rules.storage.host_folders import protected_folders
 from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
@@ -21,12 +21,13 @@ from pyswarm.manager.core.tasks.task_data import (
     MountReader,
     data_node,
     data_node_id,
+    folders_of_slot,
     name_in_slot,
     name_on_node,
     templates_in_use,
     written_directories,
 )
-from pyswarm.manager.core.volumes.host_folders import project_folders
+from pyswarm.manager.core.volumes.host_folders import stack_folders
 from pyswarm.manager.core.volumes.locations import (
     locations_of_service,
     locations_on,
@@ -89,8 +90,10 @@ def with_required_folders(snapshot: Snapshot, task: Task, revision: Revision) ->
     node = snapshot.node(task.node_id)
     if node is None or HOST_FOLDERS not in node.description.features:
         return task
-    folders, paths = project_folders(snapshot, spec), data_folders(revision.task_template)
-    return replace(task, required_folders=tuple(folders.requirement(spec, task.slot, p, node.id) for p in paths))
+
+    folders = stack_folders(snapshot, spec)
+    paths = folders_of_slot(revision.task_template, spec.name, task.slot)
+    return replace(task, required_folders=tuple(folders.requirement(spec, task.slot, path, node.id) for path in paths))
 
 
 def nodes_with_changed_requirements(event: Event, snapshot: Snapshot) -> set[str]:

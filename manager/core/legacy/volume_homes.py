@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.storage.host_data import host_data_paths, preferred_host_paths
+from pyswarm.common.rules.storage.host_data import host_data_paths, written_folders
 from pyswarm.common.rules.storage.host_folders import data_folders, project_stack, protected_folders
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.legacy.volumes import Home, are_locations_stored, relocation_of, slot_of
@@ -146,7 +146,7 @@ def _last_users(snapshot: Snapshot, service: Service, volumes: frozenset[str]) -
 
 
 def _host_path_homes(snapshot: Snapshot, service: Service) -> Iterable[VolumeHome]:
-    preferred = preferred_host_paths(service.spec)
+    preferred = written_folders(service.spec)
     if not preferred or not can_store(snapshot, "VolumeHome.host_paths"):
         return ()
     homes: dict[int, VolumeHome] = {}
@@ -160,7 +160,11 @@ def _host_path_homes(snapshot: Snapshot, service: Service) -> Iterable[VolumeHom
 
 
 def _folder_homes(snapshot: Snapshot, service: Service) -> Iterator[FolderHome]:
-    if not protected_folders(service.spec) or not can_store(snapshot, FolderHome.__name__):
+    if (
+        not project_stack(service.spec)
+        or not protected_folders(service.spec)
+        or not can_store(snapshot, FolderHome.__name__)
+    ):
         return
     by_slot: dict[int, dict[str, HostFolder]] = {}
     for task, template in _placed_tasks(snapshot, service):

@@ -153,7 +153,7 @@ class _Recorder:
         for task in sorted(tasks, key=lambda task: (task.is_live, task.version)):
             for report in task.status.folders:
                 record = copy.record
-                if report.path == record.storage.name:
+                if report.path == record.name_on_node:
                     state = report.state or record.folder_state
                     is_created = report.is_created or record.is_created
                     copy.record = replace(record, folder_state=state, is_created=is_created)

@@ -6,10 +6,9 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.host_data import host_data_paths
-from pyswarm.common.rules.storage.host_folders import data_folders, project_stack
+from pyswarm.common.rules.storage.host_folders import data_folders, folder_stack
 from pyswarm.common.rules.storage.mount_claims import slot_values
 from pyswarm.common.rules.tasks.task_ends import is_node_fault, was_withdrawn
-from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, is_named_volume, is_node_local_volume
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.manager.core.tasks.revisions import fallback_revision
@@ -55,7 +54,8 @@ class MountReader:
         storage = self._cache.get(for_all_slots, self._cache.get(for_this_slot))
         if storage is None:
             storage = mounted_storage(service.spec, template, slot)
-            may_differ = any(has_placeholder(mount.source) for mount in mounts_of(template))
+            names = (*(mount.source for mount in mounts_of(template)), *data_folders(template))
+            may_differ = any(map(has_placeholder, names))
             self._cache[for_this_slot if may_differ else for_all_slots] = storage
         return storage
 
@@ -82,11 +82,15 @@ def mounted_storage(spec: ServiceSpec, template: TaskSpec, slot: int) -> dict[St
         return storage
 
     written_paths = host_data_paths(template)
-    if not spec.mode.is_job and not always_fails_over(spec):
-        storage |= {Storage(path, StorageKind.HOST_PATH): True for path in sorted(written_paths)}
-    if stack := project_stack(spec):
-        storage |= {Storage(path, StorageKind.FOLDER, stack): path in written_paths for path in data_folders(template)}
+    for path in data_folders(template):
+        folder = Storage(name_in_slot(path, spec.name, slot), StorageKind.FOLDER, folder_stack(spec))
+        storage[folder] = path in written_paths
     return storage
+
+
+def folders_of_slot(template: TaskSpec, service_name: str, slot: int) -> list[str]:
+    """Return a slot's host folders, as their records name them. The placeholders of a node stay."""
+    return [name_in_slot(path, service_name, slot) for path in data_folders(template)]
 
 
 def local_volumes(template: TaskSpec, service_name: str, slot: int) -> dict[str, bool]:

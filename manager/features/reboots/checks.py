@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.node_support.agent_features import REBOOTS
 from pyswarm.common.rules.quorum import is_current_voter, is_majority
-from pyswarm.common.rules.storage.host_data import preferred_host_paths
 from pyswarm.common.rules.storage.host_folders import protected_folders
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.restart_tracker import STABLE_SECONDS
@@ -221,7 +220,7 @@ def _is_stuck(slot: SlotHealth) -> bool:
 
 def _has_data(service: Service) -> bool:
     spec = service.spec
-    return follows_volumes(spec.task_template) or bool(preferred_host_paths(spec) or protected_folders(spec))
+    return follows_volumes(spec.task_template) or bool(protected_folders(spec))
 
 
 def _has_stale_standby(snapshot: Snapshot, volume: ManagedVolume, pools: PoolReports, now: float) -> bool:

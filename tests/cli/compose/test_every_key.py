@@ -136,6 +136,7 @@ def test_the_tested_keys_are_the_known_keys() -> None:
     compose_only = DEPLOY.all_keys - {
         "schedule",
         "move_config",
+        "failover",
         "volume_policy",
         "autoscale",
         "stable_slots",

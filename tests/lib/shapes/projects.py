@@ -1,5 +1,6 @@
 """Shapes for Compose projects: host folders, stopped services, and access to merged volumes and kept files."""
 
+from collections.abc import Iterable
 from functools import partial
 
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape, snapshot_of
@@ -34,6 +35,28 @@ def _(size: int) -> Work:
     snapshot = snapshot_of([service, a_revision(service)], places, replicas(service, size, places))
     answers = {node.id: PathQueryResult() for node in places}
     return lambda: (paths_to_survey(snapshot, [service.spec]), found_folders(snapshot, [service.spec], answers))
+
+
+def _scheduled(mounts: Iterable[Mount]) -> Work:
+    services = [_service(f"shop_db{number}", mount) for number, mount in enumerate(mounts)]
+    tasks = [task for service in services for task in replicas(service, 1)]
+    snapshot = snapshot_of(services, map(a_revision, services), nodes(3), tasks)
+    return partial(schedule, snapshot, tasks, now=NOW)
+
+
+@shape(schedule, "each service of a project has a volume")
+def _(size: int) -> Work:
+    return _scheduled(Mount(MountType.VOLUME, f"shop_data{n}", "/data", single_node=True) for n in range(size))
+
+
+@shape(schedule, "each service of a project has a host folder")
+def _(size: int) -> Work:
+    return _scheduled(Mount(MountType.BIND, f"/srv/data{n}", "/data") for n in range(size))
+
+
+@shape(schedule, "all services of a project write one host folder")
+def _(size: int) -> Work:
+    return _scheduled([Mount(MountType.BIND, "/srv/data", "/data")] * size)
 
 
 @shape(schedule, "many services are in member groups")

@@ -11,8 +11,8 @@ from functools import cached_property
 from typing import Final
 
 from pyswarm.common.rules.state_reasons import task_reason
-from pyswarm.common.rules.storage.host_data import preferred_host_paths
-from pyswarm.common.rules.storage.host_folders import has_created_folder, protected_folders
+from pyswarm.common.rules.storage.host_data import written_folders
+from pyswarm.common.rules.storage.host_folders import has_created_folder
 from pyswarm.common.rules.tasks.restart_tracker import is_periodic, tracker_of
 from pyswarm.common.rules.tasks.served_ports import PORT_WAIT_SECONDS
 from pyswarm.common.rules.tasks.slot_history import SlotKey, is_dead
@@ -229,7 +229,8 @@ class DrainOrder:
         snapshot, spec = self._snapshot, service.spec
         if spec.mode.is_per_node or is_pinned_to_data(snapshot, service) or has_created_folder(task):
             return True
-        return bool(preferred_host_paths(spec) and (protected_folders(spec) or is_awaited(snapshot, self._node.id)))
+        # A task that starts first runs until another node has proved to have its folders.
+        return bool(written_folders(spec)) and (not starts_first(service) or is_awaited(snapshot, self._node.id))
 
     def _fits_elsewhere(self, service: Service) -> bool:
         if service.id not in self._fits:

@@ -17,7 +17,7 @@ from pyswarm.manager.core.scheduler.mounts.destination import awaited_volume_nod
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.conditions import worst_condition
 from pyswarm.manager.core.tasks.transitions import with_desired_state
-from pyswarm.manager.core.volumes.host_folders import project_folders
+from pyswarm.manager.core.volumes.host_folders import stack_folders
 from pyswarm.manager.core.volumes.locations import VolumeLocations, is_pinned_to_data, keeps_data
 from pyswarm.manager.store.kinds import YES
 from pyswarm.manager.store.snapshot import Snapshot
@@ -94,8 +94,8 @@ class ConditionPolicy:
 
     def _has_folder_elsewhere(self, task: Task) -> bool:
         """Whether the task waits for a host folder that another node has. One that has vanished is awaited in place."""
-        path, spec = awaited_folder(task), self._service.spec
-        folder = project_folders(self._snapshot, spec).find(spec, task.slot, path) if path else None
+        spec = self._service.spec
+        folder = stack_folders(self._snapshot, spec).awaited(spec, task) if awaited_folder(task) else None
         return folder is not None and folder.node_id != task.node_id
 
     def _may_have_data_on_its_node(self, task: Task) -> bool:

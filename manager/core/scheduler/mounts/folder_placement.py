@@ -5,23 +5,21 @@ if the task's own node does not take it, it tries others, and is withdrawn from 
 (`orchestrator/moves/node_conditions.py`). `host_placement.py` books the task.
 """
 
-from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from functools import cached_property
-from itertools import product
 from typing import Final, NamedTuple
 
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS
 from pyswarm.common.rules.storage.host_data import host_data_paths
-from pyswarm.common.rules.storage.host_folders import FOLDER_LABEL, awaited_folder, is_within, protected_folders
+from pyswarm.common.rules.storage.host_folders import FOLDER_LABEL, awaited_folder, project_stack, protected_folders
 from pyswarm.common.rules.tasks.restart_tracker import tracker_of
 from pyswarm.common.specs.storage.failover import always_fails_over
-from pyswarm.common.specs.storage.volume_options import single_node_volumes
 from pyswarm.manager.core.legacy.tasks import with_earlier_attempts
+from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.task_data import local_volumes
-from pyswarm.manager.core.volumes.host_folders import is_to_create, project_folders
+from pyswarm.manager.core.volumes.host_folders import stack_folders
 from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
-from pyswarm.proto.model.objects import HostFolder, Service, Task
+from pyswarm.proto.model.objects import HostFolder, Task
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState
 
@@ -42,13 +40,21 @@ class FolderGroup:
 
     def __init__(self, locations: VolumeLocations, spec: ServiceSpec) -> None:
         self._locations = locations
-        self._folders = project_folders(locations.snapshot, spec)
+        self._folders = stack_folders(locations.snapshot, spec)
         self._spec = spec
-        self.members = _connected_services(spec, self._folders.services)
+        self._group = self._folders.shared_data.group_of(spec)
 
-        specs = [spec, *(member.spec for member in self.members)]
-        self.paths = sorted({path for member_spec in specs for path in protected_folders(member_spec)})
-        self.new_paths = [path for member, path in product(self.members, self.paths) if is_to_create(member.spec, path)]
+    @property
+    def has_folders(self) -> bool:
+        return bool(protected_folders(self._spec) or self._group.paths)
+
+    @property
+    def has_new_folders(self) -> bool:
+        return bool(self._group.new_paths)
+
+    @property
+    def is_alone(self) -> bool:
+        return len(self._group.members) <= 1
 
     def route(self, slot: int) -> FolderRoute | None:
         """Return None if the task is the first of its group, or is free to go anywhere."""
@@ -65,20 +71,26 @@ class FolderGroup:
         must_not_try_others = home.is_created or keeps_data(spec.task_template)
         is_tied = must_not_try_others and self._folders.allows(spec, home.node_id)
 
-        follows_folder = self._is_single and (FOLDER_LABEL + home.path in spec.labels or self._is_written(home.path))
-        is_preferred = is_tied or follows_folder or self._folders.has_used(spec, slot, home.path)
+        follows_folder = self._is_single and (
+            FOLDER_LABEL + home.path in spec.labels or home.path in self._group.written_paths
+        )
+        # Outside a project, a reader is spread like any other task: every node may have its configuration files.
+        keeps_node = bool(project_stack(spec) or host_data_paths(spec.task_template))
+        is_preferred = is_tied or follows_folder or (keeps_node and self._folders.has_used(spec, slot, home.path))
         return FolderRoute(home, is_required=is_tied and self._may_wait, is_preferred=is_preferred)
 
     def _route_to_members(self) -> FolderRoute | None:
         """No node is known to have the task's folders. Return the route to the group's node, if it must follow."""
-        if not self.new_paths and not self._is_single:
+        if not self._group.paths or not (self._group.new_paths or self._is_single):
             return None
         node_id = next((id for id in self.node_ids() if self._folders.allows(self._spec, id)), "")
         if not node_id:
             return None
 
-        path = (self.new_paths or self.paths)[0]
-        return FolderRoute(HostFolder(path, node_id=node_id), is_required=bool(self.new_paths) and self._may_wait)
+        path = (self._group.new_paths or self._group.paths)[0]
+        return FolderRoute(
+            HostFolder(path, node_id=node_id), is_required=bool(self._group.new_paths) and self._may_wait
+        )
 
     @property
     def _is_single(self) -> bool:
@@ -92,13 +104,13 @@ class FolderGroup:
     def node_ids(self) -> Iterator[str]:
         """Yield the nodes that have data of the members, and then those to which their tasks have gone."""
         locations = self._locations
-        for member in self.members:
-            yield from (folder.node_id for folder in self._folders.locate(member.spec, 1))
+        yield from self._folders.node_ids_of(self._group)
+        for member in self._group.members_with_volumes:
             for volume in local_volumes(member.spec.task_template, member.spec.name, 1):
                 if location := locations.of(volume):
                     yield from location.node_names
 
-        for member in self.members:
+        for member in self._group.members:
             tasks = locations.snapshot.tasks_of_service(member.id)
             yield from (task.node_id for task in tasks if _is_on_its_node(task))
             if booked_node_id := locations.booked_nodes.get(member.id):
@@ -113,8 +125,8 @@ class FolderGroup:
     @cached_property
     def first_node_ids(self) -> frozenset[str]:
         """The nodes to which all members can follow the first."""
-        specs = [member.spec for member in self.members]
-        return frozenset(id for id in self.checking_node_ids if all(self._folders.allows(spec, id) for spec in specs))
+        nodes = filter(None, map(self._locations.snapshot.node, self.checking_node_ids))
+        return frozenset(node.id for node in nodes if all(satisfies(node, each) for each in self._group.constraints))
 
     def tried_nodes(self, task: Task) -> Mapping[str, str]:
         """Return the nodes from which the slot was withdrawn since it last ran or changed, with the folder of each."""
@@ -127,36 +139,6 @@ class FolderGroup:
         service = snapshot.service_by_name(self._spec.name)
         tasks = () if service is None else with_earlier_attempts(service, snapshot.tasks_of_service(service.id))
         return {task.id: task for task in tasks}
-
-    def _is_written(self, path: str) -> bool:
-        return any(path in host_data_paths(member.spec.task_template) for member in self.members)
-
-
-def _connected_services(spec: ServiceSpec, services: Iterable[Service]) -> list[Service]:
-    """Return the service of `spec` and all that share data with it, directly or through others, nearest first."""
-    members: list[Service] = []
-    others = list(services)
-    unvisited = deque([spec])
-    while unvisited:
-        visited = unvisited.popleft()
-        connected = [other for other in others if other.spec.name == visited.name or _share_data(visited, other.spec)]
-        others = [other for other in others if other not in connected]
-        members += connected
-        unvisited.extend(other.spec for other in connected)
-    return members
-
-
-def _share_data(first: ServiceSpec, second: ServiceSpec) -> bool:
-    """Whether two services share a single-node volume, or a folder that is written or has yet to be created."""
-    if not set(single_node_volumes(first.task_template)).isdisjoint(single_node_volumes(second.task_template)):
-        return True
-
-    written = host_data_paths(first.task_template) | host_data_paths(second.task_template)
-    for one, other in product(protected_folders(first), protected_folders(second)):
-        overlap = is_within(one, other) or is_within(other, one)
-        if overlap and (one in written or other in written or is_to_create(first, one)):
-            return True
-    return False
 
 
 def _is_on_its_node(task: Task) -> bool:

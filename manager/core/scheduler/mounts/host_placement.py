@@ -1,4 +1,4 @@
-"""Book a task on the node that has its host paths, or a project's host folders (pure except for the `NodeTable`).
+"""Book a task on the node that has its host folders (pure except for the `NodeTable`).
 
 folder_placement.py decides which nodes a task with host folders may try.
 """
@@ -23,7 +23,45 @@ from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import Availability, NodeState
 
 
-def place_with_host_data(task: Task, node_id: str, group: PlacementGroup) -> PlacementResult | None:
+def place_with_folders(task: Task, folder_group: FolderGroup, group: PlacementGroup) -> PlacementResult | None:
+    """Book the task on a node that has, or may have, its host folders; or return why it waits; or else None."""
+    route = folder_group.route(task.slot)
+    if route is None:
+        return _place_first_of_group(task, folder_group, group)
+
+    tried = folder_group.tried_nodes(task)
+    if route.is_required:
+        return _place_at_home(task, route.home, tried, group)
+
+    # A task that another node has turned away goes back to the one that is known to have the folder.
+    tries_home_first = route.home.node_id not in tried and (route.is_preferred or tried)
+    if tries_home_first:
+        placed = _try_home(task, route.home.node_id, group)
+        if placed is not None:
+            return placed
+
+    if len(tried) < TRIES_MAX:
+        candidates = _untried_nodes(route, tried, folder_group, group)
+        # The nodes to which other members of the group have gone come first.
+        partners = set(folder_group.node_ids()) - {route.home.node_id} if route.is_preferred else set()
+        if len(candidates) == len(group.table.infos) and not partners:
+            return None  # all nodes are equally good, so the service's strategy decides
+        placed = _book_best(task, candidates & partners, group) or _book_best(task, candidates, group)
+        if placed is not None:
+            return placed
+
+    return _place_at_home(task, route.home, tried, group)
+
+
+def _place_first_of_group(task: Task, folder_group: FolderGroup, group: PlacementGroup) -> PlacementResult | None:
+    """Book a task without a home on a node to which its group can follow. Return None if any node will do."""
+    may_go_anywhere = not folder_group.has_new_folders and (
+        folder_group.is_alone or folder_group.first_node_ids.issuperset(group.table.infos)
+    )
+    return None if may_go_anywhere else _book_best(task, folder_group.first_node_ids, group)
+
+
+def _try_home(task: Task, node_id: str, group: PlacementGroup) -> PlacementResult | None:
     """Book the task on the node that has its host paths. Return None if that node does not take it."""
     volume_node = _named_node(group.snapshot, node_id)
     destination = Destination((volume_node,), is_required=False)
@@ -43,42 +81,6 @@ def place_with_host_data(task: Task, node_id: str, group: PlacementGroup) -> Pla
     if info.node.status.state is NodeState.UNKNOWN and info.node.spec.availability is Availability.ACTIVE:
         return task, "", ReasonCode.DATA_NODE.of(node=volume_node.name, data="its host paths and has yet to reconnect")
     return place_with_data(task, destination, group)
-
-
-def place_with_folders(task: Task, folder_group: FolderGroup, group: PlacementGroup) -> PlacementResult | None:
-    """Book the task on a node that has, or may have, its host folders; or return why it waits; or else None."""
-    route = folder_group.route(task.slot)
-    if route is None:
-        return _place_first_of_group(task, folder_group, group)
-
-    tried = folder_group.tried_nodes(task)
-    if route.is_required:
-        return _place_at_home(task, route.home, tried, group)
-
-    # A task that another node has turned away goes back to the one that is known to have the folder.
-    tries_home_first = route.home.node_id not in tried and (route.is_preferred or tried)
-    if tries_home_first:
-        placed = place_with_host_data(task, route.home.node_id, group)
-        if placed is not None:
-            return placed
-
-    if len(tried) < TRIES_MAX:
-        candidates = _untried_nodes(route, tried, folder_group, group)
-        # The nodes to which other members of the group have gone come first.
-        partners = set(folder_group.node_ids()) - {route.home.node_id} if route.is_preferred else set()
-        if len(candidates) == len(group.table.infos) and not partners:
-            return None  # all nodes are equally good, so the service's strategy decides
-        placed = _book_best(task, candidates & partners, group) or _book_best(task, candidates, group)
-        if placed is not None:
-            return placed
-
-    return _place_at_home(task, route.home, tried, group)
-
-
-def _place_first_of_group(task: Task, folder_group: FolderGroup, group: PlacementGroup) -> PlacementResult | None:
-    """Book a task without a home on a node to which its group can follow. Return None if any node will do."""
-    may_go_anywhere = folder_group.first_node_ids.issuperset(group.table.infos) and not folder_group.new_paths
-    return None if may_go_anywhere else _book_best(task, folder_group.first_node_ids, group)
 
 
 def _untried_nodes(

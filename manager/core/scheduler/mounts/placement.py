@@ -1,13 +1,12 @@
 """Place the tasks of a revision that has mounts (pure except for the `NodeTable`).
 
 A task waits while its volumes are moved or restored (holds.py) or another task writes them (writers.py). Then it goes
-to its volumes (destination.py, data_nodes.py) or else to its host paths (host_placement.py).
+to its volumes (destination.py, data_nodes.py) or else to its host folders (host_placement.py).
 """
 
 from collections.abc import Iterator, Sequence
 
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.storage.host_folders import project_stack
 from pyswarm.common.rules.storage.mount_claims import (
     Claim,
     Writer,
@@ -21,10 +20,10 @@ from pyswarm.manager.core.scheduler.mounts.data_nodes import place_with_data, pl
 from pyswarm.manager.core.scheduler.mounts.destination import Destination, destination_of, follows_other_services
 from pyswarm.manager.core.scheduler.mounts.folder_placement import FolderGroup
 from pyswarm.manager.core.scheduler.mounts.holds import VolumeHold, converted_volume_wait, start_holds
-from pyswarm.manager.core.scheduler.mounts.host_placement import place_with_folders, place_with_host_data
+from pyswarm.manager.core.scheduler.mounts.host_placement import place_with_folders
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.revisions import spec_of_revision
-from pyswarm.manager.core.volumes.host_data import host_data_of
+from pyswarm.manager.core.volumes.host_folders import has_folders
 from pyswarm.manager.core.volumes.locations import (
     follows_volumes,
     keeps_data,
@@ -90,9 +89,7 @@ class _MountPlacer:
         self._goes_to_volumes = keeps_data(revision.task_template) and not is_bound_to_node
         self._shared_keys = _storage_shared_by_replicas(service, revision)
 
-        self._folder_group: FolderGroup | None = None
-        if service is not None and not is_bound_to_node and project_stack(service.spec):
-            self._folder_group = FolderGroup(self._locations, spec_of_revision(service, revision))
+        self._folder_group = None if service is None or is_bound_to_node else self._group_by_folders(service)
 
     def place(self, task: Task) -> PlacementResult | None:
         """Book the task on the node with its data, or return why it waits. Return None if it may go to any node."""
@@ -113,7 +110,7 @@ class _MountPlacer:
             if holds:
                 return task, "", holds[0].wait_reason  # the task could otherwise land on a held node
 
-        if result := self._place_with_host_paths(task):
+        if self._folder_group is not None and (result := place_with_folders(task, self._folder_group, group)):
             return result
 
         has_only_new_volumes = destination is not None and not destination.volume_nodes
@@ -148,16 +145,13 @@ class _MountPlacer:
         route = None if self._folder_group is None else self._folder_group.route(task.slot)
         return route.home.node_id if route is not None and route.is_required else ""
 
-    def _place_with_host_paths(self, task: Task) -> PlacementResult | None:
-        """Go by the host folders of the task's project if there are any, and else by the paths that its slot wrote."""
-        if self._folder_group is not None and self._folder_group.paths:
-            return place_with_folders(task, self._folder_group, self._group)
-        if self._service is None or task.node_id:
+    def _group_by_folders(self, service: Service) -> FolderGroup | None:
+        """Return None if no host folder concerns the tasks."""
+        spec = spec_of_revision(service, self._group.revision)
+        if not has_folders(self._group.snapshot, spec):
             return None
-
-        spec = spec_of_revision(self._service, self._group.revision)
-        host_data = host_data_of(self._locations, spec, task.slot)
-        return None if host_data is None else place_with_host_data(task, host_data.node_id, self._group)
+        folder_group = FolderGroup(self._locations, spec)
+        return folder_group if folder_group.has_folders else None
 
 
 def _storage_shared_by_replicas(service: Service | None, revision: Revision) -> set[str]:

@@ -27,7 +27,7 @@ from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.conditions import cannot_have_started
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.sole_writers import may_run
-from pyswarm.manager.core.tasks.task_data import local_volumes
+from pyswarm.manager.core.tasks.task_data import folders_of_slot, local_volumes
 from pyswarm.manager.core.volumes.cluster_users import is_fenced
 from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
 from pyswarm.manager.store.snapshot import Snapshot
@@ -274,7 +274,10 @@ class WriterTable:
         """Register a task to be woken when a writer of its storage ends, or one of its volumes changes nodes."""
         self._stop_waiting(task.id)
         template = revision.task_template
-        volumes = (*local_volumes(template, revision.service_name, task.slot), *data_folders(template))
+        volumes = (
+            *local_volumes(template, revision.service_name, task.slot),
+            *folders_of_slot(template, revision.service_name, task.slot),
+        )
         claims = _as_writer(task, revision).claims
         keys = (*(claim.key for claim in claims), *map(_location_key, volumes), _slot_key(task))
         if single_node_volumes(revision.task_template):

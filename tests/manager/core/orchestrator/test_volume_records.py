@@ -12,6 +12,8 @@ from pyswarm.manager.core.orchestrator.volume_records import record_data_locatio
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.manager.features.volumes.sets import services_using
+from pyswarm.manager.store.changes import Update
+from pyswarm.proto.model.objects import HostFolder
 from pyswarm.proto.model.spec import Mount
 from pyswarm.proto.model.states import VolumePolicy
 
@@ -78,6 +80,10 @@ def test_a_task_that_fails_its_first_health_checks_is_retried_on_what_it_wrote(w
     world.unwell.add("db:1")
     world.run(mounting(mount))
     crowd(world, "n1")
+    if mount is BIND:  # an agent reports a task's folders before it starts the task
+        (task,) = world.fresh("db")
+        world.apply([Update(replace(task, status=replace(task.status, folders=(HostFolder(BIND.source),))))])
+        world.round()
 
     world.fail(world.fresh("db")[0])
     world.unwell.clear()

@@ -1,4 +1,7 @@
-"""A replica stays with the data in its host paths. If its node does not take it, it moves, and that is announced."""
+"""A replica prefers the node on which it has written its host paths.
+
+These agents check no folder; test_host_folders.py has those that do.
+"""
 
 from typing import Any
 
@@ -9,7 +12,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec
-from pyswarm.proto.model.states import MountType, NodeState, TaskState, VolumePolicy
+from pyswarm.proto.model.states import MountType, NodeState, TaskState
 
 BOUND_VOLUME = replace(LOCAL, volume=VolumeSpec(options={"type": "none", "o": "bind", "device": "/srv/pg"}))
 
@@ -22,14 +25,9 @@ def written_on_busy_n1(spec: ServiceSpec | None = None) -> VolumeWorld:
     return world
 
 
-def host_path_warnings(world: VolumeWorld, spec: ServiceSpec) -> list[str]:
-    return [warning for warning in world.warnings(spec) if "was written on node" in warning]
-
-
 @pytest.mark.parametrize("mounts", [(BIND,), (BOUND_VOLUME,), (BIND, replace(LOCAL, source="new", target="/new"))])
 def test_an_update_stays_on_the_node(mounts: tuple[Mount, ...]):
     world = written_on_busy_n1(mounting(mounts[0]))
-    assert not host_path_warnings(world, mounting(*mounts, image="db:2"))
     world.run(mounting(*mounts, image="db:2"))
     assert world.nodes_of("db") == ["n1"]
 
@@ -46,18 +44,9 @@ def test_a_crash_and_a_new_service_of_the_name_return_to_the_node():
     assert world.nodes_of("db") == ["n1"]
 
 
-@pytest.mark.parametrize(
-    "spec",
-    [
-        mounting(read_only(BIND), image="db:2"),
-        mounting(replace(BIND, source="/srv/other"), image="db:2"),
-        replace(mounting(BIND, image="db:2"), volume_policy=VolumePolicy.EMPTY),
-    ],
-    ids=["read-only", "another path", "policy empty"],
-)
-def test_a_task_that_does_not_need_the_data_goes_to_the_emptiest_node(spec: ServiceSpec):
-    world = written_on_busy_n1()
-    world.run(spec)
+def test_a_reader_goes_to_the_emptiest_node():
+    world = written_on_busy_n1(mounting(read_only(BIND)))
+    world.run(mounting(read_only(BIND), image="db:2"))
     assert world.nodes_of("db") == ["n2"]
 
 
@@ -94,24 +83,5 @@ def test_a_node_on_which_no_task_starts_any_more_is_given_up():
     world.run(mounting(BIND))
     world.is_path_missing = True
     world.fail(world.running("db")[0])
-    world.settle()
-    assert world.nodes_of("db") == ["n2"]
-
-
-def test_an_update_that_excludes_the_node_is_announced():
-    world = written_on_busy_n1()
-    (warning,) = host_path_warnings(world, mounting(BIND, on="n2"))
-    assert "host path /srv/pg was written on node n1, which does not take it (scheduling constraints" in warning
-    world.run(mounting(BIND, on="n2"))
-    assert world.nodes_of("db") == ["n2"]
-    assert "A rollback does not move the task back; a constraint does." in warning
-    for constraint, node_id in (("", "n2"), ("n1", "n1")):
-        world.run(mounting(BIND, on=constraint))
-        assert world.nodes_of("db") == [node_id]
-
-
-def test_a_drain_moves_the_task():
-    world = written_on_busy_n1()
-    world.drain("n1")
     world.settle()
     assert world.nodes_of("db") == ["n2"]

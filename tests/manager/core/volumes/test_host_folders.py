@@ -1,9 +1,9 @@
-"""The services of a Compose project get their missing host folders on one node, and never start on an empty one."""
+"""No service leaves the content of its host folders behind, and a project gets its missing ones on one node."""
 
 from typing import Any
 
 import pytest
-from lib.worlds.volume_world import BIND, LOCAL, VolumeWorld, mounting, read_only
+from lib.worlds.volume_world import BIND, FAILS_OVER, LOCAL, VolumeWorld, mounting, read_only
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS, TASK_FEATURES
@@ -15,9 +15,11 @@ from pyswarm.manager.core.dispatcher.assignments import assignments_of
 from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.leader.dirty import DirtySet
 from pyswarm.manager.core.orchestrator.reaper import reap
+from pyswarm.manager.core.tasks.task_data import new_location
 from pyswarm.manager.core.volumes import host_folders
-from pyswarm.manager.store.changes import Create, Update
+from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.watch import Commit
+from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Task, VolumeHome
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import Mount, ServiceSpec
@@ -59,7 +61,9 @@ class FolderWorld(VolumeWorld):
         state = self.disks.get(task.node_id, MISSING)
         if task.state is TaskState.READY and task.is_wanted:
             if state < required[0].state:
-                reason = ReasonCode.HOST_FOLDER.of(path=PATH, state=state.name, node=task.node_id, service="db")
+                reason = ReasonCode.HOST_FOLDER.of(
+                    path=required[0].path, state=state.name, node=task.node_id, service="db"
+                )
                 return self._send(task, err=str(reason), reason=reason)
             self.starts.append((task.node_id, state))
             self.disks[task.node_id] = FILLED if self._image(task) == "db:1" else max(state, EMPTY)
@@ -289,3 +293,112 @@ def test_the_last_working_version_needs_a_folder_that_a_failed_update_has_replac
     world.disks["n1"] = EMPTY
     world.set_availability("n1", Availability.ACTIVE)
     assert not world.nodes_of("db")
+
+
+# -- services that `up` has not deployed
+
+STACK = {STACK_LABEL: "shop"}
+outside_projects = pytest.mark.parametrize("labels", [{}, STACK], ids=["service create", "stack deploy"])
+
+
+@outside_projects
+@pytest.mark.parametrize("source", [PATH, "/srv/{{.Service.Name}}-{{.Task.Slot}}", "/srv/{{.Node.Hostname}}"])
+def test_any_service_moves_only_to_a_node_that_has_the_content(labels: dict[str, str], source: str):
+    world = FolderWorld(n1=EMPTY, n2=EMPTY, n3=EMPTY)
+    world.run(mounting(replace(BIND, source=source), labels=labels))
+    world.set_availability("n1", Availability.DRAIN)
+    assert world.starts == [("n1", EMPTY)]
+    assert "is drained" in world.wait_reason("db")
+    assert "--failover always db" in world.remedies()[-1]
+
+    world.disks["n3"] = FILLED
+    world.run(mounting(replace(BIND, source=source), labels=labels, image="db:2"))
+    assert world.starts[1:] == [("n3", FILLED)]
+
+
+@outside_projects
+@pytest.mark.parametrize("state", [MISSING, EMPTY])
+def test_an_unmounted_disk_does_not_become_an_empty_database(labels: dict[str, str], state: FolderState):
+    world = FolderWorld(1, n1=EMPTY)
+    spec = mounting(replace(BIND, create_source=True), labels=labels)
+    world.run(spec)
+    world.remove("db")
+    world.settle()
+
+    world.disks["n1"] = state
+    world.run(spec)
+    assert (world.starts, world.disks) == ([("n1", EMPTY)], {"n1": state})
+
+
+@pytest.mark.parametrize(("creates", "required"), [(False, FolderState.UNKNOWN), (True, MISSING)])
+def test_a_missing_folder_is_created_only_if_the_mount_asks_for_that(creates: bool, required: FolderState):
+    world = FolderWorld(1)
+    world.create(mounting(replace(BIND, create_source=creates)))
+    world.dead.add("n1")  # its agent starts nothing
+    world.round()
+    (assigned,) = assignments_of(world.snapshot, "n1").tasks.values()
+    assert [(folder.state, folder.is_created) for folder in assigned.task.required_folders] == [(required, False)]
+
+
+def test_a_service_that_always_fails_over_starts_on_an_empty_folder():
+    world = FolderWorld(2, n1=EMPTY, n2=EMPTY)
+    world.run(mounting(BIND, labels=FAILS_OVER))
+    world.kill("n1")
+    world.settle()
+    assert world.starts == [("n1", EMPTY), ("n2", EMPTY)]
+
+
+@outside_projects
+def test_new_replicas_may_have_a_folder_on_each_node_and_then_keep_it(labels: dict[str, str]):
+    world = FolderWorld(n1=EMPTY, n2=EMPTY, n3=EMPTY)
+    world.run(mounting(BIND, labels=labels, max_replicas=1))
+    world.run(mounting(BIND, labels=labels, max_replicas=1, replicas=2))
+    assert world.nodes_of("db") == ["n1", "n2"]
+    world.set_availability("n2", Availability.DRAIN)
+    assert world.nodes_of("db") == ["n1"]
+
+
+@pytest.mark.parametrize(("labels", "node_id"), [({}, "n2"), (STACK, "n1")], ids=["service create", "stack deploy"])
+def test_only_the_services_of_one_stack_follow_each_other_to_a_folder(labels: dict[str, str], node_id: str):
+    world = FolderWorld(n1=EMPTY, n2=EMPTY, n3=EMPTY)
+    world.run(mounting(BIND, labels=labels))
+    world.run(mounting(read_only(BIND), labels=labels, name="backup"))
+    assert world.nodes_of("backup") == [node_id]
+
+
+@pytest.mark.parametrize(("before", "after"), [({}, STACK), (STACK, {})])
+def test_a_service_keeps_its_folder_when_it_is_created_again_in_another_way(
+    before: dict[str, str], after: dict[str, str]
+):
+    world = FolderWorld(2, n1=EMPTY, n2=EMPTY)
+    world.run(mounting(BIND, labels=before))
+    world.remove("db")
+    world.set_availability("n1", Availability.DRAIN)
+    world.run(mounting(BIND, labels=after))
+    assert world.starts == [("n1", EMPTY)]
+
+
+@pytest.mark.parametrize("source", [PATH, "/srv/{{.Task.Slot}}"])
+def test_the_host_path_that_an_earlier_release_has_recorded_counts(source: str):
+    world = FolderWorld(2, n1=FILLED, n2=EMPTY)
+    location = new_location(world.snapshot, Storage(source, StorageKind.HOST_PATH), "n1")
+    world.apply([Create(replace(location, slots=(DataUse("db", 1, has_run=True),)))])
+    world.set_availability("n1", Availability.DRAIN)
+    world.run(mounting(replace(BIND, source=source)))
+    assert not world.starts
+    world.set_availability("n1", Availability.ACTIVE)
+    assert world.starts == [("n1", FILLED)]
+
+
+def test_a_task_that_runs_at_the_upgrade_is_protected_and_not_restarted():
+    world = FolderWorld(2, n1=FILLED, n2=EMPTY)
+    world.set_features("n1")  # so the task starts without a check, and reports nothing
+    world.run(mounting(BIND))
+    (task,) = world.running("db")
+    world.apply([Delete("location", record.id, record.version) for record in world.snapshot.all(DataLocation)])
+
+    world.set_features("n1", HOST_FOLDERS, *TASK_FEATURES)
+    world.settle()
+    assert [each.id for each in world.tasks("db")] == [task.id]
+    world.set_availability("n1", Availability.DRAIN)
+    assert not world.starts

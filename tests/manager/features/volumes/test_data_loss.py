@@ -254,7 +254,9 @@ def test_a_drain_moves_cluster_volumes_and_leaves_other_data_behind():
 
     assert {drained(db(options)).services[0].outcome for options in ({}, SYNC, ASYNC)} == {Outcome.RESTARTS}
     assert "volume move logs --to" in drained(mounting(LOGS)).services[0].remedies[0]
-    assert "/srv/backups stays there" in drained(mounting(BACKUPS)).warnings[0]
+    (impact,) = drained(mounting(BACKUPS)).services
+    assert (impact.outcome, "may lack host path /srv/backups" in impact.cause) == (Outcome.UNCERTAIN, True)
+    assert "--failover always" in impact.remedies[-1]
 
 
 def test_a_volume_on_the_only_manager_cannot_fail_over():
