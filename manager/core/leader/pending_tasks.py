@@ -81,6 +81,16 @@ class PendingTasks:
         """Whether all tasks to schedule are the first ones of large services whose other tasks are being created."""
         return self._has_partial_services and bool(self.to_schedule)
 
+    @property
+    def next_retry_at(self) -> float | None:
+        """When `retry_due_tasks` next has something to do."""
+        return min(self.table.retry_times.values(), default=None)
+
+    def retry_due_tasks(self, *, now: float) -> None:
+        for id in [id for id, at in self.table.retry_times.items() if at <= now]:
+            del self.table.retry_times[id]
+            self.to_schedule[id] = None
+
     def take(self, limit: int, snapshot: Snapshot) -> list[Task]:
         """Return up to `limit` tasks to schedule, those that have waited longest first."""
         self._has_partial_services = False
@@ -240,6 +250,7 @@ class PendingTasks:
         if revision is None:
             return task.revision_id
         has_data = follows_volumes(revision.task_template) or self.table.writers.is_waiting(task.id)
+        has_data = has_data or task.id in self.table.retry_times
         has_data = has_data or task.prefetch is not None or task.booking is not None or task.identity is not None
         # Each slot waits for its own address, or for the node that has its own data, images or room.
         own_key = (task.revision_id, task.slot) if has_data else task.revision_id

@@ -128,15 +128,23 @@ class SchedulerLoop:
         return changes
 
     async def _next_commits(self, commits: Subscription, pending: PendingTasks) -> tuple[Commit, ...]:
-        """Wait for commits, or until the failed tasks are due again."""
-        if not self._failed:
+        """Wait for commits, or until the failed tasks or those with a timed wait are due again."""
+        loop_time = asyncio.get_running_loop().time
+        delays = [self._retry_at - loop_time()] if self._failed else []
+        if (retry_at := pending.next_retry_at) is not None:
+            delays.append(retry_at - self._clock.now())
+        if not delays:
             return await commits.next_batch()
-        if asyncio.get_running_loop().time() < self._retry_at:
+
+        if min(delays) > 0:
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(self._retry_at):
+                async with asyncio.timeout(min(delays)):
                     return await commits.next_batch()
-        pending.to_schedule.update(dict.fromkeys(task.id for task in self._failed))
-        self._failed = []
+
+        pending.retry_due_tasks(now=self._clock.now())
+        if self._failed and loop_time() >= self._retry_at:
+            pending.to_schedule.update(dict.fromkeys(task.id for task in self._failed))
+            self._failed = []
         return ()
 
 

@@ -25,6 +25,8 @@ from pyswarm.manager.core.scheduler.prefetch import place_prefetched
 from pyswarm.manager.core.scheduler.refusals import Refusals
 from pyswarm.manager.core.scheduler.slot_addresses import address_wait
 from pyswarm.manager.core.scheduler.spread import place_spread
+from pyswarm.manager.core.tasks.cluster_restarts import files_awaited_until
+from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.rooms import room_of
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import Task
@@ -180,7 +182,7 @@ def _undecided(tasks: Sequence[Task], results: Sequence[PlacementResult]) -> lis
 
 
 def _place_with_files(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[PlacementResult]:
-    """Yield the tasks that can return to the node with their files. The others do not wait for it."""
+    """Yield the tasks that can return to the node with their files. Others wait only after a cluster's restart."""
     for task in tasks:
         node_id = earlier_of(task).files_node_id
         info = group.table.infos.get(node_id)
@@ -188,6 +190,10 @@ def _place_with_files(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[
         cannot_start_there = any(failure.is_failed_start for failure in failures)
         if info is not None and not cannot_start_there and not refusal(info, group.revision, group.affinity_filter):
             yield group.book(task, info)
+        elif (deadline := files_awaited_until(group.snapshot, task, now=group.now)) is not None:
+            group.table.retry_times[task.id] = deadline
+            node = name_of_node(group.snapshot, node_id)
+            yield task, "", f"waits briefly for node {node}, which has its files, because the cluster has restarted"
 
 
 def _place_bound_tasks(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[PlacementResult]:

@@ -78,6 +78,8 @@ class NodeTable:
         self.selector = ServiceSelector()
         self.addresses = AddressTable()
         self.writers = WriterTable()
+        self.retry_times: dict[str, float] = {}
+        """By task id, when a wait ends without any event."""
         self.encrypted = set(snapshot.ids_by(Network, "encrypted", YES))
         """Ids of the encrypted networks."""
         self._engine_nodes: set[str] = set()

@@ -127,6 +127,7 @@ class VolumeWorld(World):
 
     def _schedule(self) -> bool:
         changed = False
+        self._waiting.retry_due_tasks(now=self.clock.now())
         while not self._waiting.is_done:
             tasks = self._waiting.take(100, self.snapshot)
             changes = schedule(self.snapshot, tasks, now=self.clock.now(), table=self._waiting.table).changes

@@ -7,12 +7,13 @@ from msgspec.structs import replace
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.manager.core.operations.renewals import restarted, spec_of_update
 from pyswarm.manager.core.operations.services import stop_or_start_service
+from pyswarm.manager.core.tasks.cluster_restarts import WAIT_SECONDS
 from pyswarm.manager.migrations.format_8 import convert_services
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import Persistence, TaskState
+from pyswarm.proto.model.states import NodeState, Persistence, TaskState
 from pyswarm.proto.v1 import types_pb2
 
 
@@ -194,3 +195,55 @@ def test_an_update_after_a_restart_is_no_further_restart():
     as_read = from_message(to_message(service.spec, types_pb2.ServiceSpec), ServiceSpec)
     world.update(spec_of_update(service, as_read, is_restart=False))
     assert world.service("db").spec_version == service.spec_version
+
+
+def restarted_cluster(spec, state):
+    """Return a world in which only n3 is back after a shutdown. The other nodes are in `state`."""
+    world = FileWorld()
+    world.run(spec)
+    world.run_for(2 * WAIT_SECONDS)
+    files = world.running_files()
+    for node_id in ("n1", "n2", "n3"):
+        world.dead.add(node_id)
+        for task in world.snapshot.tasks_of_node(node_id):
+            world.fail(task)
+        world.set_state(node_id, state)
+
+    world.clock.advance(3600 if state is NodeState.DISCONNECTED else 1)
+    world.elect()
+    world.boot("n3")
+    world.run_for(WAIT_SECONDS / 2)
+    return world, files
+
+
+@pytest.mark.parametrize("state", [NodeState.DISCONNECTED, NodeState.UNKNOWN])
+def test_after_a_restart_of_the_cluster_replicas_wait_for_their_own_nodes(state):
+    world, files = restarted_cluster(project(), state)
+    assert not world.running("db")
+    world.boot("n1")
+    world.boot("n2")
+    world.run_for(1)
+    assert world.running_files() == files
+
+
+def test_after_a_restart_of_the_cluster_a_node_that_stays_away_is_not_awaited_for_long():
+    world, _ = restarted_cluster(project(), NodeState.DISCONNECTED)
+    world.run_for(WAIT_SECONDS / 2 + 1)
+    world.run_for(1)
+    assert world.nodes_of("db") == ["n3", "n3"]
+
+
+def test_after_a_restart_of_the_cluster_replicas_without_files_do_not_wait():
+    world, _ = restarted_cluster(mounting(replicas=2), NodeState.DISCONNECTED)
+    assert world.nodes_of("db") == ["n3", "n3"]
+
+
+@pytest.mark.parametrize("age_seconds", [0, 2 * WAIT_SECONDS])
+def test_a_replica_does_not_wait_for_a_node_that_alone_was_shut_down(age_seconds):
+    world = FileWorld()
+    world.run(project())
+    world.run_for(age_seconds)
+    world.dead.add("n1")
+    world.set_state("n1", NodeState.DISCONNECTED)
+    world.run_for(5)
+    assert len(world.running("db")) == 2
