@@ -36,8 +36,8 @@ def convert_services(snapshot: Snapshot) -> list[Update]:
     changes: list[Update] = []
     for service in snapshot.services():
         if service.keeps is None:
-            revisions = revisions_with_restarts(snapshot, service)
-            changes += map(Update, revisions or [_converted(snapshot, service_with_restarts(service))])
+            revisions = [Update(revision) for revision in revisions_with_restarts(snapshot, service)]
+            changes += revisions or [Update(_converted(snapshot, service_with_restarts(service)))]
     return changes
 
 

@@ -14,6 +14,7 @@ from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.manager.api.explain.contention import Contention
 from pyswarm.manager.api.explain.loss_scenario import LossScenario
 from pyswarm.manager.api.explain.verdicts import NodeGroup, remedies, verdicts_on
+from pyswarm.manager.core.orchestrator.run_guard import awaited_node
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.node_table import NodeTable
@@ -180,6 +181,9 @@ class ImpactAssessor:
             return "without a quorum, no task is replaced", ()
         if service.spec.mode.is_per_node:
             return "it runs on no other node", (_ADD_NODE,)
+        if any(awaited_node(self._end, service, task) for task in self._end.tasks_of_service(service.id)):
+            remedy = f"If it may run twice at once: `pyswarm service update --failover always {name}`."
+            return "its run waits for the node, where it may still be at work", (remedy,)
         if pending is not None:
             return pending.status.err or "it waits for another task", self._remedies(pending, self._table)
         if service.spec.task_template.restart_policy.condition is RestartCondition.NONE:

@@ -8,7 +8,8 @@ from collections.abc import Iterable
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.storage.failover import always_fails_over
-from pyswarm.manager.core.tasks.placement import cannot_have_started, is_lost
+from pyswarm.manager.core.tasks.conditions import cannot_have_started
+from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec

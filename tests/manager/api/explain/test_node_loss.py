@@ -8,6 +8,7 @@ from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.api.explain.node_loss import predict_loss
+from pyswarm.manager.core.operations.renewals import recreated
 from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
 from pyswarm.manager.features.routes.outages import with_proxy_loss
 from pyswarm.manager.store.changes import Update
@@ -15,6 +16,7 @@ from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.node_loss import NodeLoss, Outcome
 from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.spec import (
+    CronSchedule,
     Dependency,
     NodeSpec,
     PortConfig,
@@ -147,6 +149,17 @@ def test_a_job_is_not_expected_to_make_room():
     job = sized("job", 4, job=ReplicatedJob(max_concurrent=1, total_completions=1))
     assert outcomes(on_n1(job)) == {"job": Outcome.RESTARTS}
     assert outcomes(on_n1(job, sized("web", 4), spares_gib=(4,)))["web"] == Outcome.UNCERTAIN
+
+
+def test_a_scheduled_run_waits_for_its_node():
+    job = a_service_spec("report", job=ReplicatedJob(), schedule=CronSchedule("0 3 * * *"))
+    world = on_n1(job, spares_gib=())
+    world.update(recreated(job))
+    world.run_for(0.5)
+    world.join(a_node("n2", version=0))
+    (impact,) = without_n1(world).services
+    assert impact.outcome == Outcome.STAYS_DOWN
+    assert "--failover always" in impact.remedies[0]
 
 
 def test_the_restart_condition_none_keeps_a_service_down_and_its_dependents_are_named():

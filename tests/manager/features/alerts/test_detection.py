@@ -10,6 +10,7 @@ from lib.worlds.alert_world import START, AlertWorld
 from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import Subject, new_alert
+from pyswarm.common.specs.inferred_settings import RESTART_LABEL, with_inferred
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.features.alerts.counter_window import CounterWindow
@@ -21,7 +22,16 @@ from pyswarm.manager.features.usage.summary import TASKS_PER_STEP
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.attempts import EarlierAttempts, RestartTracker, TaskExit
 from pyswarm.proto.model.conditions import DISK_READ_ONLY, NodeCondition
-from pyswarm.proto.model.objects import STACK_LABEL, CronStatus, JobStatus, Listeners, TaskStatus, UpdateStatus
+from pyswarm.proto.model.keeps import Keeps
+from pyswarm.proto.model.objects import (
+    STACK_LABEL,
+    ContainerStatus,
+    CronStatus,
+    JobStatus,
+    Listeners,
+    TaskStatus,
+    UpdateStatus,
+)
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.reboots import REBOOTS_ID, RebootOperation, RebootPhase, Reboots, RebootState, RebootStep
 from pyswarm.proto.model.spec import ContainerSpec, CronSchedule, ReplicatedJob, RestartPolicy
@@ -286,6 +296,25 @@ async def test_a_missed_cron_run_raises_an_alert_although_the_run_before_it_comp
     assert "missed by 600 s" in world.incidents[0].cause
     world.change("job", cron=replace(missed, message=""), job_status=JobStatus(2, JobState.COMPLETE))
     assert await world.run(15) == set()
+
+
+async def test_the_alert_for_a_failed_import_names_the_restart_setting(world: AlertWorld):
+    load = a_service("load", replicas=1)
+    load = replace(load, spec=with_inferred(load.spec, RESTART_LABEL), keeps=Keeps())
+    status = TaskStatus(TaskState.FAILED, world.now, err="exit 1", container_status=ContainerStatus(exit_code=1))
+    world.put(
+        load, replace(a_task("t", service=load, slot=1, node="w1"), status=status, desired_state=TaskState.SHUTDOWN)
+    )
+    assert await world.run(630) == {"ReplicasMissing"}
+    assert "`restart:`" in world.incidents[0].cause
+
+
+async def test_a_failed_job_without_a_schedule_raises_an_alert(world: AlertWorld):
+    world.put(
+        replace(a_service("job", job=ReplicatedJob()), job_status=JobStatus(1, JobState.FAILED, message="exit 7"))
+    )
+    assert await world.run(630) == {"ReplicasMissing"}
+    assert world.incidents[0].cause == "exit 7"
 
 
 async def test_a_rollback_names_the_failure_and_ends_with_the_next_update(world: AlertWorld):
