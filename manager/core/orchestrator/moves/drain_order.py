@@ -230,7 +230,9 @@ class DrainOrder:
         if spec.mode.is_per_node or is_pinned_to_data(snapshot, service) or has_created_folder(task):
             return True
         # A task that starts first runs until another node has proved to have its folders.
-        return bool(written_folders(spec)) and (not starts_first(service) or is_awaited(snapshot, self._node.id))
+        return bool(written_folders(spec)) and (
+            not starts_first(snapshot, service) or is_awaited(snapshot, self._node.id)
+        )
 
     def _fits_elsewhere(self, service: Service) -> bool:
         if service.id not in self._fits:
