@@ -21,6 +21,8 @@ from pyswarm.common.stored_paths import path_exists
 from pyswarm.manager.api.audit.log import AuditLogs
 from pyswarm.manager.config import join_host_port
 from pyswarm.manager.core.operations.nodes import keep_only_manager
+from pyswarm.manager.features.volumes.inventory.progress import expect_inventories
+from pyswarm.manager.features.volumes.recovery import end_after_cluster_restore
 from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
 from pyswarm.manager.raft.disk.recovery import replay_state, write_initial_state
@@ -79,11 +81,17 @@ def recover(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
 
 
 def make_only_manager(store: Store, member: Member, *, index: int, clock: Clock, entropy: Entropy) -> list[str]:
-    """Apply an entry at `index` that makes `member` the only manager; return the hostnames of those removed."""
+    """Make `member` the only manager of a state that may be older than the nodes' disks.
+
+    Applies the three entries up to `index`, and returns the hostnames of the removed managers.
+    """
     snapshot = store.view
     status = ManagerStatus(raft_id=member.raft_id, addr=member.api_addr, reachability=Reachability.REACHABLE)
     plan = keep_only_manager(snapshot, member.node_id, status, now=clock.now())
-    write_entry(store, plan.changes, index=index, entropy=entropy)
+    write_entry(store, plan.changes, index=index - 2, entropy=entropy)
+    write_entry(store, expect_inventories(store.view).changes, index=index - 1, entropy=entropy)
+    write_entry(store, end_after_cluster_restore(store.view, now=clock.now()).changes, index=index, entropy=entropy)
+
     removed = [node for node in snapshot.nodes() if store.view.node(node.id) is None]
     return sorted(node.description.hostname or node.id for node in removed)
 

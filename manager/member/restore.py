@@ -30,7 +30,6 @@ from pyswarm.common.stored_paths import path_exists
 from pyswarm.manager.config import join_host_port
 from pyswarm.manager.core.ca.lifetimes import with_certificate_until
 from pyswarm.manager.features.backups.targets import pause_targets
-from pyswarm.manager.features.volumes.recovery import end_after_cluster_restore
 from pyswarm.manager.member.first_manager import certify_first_manager
 from pyswarm.manager.member.recover import REVISION_BUMP, make_only_manager, replace_state, write_entry
 from pyswarm.manager.member.restored_automation import automation_in_use, pause_automation
@@ -71,8 +70,8 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     index = version + REVISION_BUMP
     automation = automation_in_use(store.view)
     rollbacks, without_images = _prepare_rollbacks(store.view, options, now=clock.now())
-    write_entry(store, rollbacks, index=index - 4, entropy=entropy)
-    write_entry(store, pause_automation(store.view, now=clock.now()).changes, index=index - 3, entropy=entropy)
+    write_entry(store, rollbacks, index=index - 5, entropy=entropy)
+    write_entry(store, pause_automation(store.view, now=clock.now()).changes, index=index - 4, entropy=entropy)
     cluster = store.view.cluster
     if cluster is None:
         raise BackupUnreadable(f"the backup {options['file']} holds no cluster state to restore")
@@ -82,7 +81,8 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     raft_addr = join_host_port(host, int(options.get("raft_port", RAFT_PORT)))
     api_addr = join_host_port(host, int(options.get("port", API_PORT)))
     member = Member(str(options["raft_id"]), node_id, raft_addr, api_addr)
-    node = Node(id=node_id, spec=NodeSpec(role=Role.MANAGER), role=Role.MANAGER, status=NodeStatus(addr=address))
+    spec, status = NodeSpec(role=Role.MANAGER), NodeStatus(addr=address)
+    node = Node(id=node_id, created_at=clock.now(), spec=spec, role=Role.MANAGER, status=status)
     cluster = _with_external_cas(cluster, options)
     certificates = certify_first_manager(paths, cluster, node_id=node_id, clock=clock)
     cluster = with_certificate_until(cluster, expiry_of(certificates.certificate), now=clock.now())
@@ -90,9 +90,8 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     paused = pause_targets(
         store.view, source_name=str(options.get("target_name", "")), source_url=str(options.get("target_url", ""))
     )
-    write_entry(store, (*changes, *paused.changes), index=index - 2, entropy=entropy)
-    removed = make_only_manager(store, member, index=index - 1, clock=clock, entropy=entropy)
-    write_entry(store, end_after_cluster_restore(store.view, now=clock.now()).changes, index=index, entropy=entropy)
+    write_entry(store, (*changes, *paused.changes), index=index - 3, entropy=entropy)
+    removed = make_only_manager(store, member, index=index, clock=clock, entropy=entropy)
     kek = _kek_of(store)
     sealer = create_key_file(paths.manager / "sealing", kek=kek, certificates=certificates).sealer
     replace_state(

@@ -83,6 +83,7 @@ By = Literal[
     "running",
     "base",
     "consensus",
+    "inventory",
     "port",
     "payload",
     "network",
@@ -342,8 +343,11 @@ KINDS: Final[tuple[StoredKind, ...]] = (
     StoredKind(
         "node",
         Node,
-        # Raft members are few, however many nodes there are.
-        indexes=(Index("consensus", lambda node: "member" if node.manager_status is not None else ""),),
+        indexes=(
+            # Raft members are few, however many nodes there are.
+            Index("consensus", lambda node: "member" if node.manager_status is not None else ""),
+            Index("inventory", lambda node: node.inventory.name if node.inventory.is_awaited else ""),
+        ),
         multi_indexes=(MultiIndex("volume", _volumes_taken_over),),
     ),
     StoredKind(
@@ -478,6 +482,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
             Index("base", attrgetter("storage.key")),
             Index("node", attrgetter("node_id")),
             Index("project", attrgetter("storage.stack")),
+            Index("inventory", lambda location: location.presence.name if location.presence else ""),
         ),
         multi_indexes=(MultiIndex("volume", _volume_names), MultiIndex("service", _service_names)),
         since=7,

@@ -50,10 +50,11 @@ NOT_SENT: Final[Mapping[str, frozenset[str]]] = {
             "restored_at",
             "is_floating_address_paused",
             "has_data_locations",
+            "takes_inventories",
         }
     ),
     "Service": frozenset({"logins", "identities"}),
-    "Node": frozenset({"agent_certificate_since", "manager_certificate_since"}),
+    "Node": frozenset({"agent_certificate_since", "manager_certificate_since", "inventory"}),
     "Revision": frozenset({"removal"}),
     "SecretSpec": frozenset({"data"}),
     "TaskSpec": frozenset({"restarts"}),

@@ -46,6 +46,39 @@ class UseState(IntEnum):
     """An earlier format did not store which of the service's copies was written last."""
 
 
+class Inventory(IntEnum):
+    """Whether a node has reported its volumes and tasks since the managers were restored from an older state."""
+
+    UNSET = 0
+    EXPECTED = 1
+    OVERDUE = 2
+    """It is down, or has not answered in time."""
+    RECORDED = 3
+
+    @property
+    def is_awaited(self) -> bool:
+        return self in (Inventory.EXPECTED, Inventory.OVERDUE)
+
+
+class Presence(IntEnum):
+    """How a copy's record compares with its node's inventory, after the managers were restored from an older state."""
+
+    UNSET = 0
+    UNCONFIRMED = 1
+    """The node has yet to report."""
+    MISSING = 2
+    ARRIVED = 3
+    """The restored state lacked the copy. It was created later than the recorded ones, on a node of this cluster."""
+    BROUGHT = 4
+    """Likewise, but its machine had it before it joined under its present id."""
+    LEFTOVER = 5
+    """The restored state lacked the copy, but it is older than a recorded one."""
+
+    @property
+    def is_found(self) -> bool:
+        return self >= Presence.ARRIVED
+
+
 class DataUse(Struct, frozen=True, omit_defaults=True, gc=False):
     """How a slot, or one of its tasks, uses a copy. Without a `service_name`, a move or a restore has written it."""
 
@@ -84,6 +117,7 @@ class DataLocation(Struct, frozen=True, omit_defaults=True, gc=False, tag="locat
     folder_state: FolderState = FolderState.UNKNOWN
     is_created: bool = False
     """For a folder: what its tasks last found in it, and whether `up` has created it."""
+    presence: Presence = Presence.UNSET
 
     @property
     def uses(self) -> tuple[DataUse, ...]:

@@ -10,6 +10,7 @@ from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.attempts import Booking, EarlierAttempts, NodeFailure
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
+from pyswarm.proto.model.data_locations import Inventory
 from pyswarm.proto.model.keeps import Keeps, ReplicaVolume
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.networks import (
@@ -553,6 +554,7 @@ class Node(Struct, frozen=True, omit_defaults=True, gc=False, tag="node"):
     number: int = 0
     trust: NodeTrust | None = None
     floating: FloatingStatus | None = None
+    inventory: Inventory = Inventory.UNSET
 
 
 class JoinTokens(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -629,7 +631,7 @@ class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
     `unlock_key` wraps the key of the managers' state, and is b"" without autolock. Like the root CA's key, it exists
     only in the replicated store. `format` is the store format that all managers can read (manager/store/formats.py).
     `logins` are those of `pyswarm login --cluster`; they never cross the API. `restored_at` is the time of the last
-    `pyswarm restore`.
+    `pyswarm restore` or `init --force-new-cluster`.
     """
 
     id: str
@@ -652,6 +654,8 @@ class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
     """AUTO if services get a user namespace unless they opt out. Not in `spec`, like `floating_address`."""
     has_data_locations: bool = False
     """Whether the `DataLocation` records are complete. After an upgrade to format 7, storing them takes many writes."""
+    takes_inventories: bool = False
+    """The managers were restored from an older state, so each node is asked once what it has (`Node.inventory`)."""
 
 
 class Secret(Struct, frozen=True, omit_defaults=True, gc=False, tag="secret"):

@@ -49,6 +49,7 @@ class ReasonCode(StrEnum):
     STOPPED_FOR_VOLUME = "stopped-for-volume", "held by a volume operation: volume {volume} {activity}"
     NODE_DOWN = "node-down", "node {node} is down (index {index})"
     SERVICE_STOPPED = "service-stopped", "its service was stopped"
+    MANAGERS_RESTORED = "managers-restored", "the managers were restored from a state that is older than its data"
     TIME_LIMIT = "time-limit", "its run exceeded the time limit of {limit}"
 
     # What an agent reports about a task

@@ -19,14 +19,16 @@ from pyswarm.common.specs.storage.image_volumes import declared_volumes
 from pyswarm.common.specs.storage.task_directory import task_volume_path
 from pyswarm.common.specs.storage.untracked_files import untracked_files
 from pyswarm.common.specs.storage.volume_options import LOCAL
-from pyswarm.common.values.container_name import task_id_of
+from pyswarm.common.values.container_name import TASK_LABEL, TASK_NAME_LABEL, task_id_of
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Reason, SwarmError
 from pyswarm.proto.model.objects import STACK_LABEL
-from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc, volume_jobs_pb2_grpc
+from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc, types_pb2, volume_jobs_pb2_grpc
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSets
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
+from pyswarm.worker.agent.tasks.steps import is_alive
 
+_NODE_LABEL = "pyswarm.node"
 _SERVICE_LABEL = "pyswarm.service"
 _SERVICE_NAME_LABEL = "pyswarm.service.name"
 
@@ -44,6 +46,8 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
         return pb.NodeStorageAnswer(adopted=await stub.AdoptVolume(operation.adopt)).SerializeToString()
     if operation.measure_prefixes:
         return (await _measure(stub, tuple(operation.measure_prefixes))).SerializeToString()
+    if operation.inventory:
+        return (await _inventory(stub)).SerializeToString()
     if operation.prune:
         pruned = await stub.CollectGarbage(runtime_pb2.CollectGarbageRequest())
         return pb.NodeStorageAnswer(pruned=pruned).SerializeToString()
@@ -72,6 +76,14 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     if sizes := [kept.size_bytes for kept in (await _kept_files(stub)).sets]:
         report.totals.add(kind=TOTALS_KIND, objects=len(sizes), size_bytes=sum(sizes), reclaimable_bytes=sum(sizes))
     return report.SerializeToString()
+
+
+async def _inventory(stub: "runtime_pb2_grpc.RuntimeAsyncStub") -> pb.NodeStorageReport:
+    volumes = (await stub.ListVolumes(runtime_pb2.ListVolumesRequest())).volumes
+    containers = (await stub.ListContainers(runtime_pb2.ListContainersRequest())).containers
+    mounted = [volume.name for volume in volumes if volume.options]
+    inventory = pb.NodeInventory(tasks=describe_tasks(containers), mounted_volumes=mounted)
+    return pb.NodeStorageReport(volumes=describe_volumes(volumes, containers, {}), inventory=inventory)
 
 
 async def _measure(stub: "runtime_pb2_grpc.RuntimeAsyncStub", prefixes: tuple[str, ...]) -> pb.NodeStorageAnswer:
@@ -179,6 +191,28 @@ def describe_volumes(
         message = pb.NodeVolume(volume=volume, size_bytes=sizes.get(volume.name), service_ids=sorted(service_ids))
         message.volume.ClearField("options")
         yield message
+
+
+def describe_tasks(containers: Iterable[runtime_pb2.Container]) -> list[pb.NodeTask]:
+    tasks: dict[str, pb.NodeTask] = {}
+    for container in containers:
+        config, labels = container.config, container.config.labels
+        if TASK_LABEL not in labels:
+            continue
+        task_id = task_id_of(container.id, config)
+        task = tasks.setdefault(task_id, pb.NodeTask(id=task_id))
+        for mount in config.mounts:
+            if mount.type == types_pb2.VOLUME and mount.source:
+                task.volumes[mount.source] |= not mount.read_only
+        if container.id != task_id:
+            continue  # an init container or a sidecar
+
+        task.service_id, task.service_name = labels.get(_SERVICE_LABEL, ""), labels.get(_SERVICE_NAME_LABEL, "")
+        slot = labels.get(TASK_NAME_LABEL, "").removeprefix(f"{task.service_name}.").removesuffix(f".{task_id}")
+        task.slot = int(slot) if slot.isdecimal() and slot != labels.get(_NODE_LABEL) else 0
+        task.started_at, task.is_running = container.started_at, is_alive(container)
+        task.keeps_files = config.keeps_files
+    return list(tasks.values())
 
 
 def storage_totals(

@@ -19,7 +19,12 @@ from pyswarm.common.rules.tasks.restart_tracker import (
 )
 from pyswarm.common.rules.tasks.served_ports import PORT_WAIT_SECONDS, PortCheck
 from pyswarm.common.rules.tasks.servers import has_failed_for_good
-from pyswarm.common.rules.tasks.task_ends import has_exited, is_node_fault, was_stopped_with_service
+from pyswarm.common.rules.tasks.task_ends import (
+    has_exited,
+    is_node_fault,
+    was_stopped_by_restore,
+    was_stopped_with_service,
+)
 from pyswarm.common.rules.tasks.task_waits import waits_for_volume_operation
 from pyswarm.proto.model.attempts import RestartTracker, TaskExit
 from pyswarm.proto.model.health import HealthReason, HealthState
@@ -138,7 +143,7 @@ def _restarts(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
 def _final_state(service: Service, last: Task) -> tuple[HealthState, HealthReason] | None:
     """Return the state of a slot without a live task, or None if it is about to get one."""
     update = service.update_status.state
-    if was_stopped_with_service(last):
+    if was_stopped_with_service(last) or was_stopped_by_restore(last):
         return None
     if last.spec_version != service.spec_version and update not in _ENDED_UPDATES and not service.spec.mode.is_job:
         return (HealthState.DOWN, HealthReason.UPDATE_PAUSED) if update in PAUSED_UPDATES else None

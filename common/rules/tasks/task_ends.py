@@ -21,7 +21,8 @@ def is_node_fault(task: Task) -> bool:
 
 def was_interrupted(task: Task) -> bool:
     """Whether the task was stopped only to be started again, whatever its restart policy says."""
-    return was_withdrawn(task) or was_stopped_for_volume(task) or was_stopped_with_service(task)
+    was_stopped_for_data = was_stopped_for_volume(task) or was_stopped_by_restore(task)
+    return was_withdrawn(task) or was_stopped_for_data or was_stopped_with_service(task)
 
 
 def was_withdrawn(task: Task) -> bool:
@@ -35,6 +36,10 @@ def was_stopped_for_volume(task: Task) -> bool:
 
 def was_stopped_with_service(task: Task) -> bool:
     return task.stop_reason is not None and task.stop_reason.code == ReasonCode.SERVICE_STOPPED
+
+
+def was_stopped_by_restore(task: Task) -> bool:
+    return task.stop_reason is not None and task.stop_reason.code == ReasonCode.MANAGERS_RESTORED
 
 
 def was_evicted(task: Task) -> bool:

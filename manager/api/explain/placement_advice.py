@@ -15,6 +15,7 @@ from pyswarm.manager.api.explain.volume_waits import (
     operation_remedies,
     second_writer_remedies,
     single_node_remedies,
+    unreported_node_remedies,
     volume_node_groups,
 )
 from pyswarm.manager.core.tasks.node_support import NodeSupport
@@ -91,6 +92,8 @@ def placement_of_service(snapshot: Snapshot, service: Service, tasks: Sequence[T
 
 def _node_advice(snapshot: Snapshot, revision: Revision, waiting: Sequence[Task]) -> PlacementAdvice:
     """Evaluate the nodes that have the data of the waiting tasks, or all nodes if no data ties them."""
+    if advice := unreported_node_remedies(snapshot, revision, waiting):
+        return PlacementAdvice(remedies=advice)
     if volume_nodes := awaited_volume_nodes(snapshot, waiting):
         groups = volume_node_groups(snapshot, revision, volume_nodes)
         return PlacementAdvice(groups, data_remedies(snapshot, revision, volume_nodes))

@@ -25,6 +25,7 @@ from pyswarm.manager.core.tasks.names import node_reference, node_removal_comman
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.sole_writers import unconfirmed_writers
 from pyswarm.manager.core.volumes.data_sources import recovery_steps
+from pyswarm.manager.core.volumes.inventories import awaited_nodes, inventory_remedies, may_be_elsewhere
 from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.store.snapshot import Snapshot
@@ -42,6 +43,13 @@ def awaited_volume_nodes(snapshot: Snapshot, tasks: Iterable[Task]) -> tuple[Vol
     sample, locations = islice(tasks, TASKS_MAX), VolumeLocations(snapshot)
     by_node = merge_by_node(node for task in sample for node in awaited_volume_nodes_of(snapshot, task, locations))
     return tuple(by_node[id] for id in sorted(by_node))
+
+
+def unreported_node_remedies(snapshot: Snapshot, revision: Revision, tasks: Iterable[Task]) -> tuple[str, ...]:
+    """Return what can be done if `tasks` wait for the inventories of nodes."""
+    locations = VolumeLocations(snapshot)
+    nodes = max((awaited_nodes(locations, task, revision) for task in islice(tasks, TASKS_MAX)), key=len, default=())
+    return tuple(inventory_remedies(snapshot, nodes))
 
 
 def operation_remedies(snapshot: Snapshot, revision: Revision, tasks: Iterable[Task]) -> tuple[str, ...]:
@@ -95,9 +103,10 @@ def data_remedies(snapshot: Snapshot, revision: Revision, volume_nodes: Sequence
     for group in volume_node_groups(snapshot, revision, present):
         advice += remedies(snapshot, revision, (group,))
     advice += [f"Move its volumes to another node, and it follows them: `{move_command(node)}`." for node in present]
-    advice.append(
-        f"If that data is not needed, start the task elsewhere with empty volumes: {failover_advice(service)}."
-    )
+    if not any(may_be_elsewhere(snapshot, volume, node.node_id) for node in lost for volume in node.volumes):
+        advice.append(
+            f"If that data is not needed, start the task elsewhere with empty volumes: {failover_advice(service)}."
+        )
     return tuple(dict.fromkeys(advice))
 
 

@@ -358,4 +358,4 @@ def _needs_new_decision(old: Task, new: Task) -> bool:
 
 def _is_same_for_placement(old: Node, new: Node) -> bool:
     """Whether a change of a node is irrelevant to the scheduler."""
-    return old.number == new.number and placement_fields(old) == placement_fields(new)
+    return (old.number, old.inventory) == (new.number, new.inventory) and placement_fields(old) == placement_fields(new)

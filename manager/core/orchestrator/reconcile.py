@@ -22,7 +22,13 @@ from pyswarm.common.rules.storage.host_folders import has_created_folder
 from pyswarm.common.rules.storage.mount_claims import has_writable_mount
 from pyswarm.common.rules.tasks.slot_health import PAUSED_UPDATES
 from pyswarm.common.rules.tasks.slot_history import SlotKey, slot_key
-from pyswarm.common.rules.tasks.task_ends import is_node_fault, was_evicted, was_interrupted, was_stopped_with_service
+from pyswarm.common.rules.tasks.task_ends import (
+    is_node_fault,
+    was_evicted,
+    was_interrupted,
+    was_stopped_by_restore,
+    was_stopped_with_service,
+)
 from pyswarm.common.rules.tasks.task_waits import blocked_reason
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.human import plural
@@ -399,6 +405,8 @@ class _Pass:
                 self._restart(slot, dead)
             elif not slot.live and isinstance(slot.key, int) and was_stopped_with_service(slot.newest):
                 self._replace(slot, RestartDecision(self.now, "its service was started again"), slot.newest)
+            elif not slot.live and isinstance(slot.key, int) and was_stopped_by_restore(slot.newest):
+                self._replace(slot, RestartDecision(self.now, slot.newest.stop_why), slot.newest)
 
     def _restart(self, slot: Slot, dead: Sequence[Task]) -> None:
         ended = self._task_to_restart(slot, dead)
@@ -554,7 +562,7 @@ class _Pass:
         else:
             # An update goes on without a node that is down. A stop of the service hides such an eviction.
             last = slot.newest
-            has_lost_turn = was_evicted(last) or was_stopped_with_service(last)
+            has_lost_turn = was_evicted(last) or was_stopped_with_service(last) or was_stopped_by_restore(last)
             version = self.versions.next_version(node.id, None if has_lost_turn else last)
             start_after = self._next_start_time(slot, version)
         if start_after is None:

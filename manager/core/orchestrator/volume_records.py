@@ -17,7 +17,7 @@ from pyswarm.manager.core.tasks.task_data import has_used, may_have_written
 from pyswarm.manager.core.volumes.location_draft import DraftLocation, LocationDraft
 from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, UseState
+from pyswarm.proto.model.data_locations import DataLocation, DataUse, Presence, Storage, StorageKind, UseState
 from pyswarm.proto.model.objects import Service, Task, TaskStatus
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
@@ -107,6 +107,8 @@ class _Recorder:
             if has_used(task, storage) and (task.is_live or not use.has_run):
                 latest = _ListedTask(task, replace(use, has_run=True), copy)
                 copy.tasks[task.id] = latest.use
+                if not use.has_run and not copy.record.presence.is_found:
+                    copy.record = replace(copy.record, presence=Presence.UNSET)  # the node evidently has the copy
         if latest is not None:
             self._continue_on(latest.copy, latest.use, copies)
 

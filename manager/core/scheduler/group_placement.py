@@ -28,6 +28,7 @@ from pyswarm.manager.core.scheduler.spread import place_spread
 from pyswarm.manager.core.tasks.cluster_restarts import files_awaited_until
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.rooms import room_of
+from pyswarm.manager.core.volumes.inventories import awaited_nodes, has_unreported_nodes, inventory_wait
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import mounts_of
@@ -130,10 +131,14 @@ def place_batch(
     template = group.revision.task_template
     decided: list[PlacementResult] = []
 
-    if mounts_of(template):
+    if has_unreported_nodes(group.snapshot):
+        decided += _wait_for_inventories(tasks, group)
+        tasks = _undecided(tasks, decided)
+
+    if tasks and mounts_of(template):
         if has_cluster_mount(template):
-            return list(place_on_cluster_volumes(tasks, group))
-        decided = list(place_by_mounts(tasks, group))
+            return [*decided, *place_on_cluster_volumes(tasks, group)]
+        decided += place_by_mounts(tasks, group)
         tasks = _undecided(tasks, decided)
 
     prefetched = [task for task in tasks if task.prefetch is not None]
@@ -179,6 +184,14 @@ def _place_by_strategy(
 def _undecided(tasks: Sequence[Task], results: Sequence[PlacementResult]) -> list[Task]:
     decided_ids = {task.id for task, _, _ in results}
     return [task for task in tasks if task.id not in decided_ids]
+
+
+def _wait_for_inventories(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[PlacementResult]:
+    locations = group.table.writers.locations(group.snapshot)
+    for task in tasks:
+        if nodes := awaited_nodes(locations, task, group.revision):
+            group.table.writers.wait(task, group.revision)
+            yield task, "", inventory_wait(nodes, group.revision.service_name)
 
 
 def _place_with_files(tasks: Sequence[Task], group: PlacementGroup) -> Iterator[PlacementResult]:

@@ -20,7 +20,8 @@ from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.task_data import data_node
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, has_failed_primary, with_cluster
 from pyswarm.manager.core.volumes.copies import is_replaced_data, was_left_by_move
-from pyswarm.manager.core.volumes.locations import reattach_command
+from pyswarm.manager.core.volumes.inventories import inventory_remedies, other_places
+from pyswarm.manager.core.volumes.locations import NAMES_MAX, reattach_command
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node
@@ -96,12 +97,15 @@ def recovery_steps(
     snapshot: Snapshot, volume: ManagedVolume, sources: Iterable[DataSource] | None = None
 ) -> tuple[str, ...]:
     """Return the ways to continue with an unusable volume, safest first. A caller may pass a subset of `sources`."""
-    steps = list(_lossless_steps(snapshot, volume))
+    elsewhere = list(_steps_to_other_nodes(snapshot, volume))
+    steps = [*_lossless_steps(snapshot, volume), *elsewhere]
     advice = [source.advice for source in (data_sources(snapshot, volume) if sources is None else sources)]
     if not advice:
         steps.append(_no_source_message(snapshot, volume))
     steps += [f"{'Or, for older data,' if index else 'Otherwise'} {text}." for index, text in enumerate(advice)]
-    if volume.cluster is None and not is_lost(node := data_node(snapshot, volume.node_id)) and node is not None:
+
+    node = data_node(snapshot, volume.node_id)
+    if volume.cluster is None and node is not None and not is_lost(node) and not elsewhere:
         steps.append(f"To start empty on purpose, run `pyswarm volume create {volume.name}` on node {node_name(node)}.")
     return tuple(steps)
 
@@ -175,6 +179,26 @@ def _lossless_steps(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[str]:
             f"If node {hostname} joins again, or its volumes were copied, label the node that has them: "
             f"`{reattach_command(volume.node_id, 'NODE')}`."
         )
+
+
+def _steps_to_other_nodes(snapshot: Snapshot, volume: ManagedVolume) -> Iterator[str]:
+    """After a restore of the managers, the volume may be on another node than its record says."""
+    unreported, copies = other_places(snapshot, volume.name, volume.node_id)
+    yield from inventory_remedies(snapshot, unreported)
+
+    recorded_node = snapshot.node(volume.node_id)
+    for copy in copies[:NAMES_MAX]:
+        fact = f"Node {copy.node_name} has a volume {volume.name}, which the restored managers did not know."
+        if recorded_node is None:
+            yield f"{fact} If that is the data, use it: `{reattach_command(volume.node_id, copy.node_id)}`."
+        elif is_lost(recorded_node):
+            removal = f"pyswarm node rm --force {volume.node_id}"
+            yield f"{fact} If that is the data, and node {_node_label(volume)} is lost for good, run `{removal}`."
+        else:
+            yield (
+                f"{fact} If that is the data, copy its files into a volume of that name on node {_node_label(volume)}. "
+                f"If not, run `pyswarm volume rm {volume.name}` on node {copy.node_name}."
+            )
 
 
 def _rejoined_node(snapshot: Snapshot, name: str, old_node: Node | None) -> Node | None:

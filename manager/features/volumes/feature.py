@@ -13,6 +13,7 @@ from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.service_writes import cluster_volume_steps, with_conversions_kept
 from pyswarm.manager.features.volumes.cluster.space import limit_warnings
 from pyswarm.manager.features.volumes.cluster.sync_nodes import sync_warnings
+from pyswarm.manager.features.volumes.inventory.loop import InventoryLoop
 from pyswarm.manager.features.volumes.jobs import encoded_jobs_on
 from pyswarm.manager.features.volumes.local.location_cleanup import clean_up_locations
 from pyswarm.manager.features.volumes.loop import VolumeLoop
@@ -39,6 +40,7 @@ def volumes(parts: ManagerParts, pools: PoolReports) -> Feature:
         node_services=[partial(add_VolumeReportsServicer_to_server, reports)],
         leader_loops=lambda _: [
             Loop("volumes", VolumeLoop(store, writer, clock, parts.entropy, pools).run),
+            Loop("volumes", lambda failures: InventoryLoop(store, writer, clock, query_node).run(failures)),
             Loop("volumes", lambda _: clean_up_locations(store, writer, query_node)),
         ],
         prepare_resources=cluster_volume_steps,

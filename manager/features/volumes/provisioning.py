@@ -17,6 +17,7 @@ from pyswarm.manager.core.volumes.cluster_users import (
     is_created,
     named_mounts,
 )
+from pyswarm.manager.core.volumes.inventories import unreported_nodes
 from pyswarm.manager.core.volumes.locations import locations_of_volume, services_needing
 from pyswarm.manager.core.volumes.relocation import forget_location
 from pyswarm.manager.features.volumes.cluster.builders import start_create, with_options
@@ -207,8 +208,12 @@ def creation_delay_changes(
     """
     restored_at = 0.0 if snapshot.cluster is None else snapshot.cluster.restored_at
     is_just_restored = restored_at > 0 and abs(now - restored_at) < AFTER_RESTORE_SECONDS
-    awaits_reports = is_just_restored and any(_may_report_soon(node, pools, now) for node in snapshot.nodes())
+    may_get_reports = restored_at > 0 and any(_may_report_soon(node, pools, now) for node in snapshot.nodes())
+    has_unreported_pool = any(CLUSTER_VOLUMES in node.description.features for node in unreported_nodes(snapshot))
     for volume in new_volumes:
+        # A node that returns late reports its pool after its inventory.
+        has_waited = cluster_of(volume).awaits_reports
+        awaits_reports = has_unreported_pool or (may_get_reports and (is_just_restored or has_waited))
         node_id = _awaited_node(snapshot, volume, pools)
         changed = with_cluster(volume, awaited_node_id=node_id, awaits_reports=awaits_reports)
         if changed != volume and current_operation(snapshot, volume) is None:

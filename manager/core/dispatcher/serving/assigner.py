@@ -26,6 +26,9 @@ from pyswarm.manager.core.dispatcher.serving.messages import PendingMessage, ass
 from pyswarm.manager.core.dispatcher.serving.network_watch import WakeReason
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
+INVENTORY_WAIT_SECONDS = 120.0
+"""A node that cannot answer queries still gets its tasks after this time."""
+
 
 class Assigner:
     """Sends the assignments of one session. Create it after the session is registered."""
@@ -67,6 +70,7 @@ class Assigner:
     async def run(self, send: Callable[[pb.SessionResponse, bool], Awaitable[None]]) -> None:
         """Call `send(part, is_last_part)` for each part of each message, until cancelled."""
         dispatcher = self._dispatcher
+        await self._wait_for_inventory()
         with self.listening():
             while True:
                 async with dispatcher.assigner_slots:
@@ -85,6 +89,14 @@ class Assigner:
                     await self._pause(dispatcher.assignment_interval_seconds)
                 await self.woken.wait()
                 await self._throttle()
+
+    async def _wait_for_inventory(self) -> None:
+        """Restored managers must learn the node's tasks first, because the agent removes unassigned ones."""
+        store = self._dispatcher.store
+        with suppress(TimeoutError):
+            async with asyncio.timeout(INVENTORY_WAIT_SECONDS):
+                while (node := store.view.node(self._node_id)) is not None and node.inventory.is_awaited:
+                    await store.wait_for_change(store.view.version, ["node"])
 
     @contextmanager
     def listening(self) -> Iterator[None]:

@@ -25,6 +25,7 @@ from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume, is_healthy
 from pyswarm.manager.core.volumes.cluster_users import failed_operations, is_created
+from pyswarm.manager.core.volumes.inventories import inventory_remedies, unreported_nodes
 from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
@@ -190,9 +191,10 @@ class ClusterPlacement:
                 f"`pyswarm node rm {node_reference(self._snapshot, node.id)}`.",
             )
         if cluster.awaits_reports:
+            remedy = " ".join(inventory_remedies(self._snapshot, unreported_nodes(self._snapshot)))
             return VolumeWait(
                 ReasonCode.VOLUME_REPORTS.of(volume=volume.name),
-                "It is created when every node has reported, has been connected for 15 s, or is down.",
+                remedy or "It is created when every node has reported its pool, or has been connected for 15 s.",
             )
         if failures:
             remedy = f"{failures[-1].remedy} It is retried automatically.".lstrip()

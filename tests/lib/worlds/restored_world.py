@@ -1,0 +1,96 @@
+"""A `VolumeWorld` whose managers can be restored from an older snapshot, while the nodes keep what they have."""
+
+from lib.worlds.volume_world import OperationWorld
+from msgspec.structs import replace
+
+from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
+from pyswarm.manager.core.tasks.task_data import local_volumes
+from pyswarm.manager.features.volumes.inventory.moved_volumes import follow_moved_volume
+from pyswarm.manager.features.volumes.inventory.progress import expect_inventories, finish_inventory, overdue_changes
+from pyswarm.manager.features.volumes.inventory.reports import record_inventory
+from pyswarm.manager.features.volumes.recovery import end_after_cluster_restore
+from pyswarm.manager.store.changes import Update
+from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.data_locations import DataLocation
+from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.states import NodeState, TaskState
+from pyswarm.proto.v1 import node_storage_pb2 as pb
+
+
+class RestoredWorld(OperationWorld):
+    def __init__(self) -> None:
+        super().__init__()
+        self.disks: dict[str, pb.NodeStorageReport] = {}
+        """What each node had when the managers were lost."""
+
+    def back_up(self) -> Snapshot:
+        self.clock.advance(60)
+        return self.snapshot
+
+    def restore(self, backup: Snapshot) -> None:
+        """No node acts before its `report`."""
+        self.disks = {node.id: self._report_of(node.id) for node in self.snapshot.nodes()}
+        self.clock.advance(60)
+        self.snapshot = backup
+        self.elect()
+        self.apply(expect_inventories(self.snapshot).changes)
+        self.apply(end_after_cluster_restore(self.snapshot, now=self.clock.now()).changes)
+        for node in list(self.snapshot.nodes()):
+            self.dead.add(node.id)
+            self.set_state(node.id, NodeState.UNKNOWN)
+
+    def report(self, *node_ids: str) -> None:
+        """Let the nodes connect and report, one after the other. Tasks may start in between."""
+        for node_id in node_ids:
+            self.apply([Update(self.in_state(node_id, NodeState.READY))])
+            self.apply(record_inventory(self.snapshot, node_id, self.disks[node_id]).changes)
+            assert not record_inventory(self.snapshot, node_id, self.disks[node_id]).changes, "a new leader repeats it"
+            self._run_inventory_loop()
+            self.apply(finish_inventory(self.snapshot, node_id).changes)
+            self.dead.discard(node_id)
+            self.rounds(20)
+
+    def round(self, *, not_after: float = float("inf")) -> float | None:
+        self._run_inventory_loop()
+        return super().round(not_after=not_after)
+
+    def _agent_step(self, task: Task) -> bool:
+        """A node starts no task whose required volume it lacks."""
+        if task.is_wanted and task.node_id in self.disks:
+            present = {entry.volume.name for entry in self.disks[task.node_id].volumes}
+            if task.state < TaskState.RUNNING and required_volumes_on(self.snapshot, task.node_id).keys() - present:
+                return False
+        return super()._agent_step(task)
+
+    def _run_inventory_loop(self) -> None:
+        self.apply(overdue_changes(self.snapshot, has_time_run_out=False))
+        while self.apply(follow_moved_volume(self.snapshot, now=self.clock.now()).changes):
+            pass
+
+    def _report_of(self, node_id: str) -> pb.NodeStorageReport:
+        """The records are right as long as the managers live."""
+        report = pb.NodeStorageReport(inventory=pb.NodeInventory())
+        for location in self.snapshot.found_by(DataLocation, "node", node_id):
+            volume = report.volumes.add().volume
+            volume.name, volume.created_at = location.name_on_node, location.created_at
+
+        for task in self.snapshot.tasks_of_node(node_id):
+            revision = self.snapshot.revision_of(task)
+            assert revision is not None
+            report.inventory.tasks.add(
+                id=task.id,
+                service_id=task.service_id,
+                service_name=revision.service_name,
+                slot=task.slot,
+                started_at=task.status.running_at,
+                is_running=task.state is TaskState.RUNNING,
+                keeps_files=task.keeps_files,
+                volumes=local_volumes(revision.task_template, revision.service_name, task.slot),
+            )
+        return report
+
+    def join_again(self, node_id: str, new_id: str) -> None:
+        """The machine of a removed node joins under a new id, with its volumes and without containers."""
+        self.disks[new_id] = pb.NodeStorageReport(volumes=self.disks[node_id].volumes, inventory=pb.NodeInventory())
+        model = next(iter(self.snapshot.nodes()))
+        self.join(replace(model, id=new_id, number=99, description=replace(model.description, hostname=new_id)))
