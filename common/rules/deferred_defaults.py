@@ -8,9 +8,13 @@ from typing import Final
 
 from pyswarm.proto.model.objects import Service
 
+BACKUPS: Final = "backups"
+
 DESCRIPTIONS: Final[Mapping[str, str]] = {
     "restart-servers-only": "it is not restarted when it fails, unless its file sets `restart:`, "
     "or it has passed a health check or listened on a port",
+    BACKUPS: "its volumes are backed up daily to the cluster's first backup target, unless it has the label "
+    "com.pyswarm.backup=off",
 }
 """By name: what changes. Each continues the phrase "from its next deploy on,"."""
 

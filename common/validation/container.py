@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 from pyswarm.common.problems import Problem, negative_problems, problems_from
 from pyswarm.common.rules.node_support.windows import is_drive_path, is_windows_path
-from pyswarm.common.specs.storage.backup_labels import backup_label_problems
+from pyswarm.common.specs.storage.backup_labels import backup_label_problems, default_label_problems
 from pyswarm.common.specs.storage.cluster_volumes import cluster_mount_problems, is_cluster_mount
 from pyswarm.common.specs.storage.mount_target import is_reserved_target
 from pyswarm.common.specs.storage.mount_text import PROPAGATIONS, is_tmpfs_option
@@ -210,7 +210,7 @@ def _volume_problems(mount: Mount, volume: VolumeSpec) -> Iterator[Problem]:
         problems = [*cluster_mount_problems(mount)]
     else:
         problems = [*volume_problems(volume.driver, volume.options), *backup_label_problems(mount)]
-    for message, remedy, error in problems:
+    for message, remedy, error in (*problems, *default_label_problems(volume.labels)):
         yield Problem(f"the volume at {mount.target}: {message}", remedy, error)
     for text in (*volume.options.values(), *volume.labels.values()):
         yield from placeholder_problems(f"the volume at {mount.target}", text, needs_full_names=True)

@@ -24,6 +24,7 @@ from pyswarm.common.specs.canary import canary_problems
 from pyswarm.common.specs.constraint import parse_constraint, parse_preference
 from pyswarm.common.specs.devices.gpu_reservations import task_problems
 from pyswarm.common.specs.log_settings import log_driver_problems
+from pyswarm.common.specs.storage.backup_labels import default_label_problems
 from pyswarm.common.specs.storage.single_node_labels import single_node_label_problems
 from pyswarm.common.template.spec_texts import ordinal_problems
 from pyswarm.common.validation.companions import companions_problems
@@ -108,6 +109,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from user_namespace_problems(template)
     yield from task_volume_problems(template)
     yield from failover_problems(spec)
+    yield from default_label_problems(spec.labels)
     yield from cluster_use_problems(spec)
     yield from single_node_problems(spec)
     yield from single_node_label_problems(spec)

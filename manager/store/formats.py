@@ -148,6 +148,8 @@ SINCE: Final[Mapping[str, int]] = {
     "Task.identity": 7,
     "Task.keeps_files": 7,
     "Task.node_failures": 7,
+    "BackupPolicy.is_default": 8,
+    "BackupPolicy.is_off": 8,
     "Cluster.takes_inventories": 8,
     "DataLocation.presence": 8,
     "Node.inventory": 8,

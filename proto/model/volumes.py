@@ -39,7 +39,8 @@ class BackupTarget(Struct, frozen=True, omit_defaults=True, gc=False, tag="targe
 class BackupPolicy(Struct, frozen=True, omit_defaults=True, gc=False):
     """Scheduled backups; there are none without a `target`. An empty `schedule` or `keep` means the default.
 
-    If `is_from_labels` is set, the policy comes from the volume's labels in a service; otherwise from `volume update`.
+    It comes from `volume update`, or with `is_from_labels` from the volume's labels in a service. With `is_default`,
+    it is that of the cluster's first target, or was until no service needed it. `is_off` keeps that default away.
     """
 
     target: str = ""
@@ -47,6 +48,8 @@ class BackupPolicy(Struct, frozen=True, omit_defaults=True, gc=False):
     keep: str = ""
     is_live: bool = False
     is_from_labels: bool = False
+    is_default: bool = False
+    is_off: bool = False
 
 
 class Backup(Struct, frozen=True, omit_defaults=True, gc=False):

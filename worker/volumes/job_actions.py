@@ -7,8 +7,10 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import ManagerPool
-from pyswarm.proto.errors import Unavailable, Unreachable
+from pyswarm.common.specs.storage.volume_options import LOCAL
+from pyswarm.proto.errors import FailedPrecondition, Unavailable, Unreachable
 from pyswarm.proto.paths import NodePaths
+from pyswarm.proto.v1 import runtime_pb2, runtime_pb2_grpc
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc as pb_grpc
 from pyswarm.worker.peer_listener import PeerListener
@@ -46,6 +48,7 @@ class JobActions:
         pull_image: Callable[[str], Awaitable[object]],
     ) -> None:
         self._runtime: pb_grpc.VolumeDataAsyncStub = pb_grpc.VolumeDataStub(runtime)
+        self._volumes: runtime_pb2_grpc.RuntimeAsyncStub = runtime_pb2_grpc.RuntimeStub(runtime)
         self._listener = listener
         self._paths = paths
         self._managers = managers
@@ -101,13 +104,25 @@ class JobActions:
             receiver = VolumeReceiver(self._runtime, self._paths.certificates, latest, port=self._listener.port)
             results = [await with_runtime_retries(partial(receiver.receive, volume)) for volume in job.volumes]
             return pb.VolumeJobResult(volumes=results)
-        result = await with_runtime_retries(lambda: self._runtime.RunVolumeJob(latest(), timeout=JOB_SECONDS))
+        try:
+            result = await with_runtime_retries(lambda: self._runtime.RunVolumeJob(latest(), timeout=JOB_SECONDS))
+        except FailedPrecondition as error:
+            if job.action != pb.VolumeJob.BACKUP or is_pool_job(job):
+                raise
+            mounted = await self._mounted_volumes(job)
+            return pb.VolumeJobResult(error=error.message, remedy=error.remedy, mounted_volumes=mounted)
         if job.action == pb.VolumeJob.DROP_REPLICA:
             self.reporter.report_soon()
         return result
 
     async def leave(self) -> None:
         await leave_devices(self._paths, self._runtime, self._tunnel)
+
+    async def _mounted_volumes(self, job: pb.VolumeJob) -> list[str]:
+        """The managers take a volume for a directory if it was created on this node, and is mounted by name only."""
+        listed = await self._volumes.ListVolumes(runtime_pb2.ListVolumesRequest())
+        mounted = {volume.name for volume in listed.volumes if volume.options or volume.driver not in ("", LOCAL)}
+        return [volume.name for volume in job.volumes if volume.name in mounted]
 
     async def _send_pool_report(self, report: pb.PoolReport) -> None:
         await self.sync.close_unused_links(report)

@@ -4,15 +4,13 @@ from collections.abc import Sequence
 
 import click
 
-from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import query_with, run_with
-from pyswarm.cli.client.storage.backup_overview import read_backup_overview
 from pyswarm.cli.client.storage.backup_targets import BackupTargetsClient, connect_backup_targets
 from pyswarm.cli.command_classes import CommandGroup
-from pyswarm.cli.commands.shared import change_each, echo_list, echo_warnings, format_option, quiet_option
+from pyswarm.cli.commands.shared import change_each, echo_list, format_option, quiet_option
 from pyswarm.cli.lazy_group import Heading, Lazy
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.volumes.backup_targets import TARGET_COLUMNS, no_backup_warnings, target_row
+from pyswarm.cli.view.volumes.backup_targets import TARGET_COLUMNS, target_row
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.errors import FailedPrecondition
 
@@ -44,14 +42,6 @@ def list_targets(settings: Settings, format_: str, quiet: bool) -> None:
     now = SYSTEM_CLOCK.now()
     rows = [target_row(item, now=now) for item in targets]
     echo_list(rows, TARGET_COLUMNS, format_=format_, quiet=quiet, id_key="Name")
-    if targets and not (quiet or format_):
-        echo_warnings(query_with(connect(settings), find_volumes_without_backups))
-
-
-async def find_volumes_without_backups(client: ControlClient) -> list[str]:
-    """Return the warnings about them."""
-    overview, rows = await read_backup_overview(client, with_targets=False), await client.services()
-    return no_backup_warnings((row.service for row in rows), [report.volume for report in overview.volumes])
 
 
 @target.command("rm", help="Remove one or more backup targets. The backups in them are not deleted.")

@@ -4,13 +4,11 @@ from pathlib import Path
 
 import click
 
-from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.client.storage.backup_targets import connect_backup_targets
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.membership.backup import load_or_create_key, prompt_for_key
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
-from pyswarm.cli.commands.volumes.target import find_volumes_without_backups
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.restic.repository import check_target_url
 
@@ -18,7 +16,8 @@ from pyswarm.common.restic.repository import check_target_url
 @click.command(
     cls=Command,
     help="Create a backup target, and back up the cluster state to it. URL is s3:HOST/BUCKET, azure:CONTAINER:/, "
-    "or a directory that is mounted on every node.",
+    "or a directory that is mounted on every node. The first target also gets a daily backup of every service's "
+    "volumes, except those of previews and those with the label com.pyswarm.backup=off.",
 )
 @click.option("--credentials", default="", metavar="SECRET", help="Secret with the store's NAME=VALUE variables")
 @click.option(
@@ -43,4 +42,3 @@ def create(settings: Settings, credentials: str, key_file: str, name: str, url: 
         echo_warnings([error.replace("\n", ". ")])
     subject = "the key" if key_file == "-" else key_file
     echo_stderr(f"Keep a copy of {subject} outside the cluster: the backups cannot be restored without it.")
-    echo_warnings(run_with(connect(settings), find_volumes_without_backups))

@@ -133,7 +133,7 @@ def _local_volumes(request: Request, volumes: NodeVolumes) -> h.Node:
 
 def _volumes(view: ClusterView, request: Request, overview: BackupOverview) -> h.Node:
     if not overview.volumes:
-        hint = f"`{view.command} volume update --backup TARGET VOLUME` schedules a volume's backups."
+        hint = f"After `{view.command} volume target create`, the volumes of services are backed up daily."
         return ui.empty("No volume has backups", ui.with_code(hint))
     reports = [
         report

@@ -1,17 +1,11 @@
-"""Rows and warnings for `pyswarm volume target ls`, and the next steps that `pyswarm restore` prints."""
+"""Rows for `pyswarm volume target ls`, and the next steps that `pyswarm restore` prints."""
 
-import fnmatch
-import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from pyswarm.cli.view.table import Row, column
-from pyswarm.common.specs.storage.backup_labels import policy_of
-from pyswarm.common.specs.storage.volume_options import is_node_local_volume
 from pyswarm.common.values.human import ago
-from pyswarm.proto.model.objects import Service
-from pyswarm.proto.model.spec import mounts_of
-from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume
+from pyswarm.proto.model.volumes import BackupTarget
 
 TARGET_COLUMNS: Final = (
     column("NAME", "Name"),
@@ -34,18 +28,6 @@ def target_row(target: BackupTarget, *, now: float) -> Row:
         "Error": status.error.replace("\n", " "),
         "CreatedAt": ago(target.created_at, now),
     }
-
-
-def no_backup_warnings(services: Iterable[Service], volumes: Sequence[ManagedVolume]) -> list[str]:
-    """Name the volumes that have no backup policy. A `local` one without a policy may have no record either."""
-    mounts = [mount for service in services for mount in mounts_of(service.spec.task_template)]
-    names = {mount.source for mount in mounts if is_node_local_volume(mount) and not mount.read_only}
-    names |= {volume.name for volume in volumes if volume.cluster is not None}
-    names -= {mount.source for mount in mounts if policy_of(mount).target}
-    covered = [volume.name for volume in volumes if volume.policy.target]
-    missing = sorted(name for name in names if not fnmatch.filter(covered, re.sub(r"\{\{.*?\}\}", "*", name)))
-    remedy = "A restored cluster lacks their data. Run `pyswarm volume update --backup TARGET VOLUME` for each."
-    return [f"these volumes are not backed up: {', '.join(missing)}. {remedy}"] if missing else []
 
 
 def steps_after_restore(targets: Sequence[str], volumes: Sequence[str], images_step: str = "") -> str:

@@ -1,13 +1,14 @@
-"""Read and validate a volume's backup policy, which a stack file gives as labels of the volume (pure)."""
+"""Read and validate the labels that give a volume its own backup policy, or turn its default one off (pure)."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final
 
 from pyswarm.common.problems import Problem, problems_from
-from pyswarm.common.specs.storage.volume_options import is_node_local_volume
+from pyswarm.common.specs.storage.volume_options import is_cluster_mount, is_node_local_volume
 from pyswarm.common.values.cron import check_schedule
 from pyswarm.common.values.keep_policy import parse_keep
-from pyswarm.proto.model.spec import CronSchedule, Mount, TaskSpec, mounts_of
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
+from pyswarm.proto.model.spec import CronSchedule, Mount, ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.volumes import BackupPolicy
 
 TARGET_LABEL: Final = "pyswarm.backup"
@@ -17,6 +18,10 @@ LIVE_LABEL: Final = "pyswarm.backup-live"
 
 OFF: Final = "off"
 """In place of a target's name, this turns backups off."""
+
+DEFAULT_LABEL: Final = "com.pyswarm.backup"
+"""On a volume, or on a service for all its volumes: whether the cluster's first target covers them."""
+ON: Final = "on"
 
 _LABELS: Final = (TARGET_LABEL, SCHEDULE_LABEL, KEEP_LABEL, LIVE_LABEL)
 _PER_TASK_PLACEHOLDERS: Final = (".Task.ID", ".Task.Name", ".Service.ID")
@@ -38,6 +43,26 @@ def policy_of(mount: Mount) -> BackupPolicy:
     )
 
 
+def gets_default_backups(spec: ServiceSpec, mount: Mount) -> bool:
+    """Whether the first target covers the volume of a service's mount, unless that has a policy of its own."""
+    labels: Mapping[str, str] = mount.volume.labels if mount.volume else {}
+    can_be_backed_up = is_cluster_mount(mount) or _is_lasting_directory(mount)
+    if not can_be_backed_up or TARGET_LABEL in labels or spec.task_template.one_off is not None:
+        return False
+
+    stack = spec.labels.get(STACK_LABEL)
+    is_preview = spec.labels.get(PROJECT_LABEL, stack) != stack
+    return labels.get(DEFAULT_LABEL, spec.labels.get(DEFAULT_LABEL, OFF if is_preview else ON)) == ON
+
+
+def default_label_problems(labels: Mapping[str, str]) -> Iterator[Problem]:
+    if (value := labels.get(DEFAULT_LABEL, ON)) not in (ON, OFF):
+        yield Problem(
+            f"the label {DEFAULT_LABEL} has the unknown value {value[:80]!r}",
+            f"Use {ON} or {OFF}. An admin chooses another target with `pyswarm volume update --backup TARGET VOLUME`.",
+        )
+
+
 def backup_label_problems(mount: Mount) -> Iterator[Problem]:
     """Yield the problems of a mount's backup labels. An empty target is valid: it turns backups off."""
     labels = mount.volume.labels if mount.volume else {}
@@ -51,9 +76,7 @@ def backup_label_problems(mount: Mount) -> Iterator[Problem]:
         yield Problem("its labels name no backup target", f"Add the label {TARGET_LABEL}=TARGET.")
     if labels.get(LIVE_LABEL, "").lower() not in ("", "true", "false"):
         yield Problem(f"the label {LIVE_LABEL} is {labels[LIVE_LABEL]!r}", f"Set {LIVE_LABEL} to true or false.")
-    has_stable_name = not any(placeholder in mount.source for placeholder in _PER_TASK_PLACEHOLDERS)
-    is_directory = is_node_local_volume(mount) and not (mount.volume and mount.volume.options)
-    if labels.get(TARGET_LABEL) and not (is_directory and has_stable_name):
+    if labels.get(TARGET_LABEL) and not _is_lasting_directory(mount):
         yield Problem(
             "only named `local` volumes without options, which outlive their tasks, can be backed up",
             f"Remove the label {TARGET_LABEL}, and back the volume up with the tools of its storage.",
@@ -71,3 +94,8 @@ def policy_problems(policy: BackupPolicy) -> Iterator[Problem]:
         yield from problems_from(lambda text: check_schedule(CronSchedule(text)), policy.schedule)
     if policy.keep:
         yield from problems_from(parse_keep, policy.keep)
+
+
+def _is_lasting_directory(mount: Mount) -> bool:
+    has_stable_name = not any(placeholder in mount.source for placeholder in _PER_TASK_PLACEHOLDERS)
+    return has_stable_name and is_node_local_volume(mount) and not (mount.volume and mount.volume.options)

@@ -140,7 +140,11 @@ def check_has_backup_target(name: str, options: Mapping[str, str], *, stored: Ma
 
 
 def is_backup_target_missing(options: Mapping[str, str]) -> bool:
-    return not options.get("backup") and any(map(options.get, _BACKUP_OPTIONS))
+    return not options.get("backup") and has_backup_options(options)
+
+
+def has_backup_options(options: Mapping[str, str]) -> bool:
+    return any(map(options.get, _BACKUP_OPTIONS))
 
 
 def differing_group_options(first: Mapping[str, str], second: Mapping[str, str]) -> list[str]:

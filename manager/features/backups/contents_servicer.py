@@ -16,7 +16,7 @@ from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.features.backups import target_contents as contents
 from pyswarm.manager.features.backups.cluster_backup_writer import cluster_repository_lock
-from pyswarm.manager.features.backups.rights import check_may_read_files
+from pyswarm.manager.features.backups.rights import check_may_read_backup, check_may_read_files
 from pyswarm.manager.features.backups.target_contents import (
     CLUSTER_STATE,
     RestoreDestination,
@@ -112,7 +112,8 @@ class TargetBackupsServicer(StoreServicer, backup_targets_pb2_grpc.TargetBackups
             reader = await self._reader(request.backup)
             volume = await reader.one_volume()
             check_may_read_files(caller_rights(), self._store.view, volume)
-        backup = await reader.backup_of(volume, request.backup.id)
+            backup = await reader.backup_of(volume, request.backup.id)
+            check_may_read_backup(caller_rights(), self._store.view, volume, created_at=backup.snapshot.created_at)
         await self._recorder.record(action, shorten(f"{_audited_name(reader, backup)}/{volume_path(path)}"))
         return reader, backup, path
 

@@ -34,3 +34,13 @@ def check_may_read_files(rights: Rights, snapshot: Snapshot, volume: TargetVolum
             f"only an admin may read the files in the backups of volume {volume.name}: {reason}",
             remedy="Ask an admin to restore the file.",
         )
+
+
+def check_may_read_backup(rights: Rights, snapshot: Snapshot, volume: TargetVolume, *, created_at: float) -> None:
+    """A repository is named after a volume and its node, so it may have backups of a removed volume of that name."""
+    record = record_of(snapshot, volume)
+    if not rights.is_admin and (record is None or created_at < record.created_at):
+        raise PermissionDenied(
+            f"only an admin may read the files in this backup: it is of an earlier volume named {volume.name}",
+            remedy="Ask an admin to restore the file.",
+        )

@@ -74,9 +74,13 @@ def create_target(snapshot: Snapshot, target: BackupTarget) -> Plan:
 
 
 def remove_target(snapshot: Snapshot, name: str) -> Plan:
-    """Raises NotFound, and FailedPrecondition while a policy or an unfinished operation uses the target."""
+    """Raises NotFound, and FailedPrecondition while a chosen policy or an unfinished operation uses the target.
+
+    Default policies pass to the next target, if there is one.
+    """
     target = target_named(snapshot, name)
-    if volumes := sorted({volume.name for volume in snapshot.all(ManagedVolume) if volume.policy.target == name}):
+    chosen = (volume for volume in snapshot.all(ManagedVolume) if not volume.policy.is_default)
+    if volumes := sorted({volume.name for volume in chosen if volume.policy.target == name}):
         raise FailedPrecondition(
             f"backup target {name} is in use by the backup policy of {describe_names('volume', volumes)}",
             remedy=f"Turn those backups off first: `pyswarm volume update --backup off {volumes[0]}`, or remove the "

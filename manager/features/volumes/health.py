@@ -54,6 +54,8 @@ def _health_without_policy(volume: ManagedVolume) -> BackupHealth:
 def _health_with_policy(snapshot: Snapshot, volume: ManagedVolume, now: float) -> BackupHealth:
     name = volume.policy.target
     target = snapshot.find(BackupTarget, name)
+    if target is None and volume.policy.is_default:
+        return BackupHealth("none")  # the target was just removed, and the policy follows
     if target is None:
         remedy = "Create it with `pyswarm volume target create`, or change the volume's policy."
         return BackupHealth("failed", message=f"backup target {name} does not exist. {remedy}")

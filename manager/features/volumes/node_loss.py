@@ -106,7 +106,9 @@ def _volume_impact(scenario: LossScenario, volume: ManagedVolume, pools: PoolRep
         return replace(impact, node=standby, detail=f"it loses its standby, and stays on node {volume.node_name}")
 
     if (source := next(_remaining_sources(scenario, later, pools), None)) is None:
-        set_target = "" if volume.policy.target else f"`pyswarm volume update {volume.name} --backup TARGET`, then "
+        has_target = scenario.before.count("target")
+        command = f"update {volume.name} --backup TARGET" if has_target else "target create"
+        set_target = "" if volume.policy.target else f"`pyswarm volume {command}`, then "
         remedy = f"Back it up: {set_target}`pyswarm volume backup {volume.name}`."
         return replace(impact, is_lost=True, detail="no complete standby or backup remains", remedies=(remedy,))
 

@@ -1,7 +1,8 @@
-"""Keep the volumes' backup policies equal to the labels in the services that mount them (pure).
+"""Give the volumes the backup policies that follow from the services that mount them (pure).
 
-A policy that `volume update` has set takes precedence. If the labels of two services differ, the service whose name
-sorts first decides. The labels of a service's last working version apply until its update has completed.
+A policy that `volume update` has set comes first, then the labels, and then the default (default_backups.py). If the
+labels of two services differ, the service whose name sorts first decides. The labels of a service's last working
+version apply until its update has completed.
 """
 
 from collections.abc import Container, Iterable, Iterator, Mapping
@@ -12,12 +13,16 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.mount_claims import slot_values
 from pyswarm.common.specs.storage.backup_labels import backup_label_problems, labelled_mounts, policy_of
+from pyswarm.common.specs.storage.cluster_volumes import has_backup_options
 from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.manager.core.isolation import Isolate
+from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.task_data import data_node, name_in_slot, templates_in_use
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.location_draft import existing_slots
 from pyswarm.manager.core.volumes.locations import locations_of_service
 from pyswarm.manager.core.volumes.records import create_or_update, find_record, record_for, with_current_node
+from pyswarm.manager.features.volumes.default_backups import DefaultBackups
 from pyswarm.manager.features.volumes.operations import operation_on
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
@@ -44,7 +49,7 @@ def labelled_volumes(snapshot: Snapshot) -> dict[str, LabelledVolume]:
 
 
 def policy_changes(snapshot: Snapshot, *, now: float, isolate: Isolate) -> Plan:
-    """Make the records follow the labels.
+    """Make the records follow the labels and the default.
 
     While a service's labels cannot be read, every stored policy stays, because it may be that service's.
     """
@@ -55,13 +60,15 @@ def policy_changes(snapshot: Snapshot, *, now: float, isolate: Isolate) -> Plan:
             uses_by_service.append(list(_labelled_uses(snapshot, service)))
     are_all_labels_read = len(uses_by_service) == len(services)
     labelled = _by_name(chain.from_iterable(uses_by_service))
+    default = DefaultBackups(snapshot, isolate)
 
     changes: list[Change] = []
     for volume in snapshot.all(ManagedVolume):
         if are_all_labels_read or not volume.policy.target:
             with isolate("volume", volume.id, step="backup labels"):
-                changes += _record_changes(snapshot, volume, labelled, now)
+                changes += _record_changes(snapshot, volume, labelled, default, now)
     changes += _new_records(snapshot, labelled, now)
+    changes += _new_default_records(snapshot, labelled, default, now)
     return Plan(tuple(changes), now + LABEL_CHECK_SECONDS if labelled else None)
 
 
@@ -121,19 +128,37 @@ def _used_volumes(
 
 
 def _record_changes(
-    snapshot: Snapshot, stored: ManagedVolume, labelled: Mapping[str, LabelledVolume], now: float
+    snapshot: Snapshot,
+    stored: ManagedVolume,
+    labelled: Mapping[str, LabelledVolume],
+    default: DefaultBackups,
+    now: float,
 ) -> list[Change]:
     volume = with_current_node(snapshot, stored)
-    # A volume that is being converted still has its labels' policy, until provisioning.py derives the new one.
-    is_local = volume.cluster is None
-    follows_labels = is_local and (volume.policy.is_from_labels or not volume.policy.target)
-    if volume.name in labelled and follows_labels:
-        volume = with_policy(volume, labelled[volume.name].policy, now=now)
-    elif is_local and volume.policy.is_from_labels:
-        volume = with_policy(volume, BackupPolicy(), now=now)
-        if _has_no_history(volume) and operation_on(snapshot, volume.name, volume.node_id) is None:
-            return [Delete("volume", volume.id, volume.version)]
+    volume = with_policy(volume, _policy_for(volume, labelled, default), now=now)
+
+    has_lost_policy = stored.policy.target and not volume.policy.target and volume.cluster is None
+    if has_lost_policy and _has_no_history(volume) and operation_on(snapshot, volume.name, volume.node_id) is None:
+        return [Delete("volume", volume.id, volume.version)]
     return [] if volume == stored else [Update(volume)]
+
+
+def _policy_for(volume: ManagedVolume, labelled: Mapping[str, LabelledVolume], default: DefaultBackups) -> BackupPolicy:
+    policy = volume.policy
+    if volume.cluster is not None:
+        # A volume that is being converted still has its labels' policy, until provisioning.py derives the new one.
+        if has_backup_options(volume.cluster.options) or policy.is_from_labels:
+            return policy
+    elif policy.target and not (policy.is_from_labels or policy.is_default):
+        return policy
+    elif volume.name in labelled:
+        return labelled[volume.name].policy
+
+    if policy.is_off or (policy.is_default and not default.is_complete):
+        return policy
+    if default.covers(volume):
+        return default.policy
+    return BackupPolicy(is_default=policy.is_default)
 
 
 def _new_records(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], now: float) -> Iterator[Change]:
@@ -143,6 +168,17 @@ def _new_records(snapshot: Snapshot, labelled: Mapping[str, LabelledVolume], now
         for node_id in sorted(unrecorded and unrecorded.intersection(nodes_with_volume(snapshot, name))):
             if operation_on(snapshot, name, node_id) is None:
                 yield create_or_update(snapshot, with_policy(record_for(snapshot, name, node_id), policy, now=now))
+
+
+def _new_default_records(
+    snapshot: Snapshot, labelled: Container[str], default: DefaultBackups, now: float
+) -> Iterator[Change]:
+    for name, node_id in sorted(default.local_volumes):
+        record = find_record(snapshot, name, node_id) or find_cluster_volume(snapshot, name)
+        if name in labelled or record is not None or is_lost(snapshot.node(node_id)):
+            continue
+        if operation_on(snapshot, name, node_id) is None:
+            yield create_or_update(snapshot, with_policy(record_for(snapshot, name, node_id), default.policy, now=now))
 
 
 def with_policy(volume: ManagedVolume, policy: BackupPolicy, *, now: float) -> ManagedVolume:

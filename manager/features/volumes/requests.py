@@ -45,7 +45,7 @@ from pyswarm.proto.model.volumes import (
 
 
 def set_policy(snapshot: Snapshot, volume: ManagedVolume, fields: Mapping[str, Any], *, now: float) -> Plan:
-    """Change the given fields of the policy. An empty target removes it, after which the labels apply again."""
+    """Change the given fields of the policy. An empty target turns backups off, unless labels set them."""
     if fields.get("target") == "" and lacks_target(BackupPolicy(**fields)):
         raise InvalidArgument(
             f"the backups of volume {volume.name} cannot be turned off and configured at once",
@@ -56,7 +56,7 @@ def set_policy(snapshot: Snapshot, volume: ManagedVolume, fields: Mapping[str, A
 
     labelled = labelled_volumes(snapshot).get(volume.name)
     current = volume.policy if volume.policy.target or labelled is None else labelled.policy
-    policy = replace(current, **fields, is_from_labels=False) if fields else current
+    policy = replace(current, **fields, is_from_labels=False, is_default=False, is_off=False) if fields else current
     raise_if_any(f"the backup policy of volume {volume.name}", policy_problems(policy))
 
     if policy.target:
@@ -71,8 +71,10 @@ def set_policy(snapshot: Snapshot, volume: ManagedVolume, fields: Mapping[str, A
             f"the backups of volume {volume.name} are set by its label {TARGET_LABEL} in a service",
             remedy="Remove the label from the volume in the stack file, and deploy the stack again.",
         )
+    elif labelled is not None:
+        policy = labelled.policy
     else:
-        policy = BackupPolicy() if labelled is None else labelled.policy
+        policy = BackupPolicy(is_off=can_store(snapshot, "BackupPolicy.is_off"))
 
     changed = with_policy(volume, policy, now=now)
     return Plan((create_or_update(snapshot, changed),), why=f"the backup policy of volume {volume.name} was set")
@@ -219,6 +221,11 @@ def forget(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
         raise FailedPrecondition(
             f"cannot forget the backup policy: volume {name} has the label {TARGET_LABEL} in a service",
             remedy="Remove the label, or the service, first.",
+        )
+    if volume.policy.is_default and volume.policy.target and has_node:
+        raise FailedPrecondition(
+            f"cannot forget volume {name}: a service mounts it, so backup target {volume.policy.target} covers it",
+            remedy=f"Remove the service first. To stop backups only, run `pyswarm volume update {name} --backup off`.",
         )
     if volume.former_node_ids and (services := services_using(snapshot, [name], volume.node_id)):
         raise FailedPrecondition(

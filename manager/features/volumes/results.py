@@ -38,6 +38,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.volumes import (
     Backup,
+    BackupPolicy,
     BackupStatus,
     CopyState,
     JobRetry,
@@ -74,6 +75,8 @@ def apply_result(snapshot: Snapshot, node_id: str, result: pb.VolumeJobResult, *
         volume = _after_cleanup(job, result, error, now)
         return Plan((write_after_cleanup(snapshot, volume),), why=f"volume job {job.id}: {error or 'done'}")
 
+    if error and (plan := _without_default_backups(snapshot, job.operation, result, now)).changes:
+        return plan
     if error:
         return _after_error(snapshot, job, node_id, error=error, remedy=result.remedy[:TEXT_LENGTH_MAX], now=now)
     if job.action == pb.VolumeJob.SERVE:
@@ -83,6 +86,18 @@ def apply_result(snapshot: Snapshot, node_id: str, result: pb.VolumeJobResult, *
         error = "its report does not cover the job's volumes"
         return _after_error(snapshot, job, node_id, error=error, remedy="Check the logs of that node's agent.", now=now)
     return _after_success(snapshot, job, result, now)
+
+
+def _without_default_backups(
+    snapshot: Snapshot, operation: VolumeOperation, result: pb.VolumeJobResult, now: float
+) -> Plan:
+    """Stop the backups that nobody asked for, of volumes that are no directories. The rest of the set stays due."""
+    records = [record for part, record in records_of(snapshot, operation) if part.name in result.mounted_volumes]
+    turned_off = [replace(record, policy=BackupPolicy(is_off=True)) for record in records if record.policy.is_default]
+    if operation.kind is not OperationKind.BACKUP or not turned_off:
+        return Plan()
+    failed = replace(operation, error=result.error[:TEXT_LENGTH_MAX], remedy=result.remedy[:TEXT_LENGTH_MAX])
+    return enter(failed, OperationPhase.FAILED, turned_off, now=now)
 
 
 def _after_error(snapshot: Snapshot, job: OperationJob, node_id: str, *, error: str, remedy: str, now: float) -> Plan:

@@ -56,7 +56,7 @@ def plan_schedule(
 
     plan = policy_changes(snapshot, now=now, isolate=isolate)
     if plan.changes:
-        return replace(plan, changes=plan.changes[:RECORDS_PER_PLAN_MAX], why="backup policies follow their labels")
+        return replace(plan, changes=plan.changes[:RECORDS_PER_PLAN_MAX], why="backup policies follow the services")
 
     by_node: defaultdict[str, list[ManagedVolume]] = defaultdict(list)
     for volume in snapshot.all(ManagedVolume):

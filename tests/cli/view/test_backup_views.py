@@ -1,16 +1,11 @@
 """How `volume ls --nodes` and `doctor` show the state of backups."""
 
-from lib.specs.builders import a_service, a_service_spec
 from lib.volumes.backup_samples import NOW, TROUBLED_BACKUPS
-from msgspec.structs import replace
 
 from pyswarm.cli.doctor.backup_findings import copy_findings
 from pyswarm.cli.view.node_storage import with_managed_volumes
-from pyswarm.cli.view.volumes.backup_targets import no_backup_warnings, steps_after_restore
+from pyswarm.cli.view.volumes.backup_targets import steps_after_restore
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.proto.model.spec import ContainerSpec, Mount, TaskSpec, VolumeSpec
-from pyswarm.proto.model.states import MountType
-from pyswarm.proto.model.volumes import BackupPolicy, ClusterVolume, ManagedVolume
 
 
 def listed(node_names: dict[str, str], **filters: tuple[str, ...]) -> list[tuple[str, ...]]:
@@ -37,21 +32,6 @@ def test_doctor_notes_retained_copies():
     (finding,) = copy_findings(TROUBLED_BACKUPS, now=NOW)
     assert (finding.level, finding.message) == ("note", "volume shop_data has a retained copy on w2 (2MB)")
     assert finding.remedy
-
-
-def test_volumes_without_a_backup_policy_are_named():
-    mounts = (
-        *(Mount(MountType.VOLUME, name, "/a") for name in ("dir.settings", "saved", "db{{.Task.Slot}}")),
-        Mount(MountType.VOLUME, "shipped", "/b", read_only=True),
-        Mount(MountType.VOLUME, "labelled", "/c", volume=VolumeSpec(labels={"pyswarm.backup": "nas"})),
-        Mount(MountType.VOLUME, "emptied", "/d", volume=VolumeSpec(labels={"pyswarm.backup": ""})),
-    )
-    spec = replace(a_service_spec(), task_template=TaskSpec(container_spec=ContainerSpec(image="a", mounts=mounts)))
-    saved = [ManagedVolume(id=name, name=name, policy=BackupPolicy("nas")) for name in ("saved", "db1")]
-    unused = ManagedVolume(id="uploads", name="uploads", cluster=ClusterVolume())
-    (warning,) = no_backup_warnings([a_service(spec=spec)], [*saved, unused])
-    assert "not backed up: dir.settings, emptied, uploads. " in warning
-    assert no_backup_warnings([a_service()], saved) == []
 
 
 def test_the_last_step_after_a_restore_resumes_backups_and_mentions_changed_addresses():

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import CLUSTER_VOLUMES, VOLUME_JOBS
 from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
+from pyswarm.common.specs.storage.backup_labels import DEFAULT_LABEL, OFF
 from pyswarm.manager.api.explain.events import cluster_events
 from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
 from pyswarm.manager.core.operations.nodes import remove_node
@@ -48,8 +49,10 @@ LEADER = "leader"
 
 
 def database(*names: str, **options: str) -> ServiceSpec:
+    """It has no backups unless `options` ask for them, so that no operation starts that a test does not expect."""
     spec = VolumeSpec("cluster", options={key.replace("_", "-"): value for key, value in options.items()})
-    return mounting(*(Mount(MountType.VOLUME, name, f"/{name}", volume=spec) for name in names))
+    mounts = (Mount(MountType.VOLUME, name, f"/{name}", volume=spec) for name in names)
+    return replace(mounting(*mounts), labels={DEFAULT_LABEL: OFF})
 
 
 class PoolWorld(World):
@@ -217,7 +220,8 @@ class PoolWorld(World):
         self.apply(plan_standbys(self.snapshot, self.reports, now=now).changes)
         for volume in list(self.snapshot.all(ManagedVolume)):
             self.apply(clean_up_volume(self.snapshot, volume.id, now=now).changes)
-            self.apply(maintain_volume(self.snapshot, volume.id, self.reports, now=now).changes)
+            if volume.cluster is not None:
+                self.apply(maintain_volume(self.snapshot, volume.id, self.reports, now=now).changes)
 
     def _commit(self, changes: list[Change]) -> None:
         self.snapshot, events = self.snapshot.step(changes, version=self.snapshot.version + 1)

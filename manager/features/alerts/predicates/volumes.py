@@ -57,11 +57,16 @@ def volume_alerts(snapshot: Snapshot, pools: PoolReports, *, now: float) -> Find
 
 
 def _is_needed(snapshot: Snapshot, volume: ManagedVolume) -> bool:
-    """A record outlives `volume rm`, so one that only `restore --as`, a move or `down` has left raises no alert."""
-    if volume.policy.target or volume.backups or any(not copy.expires_at for copy in volume.copies):
+    """A record outlives `volume rm`, so one that only `restore --as`, a move, `down` or a default has left raises no
+    alert.
+    """
+    has_chosen_backups = bool(volume.backups) and not volume.policy.is_default
+    if volume.policy.target or has_chosen_backups or any(not copy.expires_at for copy in volume.copies):
         return True
     is_unrecorded = snapshot.find(ManagedVolume, volume.id) is None  # only services' volumes get such a record
-    return is_unrecorded or bool(services_using(snapshot, [volume.name], volume.node_id))
+    services = () if is_unrecorded else services_using(snapshot, [volume.name], volume.node_id)
+    is_gone_with_node = volume.policy.is_default and all(service.spec.mode.is_per_node for service in services)
+    return is_unrecorded or (bool(services) and not is_gone_with_node)
 
 
 def _backup_alerts(snapshot: Snapshot, volume: ManagedVolume, now: float) -> Findings:

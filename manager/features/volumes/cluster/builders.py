@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.common.specs.storage.cluster_volumes import cluster_options
+from pyswarm.common.specs.storage.cluster_volumes import cluster_options, has_backup_options
 from pyswarm.manager.core.dispatcher.volume_jobs import images_after_move
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, with_cluster, with_job
 from pyswarm.manager.features.volumes.operations import new_operation, start_changes
@@ -53,7 +53,8 @@ def with_options(volume: ManagedVolume, options: Mapping[str, str], now: float) 
         snapshot_attempted_at=(cluster.snapshot_attempted_at or now) if parsed.snapshot_schedule else 0.0,
         snapshot_error=cluster.snapshot_error if parsed.snapshot_schedule else "",
     )
-    return with_policy(volume, parsed.backup, now=now)
+    keeps_default = volume.policy.is_default and not has_backup_options(options)
+    return volume if keeps_default else with_policy(volume, parsed.backup, now=now)
 
 
 def marked_for_removal(volume: ManagedVolume) -> ManagedVolume:

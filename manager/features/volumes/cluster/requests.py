@@ -7,6 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.rootless import CLUSTER_VOLUME, is_rootless_cluster, needs_root
+from pyswarm.common.specs.storage.backup_labels import OFF
 from pyswarm.common.specs.storage.cluster_volumes import GROUP_OPTIONS, check_has_backup_target
 from pyswarm.common.values.volume_name import check_volume_name
 from pyswarm.manager.core.ownership.dependents import Dependents
@@ -124,7 +125,9 @@ def set_policy(snapshot: Snapshot, volume: ManagedVolume, fields: Mapping[str, A
         )
     options = {option: fields[field] for field, option in _POLICY_OPTIONS.items() if field in fields}
     if options.get("backup") == "":
-        options = dict.fromkeys(_POLICY_OPTIONS.values(), "")
+        options = dict.fromkeys(_POLICY_OPTIONS.values(), "") | {"backup": OFF}
+    elif volume.policy.is_default and volume.policy.target:
+        options.setdefault("backup", volume.policy.target)
     return update(snapshot, volume, options, now=now)
 
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.problems import raise_if_any
 from pyswarm.common.rules.node_support.agent_features import CLUSTER_VOLUMES
+from pyswarm.common.specs.storage.backup_labels import OFF
 from pyswarm.common.specs.storage.cluster_volumes import (
     INSTALL_REMEDY,
     SYNC,
@@ -150,7 +151,8 @@ class _Deployment:
                     remedy=f"See `pyswarm volume history {name}`. Delete copies with `pyswarm volume discard`.",
                 )
             policy = local.policy
-            options = {"backup": policy.target, "backup-schedule": policy.schedule, "backup-keep": policy.keep}
+            target = OFF if policy.is_off else "" if policy.is_default else policy.target
+            options = {"backup": target, "backup-schedule": policy.schedule, "backup-keep": policy.keep}
             return replace(local, cluster=ClusterVolume({key: value for key, value in options.items() if value}))
         # Include the store's version, so that a recreated volume does not reuse the old one's backup repository.
         digest = hashlib.sha256(f"{name} {service.id} {self._before.version}".encode()).digest()

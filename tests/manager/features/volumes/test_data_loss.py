@@ -139,11 +139,11 @@ def test_a_backup_with_a_time_in_the_future_is_not_called_current():
     assert without(world, "n1").data[0].detail == "its backup lacks the latest writes"
 
 
-@pytest.mark.parametrize("options", [{}, {"backup": "offsite"}], ids=str)
+@pytest.mark.parametrize("options", [{"backup": "off"}, {"backup": "offsite"}, {}], ids=str)
 def test_the_remedy_for_a_last_copy_makes_a_backup_now(options: dict[str, str]):
     (remedy,) = without(running(db(options)), "n1").data[0].remedies
     assert "`pyswarm volume backup pg`" in remedy
-    assert ("--backup TARGET" in remedy) == (not options)
+    assert ("--backup TARGET" in remedy) == (options == {"backup": "off"})
 
 
 def test_a_backup_that_a_restored_cluster_only_suspects_is_no_copy():

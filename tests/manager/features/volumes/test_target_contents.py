@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.core.operations.services import remove_service
-from pyswarm.manager.features.backups.rights import check_may_read_files, is_visible
+from pyswarm.manager.features.backups.rights import check_may_read_backup, check_may_read_files, is_visible
 from pyswarm.manager.features.backups.target_contents import (
     RestoreDestination,
     TargetVolume,
@@ -146,3 +146,12 @@ def test_backups_are_open_to_whoever_could_mount_their_volume(rights, has_record
     assert is_visible(rights, snapshot, volume) == sees
     with nullcontext() if may_read else pytest.raises(PermissionDenied):
         check_may_read_files(rights, snapshot, volume)
+
+
+def test_only_an_admin_reads_the_backups_of_an_earlier_volume_of_the_same_name() -> None:
+    snapshot = Snapshot.of(ManagedVolume("v1", created_at=100, name="shop_data"))
+    volume, operator = TargetVolume("shop_data", "v1"), Rights(UserRole.OPERATOR, Scope(("shop",)))
+    check_may_read_backup(operator, snapshot, volume, created_at=130)
+    check_may_read_backup(Rights(UserRole.ADMIN), snapshot, volume, created_at=99)
+    with pytest.raises(PermissionDenied, match="earlier volume"):
+        check_may_read_backup(operator, snapshot, volume, created_at=99)

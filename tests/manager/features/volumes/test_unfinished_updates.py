@@ -7,7 +7,7 @@ from lib.worlds.volume_world import LOCAL, OperationWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import IMAGE_PREFETCH
-from pyswarm.common.specs.storage.backup_labels import TARGET_LABEL
+from pyswarm.common.specs.storage.backup_labels import DEFAULT_LABEL, OFF, TARGET_LABEL
 from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images
 from pyswarm.manager.core.isolation import no_isolation
 from pyswarm.manager.features.volumes.policies import policy_changes
@@ -196,7 +196,10 @@ def test_a_paused_update_does_not_undo_the_constraint_that_chose_a_copy_of_a_sin
 # -- backups
 
 
-@pytest.mark.parametrize("mounts", [(), (LOCAL,)], ids=["without the mount", "without the label"])
+OPTED_OUT = replace(LOCAL, volume=VolumeSpec(labels={DEFAULT_LABEL: OFF}))
+
+
+@pytest.mark.parametrize("mounts", [(), (OPTED_OUT,)], ids=["without the mount", "opted out"])
 def test_backups_end_only_when_the_update_that_ends_them_has_completed(mounts: tuple[Mount, ...]):
     def targets_after(spec: ServiceSpec) -> list[str]:
         world.run(spec)
