@@ -3,12 +3,13 @@
 import hashlib
 import posixpath
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.common.specs.storage.volume_options import LOCAL
+from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import (
@@ -32,6 +33,9 @@ _ORIGIN_LABEL: Final = "com.pyswarm.stands-for"
 """On the volume of a mount that the managers have added: one of the two values below."""
 _FROM_IMAGE: Final = "image-volume"
 _FROM_MOUNT: Final = "anonymous-volume"
+
+_TARGET_LABEL: Final = "com.pyswarm.mounted-at"
+"""On the same volumes: `CONTAINER:TARGET`, by which restored managers recognize them."""
 
 
 def replica_volume_name(service: str, container: str, target: str, *, is_per_node: bool) -> str:
@@ -61,6 +65,23 @@ def replica_volumes_of(spec: ServiceSpec) -> tuple[ReplicaVolume, ...]:
             if first_generation(mount.source) == own_name:
                 volumes.append(ReplicaVolume(name, target, mount.source))
     return tuple(volumes)
+
+
+def identify_replica_volume(name: str, labels: Mapping[str, str]) -> tuple[str, int, ReplicaVolume] | None:
+    """Return the service's name, the slot and the mount for a node's volume, if the managers have named it."""
+    container, _, target = labels.get(_TARGET_LABEL, "").partition(":")
+    match = REPLICA_VOLUME_NAME.fullmatch(name)
+    if match is None or not target.startswith("/") or has_placeholder(name + target):
+        return None
+
+    slot = int(match[3][1:10] or 0)
+    for companion in ("", container):
+        suffix = replica_volume_name("", companion, target, is_per_node=True)
+        if match[1].endswith(suffix):
+            service = match[1].removesuffix(suffix)
+            source = replica_volume_name(service, companion, target, is_per_node=not slot)
+            return service, slot, ReplicaVolume(container, target, source)
+    return None
 
 
 def is_plain_anonymous(mount: Mount) -> bool:
@@ -120,6 +141,7 @@ def _added_mount(template: TaskSpec, volume: ReplicaVolume) -> Mount:
     options = mount.volume or VolumeSpec()
 
     labels = {**options.labels, _ORIGIN_LABEL: _FROM_MOUNT if written else _FROM_IMAGE}
+    labels[_TARGET_LABEL] = f"{volume.container}:{volume.target}"
     stack = template.container_spec.labels.get(STACK_LABEL)
     if stack and STACK_LABEL not in labels:
         labels[STACK_LABEL] = stack
@@ -128,7 +150,8 @@ def _added_mount(template: TaskSpec, volume: ReplicaVolume) -> Mount:
 
 def _anonymous(mount: Mount) -> Mount:
     assert mount.volume is not None
-    labels = {key: value for key, value in mount.volume.labels.items() if key not in (_ORIGIN_LABEL, STACK_LABEL)}
+    added_labels = (_ORIGIN_LABEL, _TARGET_LABEL, STACK_LABEL)
+    labels = {key: value for key, value in mount.volume.labels.items() if key not in added_labels}
     options = replace(mount.volume, labels=labels)
     return replace(mount, source="", exclusive=False, volume=None if options == VolumeSpec() else options)
 

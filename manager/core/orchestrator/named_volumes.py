@@ -47,14 +47,7 @@ def add_reported_volumes(snapshot: Snapshot, service: Service) -> Plan:
     if not reporters:
         return Plan()
     volumes = [volume for task in reporters for volume in task.status.named_volumes]
-
-    previous = service.previous_spec and _with_volumes(service.previous_spec, volumes)
-    changed = with_keeps(replace(service, spec=_with_volumes(service.spec, volumes), previous_spec=previous))
-    changes: list[Change] = [Update(changed)]
-    for revision in snapshot.revisions_of_service(service.id):
-        template = with_added_volumes(revision.task_template, volumes)
-        if template != revision.task_template:
-            changes.append(Update(replace(revision, task_template=template)))
+    changes = add_mounts(snapshot, service, volumes)
 
     # A task that has ended meanwhile would never be listed on its copies.
     draft = LocationDraft(snapshot.with_changes(changes, version=snapshot.version + 1))
@@ -63,6 +56,17 @@ def add_reported_volumes(snapshot: Snapshot, service: Service) -> Plan:
             if use.replica_volume in task.status.named_volumes:
                 draft.at(storage, task.node_id).tasks.setdefault(task.id, use)
     return Plan((*changes, *draft.changes()), why="its anonymous volumes have got names")
+
+
+def add_mounts(snapshot: Snapshot, service: Service, volumes: Sequence[ReplicaVolume]) -> list[Change]:
+    previous = service.previous_spec and _with_volumes(service.previous_spec, volumes)
+    changed = with_keeps(replace(service, spec=_with_volumes(service.spec, volumes), previous_spec=previous))
+    changes: list[Change] = [Update(changed)]
+    for revision in snapshot.revisions_of_service(service.id):
+        template = with_added_volumes(revision.task_template, volumes)
+        if template != revision.task_template:
+            changes.append(Update(replace(revision, task_template=template)))
+    return changes
 
 
 def ask_for_names(snapshot: Snapshot, service: Service) -> Plan:

@@ -26,6 +26,7 @@ from pyswarm.manager.core.tasks.network_support import addressed_network_ids
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.prefetch import awaits_scheduler
 from pyswarm.manager.core.tasks.transitions import Actor, may_change, observe
+from pyswarm.manager.core.volumes.inventories import has_unreported_nodes
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.reasons import storable
@@ -159,6 +160,7 @@ class _Round:
         self._table = table
         self._now = now
         self._refusals = Refusals(table)
+        self._has_unreported_nodes = has_unreported_nodes(snapshot)
 
         # Thousands of tasks share these status objects, to save memory and time.
         self._assigned_status = TaskStatus(state=TaskState.ASSIGNED, timestamp=now, message="assigned to a node")
@@ -170,7 +172,7 @@ class _Round:
         """Place the pending tasks of one revision."""
         task = tasks[0]
         prefers_a_node = task.prefetch or task.keeps_files or (task.earlier and task.earlier.files_node_id)
-        if len(tasks) == 1 and not prefers_a_node:
+        if len(tasks) == 1 and not prefers_a_node and not self._has_unreported_nodes:
             node_id = place_fast_path(task, revision, self._table)
             if node_id:
                 assigned = replace(task, updated_at=self._now, status=self._assigned_status, node_id=node_id)

@@ -6,6 +6,7 @@ The records are then older than the disks. features/volumes/inventory asks each 
 from collections.abc import Sequence
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.core.volumes.locations import (
@@ -38,11 +39,17 @@ def awaited_nodes(locations: VolumeLocations, task: Task, revision: Revision) ->
     if task.node_id or not has_unreported_nodes(snapshot):
         return ()  # a task that is bound to a node can only use what that node has
 
+    service = snapshot.service(task.service_id)
+    if service is None or not waits_for_data(snapshot, service):
+        return _nodes_with(snapshot, Inventory.EXPECTED) if task.keeps_files else ()
+
     volumes = local_volumes(revision.task_template, revision.service_name, task.slot)
-    needs_volumes = bool(volumes) and waits_for_data(snapshot, snapshot.service(task.service_id))
-    if needs_volumes and not all(_has_known_data(locations, task, revision, volume) for volume in volumes):
+    # Only a node knows whether the image has a `VOLUME`, so that is open until a task has started.
+    has_started = earlier_of(task).version_in_use > 0
+    may_have_anonymous_volumes = task.keeps_volumes and not volumes and not has_started
+    if may_have_anonymous_volumes or not all(_has_known_data(locations, task, revision, name) for name in volumes):
         return unreported_nodes(snapshot)
-    return _nodes_with(snapshot, Inventory.EXPECTED) if needs_volumes or task.keeps_files else ()
+    return _nodes_with(snapshot, Inventory.EXPECTED) if volumes or task.keeps_files else ()
 
 
 def inventory_wait(nodes: Sequence[Node], service_name: str) -> str:

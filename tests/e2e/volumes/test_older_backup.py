@@ -21,7 +21,8 @@ volumes:
 
 
 def create(cluster: Cluster, name: str) -> None:
-    options = ("-d", "--stop-grace-period=1s", f"--name={name}", f"--mount=src={name},dst=/data")
+    mount = "dst=/data" if name == "anonymous" else f"src={name},dst=/data"
+    options = ("-d", "--stop-grace-period=1s", f"--name={name}", f"--mount={mount}")
     cluster.pyswarm("service", "create", *options, BUSYBOX, "httpd", "-f")
 
 
@@ -52,7 +53,8 @@ def test_the_volumes_and_files_on_the_workers_count(tmp_path: Path) -> None:
         run("node", "update", "--availability=pause", "w1")
         late.ok("up", "-d")
         create(cluster, "created")
-        for service in ("late_db", "created"):
+        create(cluster, "anonymous")
+        for service in ("late_db", "created", "anonymous"):
             shell(cluster, service, f"echo {service} > /data/rows")
         lost_task_ids = {cluster.running(service)[0].id for service in ("old_db", "moved")}
 
@@ -60,15 +62,16 @@ def test_the_volumes_and_files_on_the_workers_count(tmp_path: Path) -> None:
         run("leave", "--force", on="m1", timeout_seconds=120)
         run("restore", "--key-file", key_file, backup, on="m1", timeout_seconds=120)
         create(cluster, "created")
+        create(cluster, "anonymous")
         cluster.until(lambda: "Node w2 has not reported" in run("why", "created"), "the task to wait", 120)
         for service in ("created", "moved"):
             print(advice := run("why", service))
             assert "empty" not in advice
-        assert not cluster.running("created")
+        assert not cluster.running("created") + cluster.running("anonymous")
 
         lab.boot("w2")
         late.ok("up", "-d")
-        for service in ("late_db", "created", "moved"):
+        for service in ("late_db", "created", "anonymous", "moved"):
             cluster.until(lambda name=service: [task.host for task in cluster.running(name)] == ["w2"], service, 120)
             assert shell(cluster, service, "cat /data/rows") == f"{service}\n"
         assert shell(cluster, "old_db", "cat /outside") == "file\n"

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import VOLUME_JOBS
 from pyswarm.manager.api.access.rights import UNRESTRICTED
-from pyswarm.manager.api.explain.volume_waits import single_node_remedies
+from pyswarm.manager.api.explain.volume_waits import single_node_remedies, unreported_node_remedies
 from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
 from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
 from pyswarm.manager.core.legacy.volumes import derive_locations
@@ -31,7 +31,7 @@ from pyswarm.manager.features.volumes.sets import choose_destination
 from pyswarm.manager.features.volumes.transitions import advance, prune_operations
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.data_locations import DataLocation
+from pyswarm.proto.model.data_locations import DataLocation, Inventory
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import ContainerSpec, Mount
 from pyswarm.proto.model.states import MountType
@@ -196,6 +196,14 @@ def _(size: int) -> Work:
     waiting = replicas(new, size)
     snapshot = snapshot_of([old, new, a_revision(old), a_revision(new)], places, replicas(old, size, places), waiting)
     return partial(single_node_remedies, snapshot, a_revision(new), waiting)
+
+
+@shape(unreported_node_remedies, "no node has reported since a restore")
+def _(size: int) -> Work:
+    service, places = _database(), [replace(node, inventory=Inventory.OVERDUE) for node in nodes_for(size)]
+    waiting = replicas(service, size)
+    snapshot = snapshot_of([service, a_revision(service)], places, waiting)
+    return partial(unreported_node_remedies, snapshot, a_revision(service), waiting)
 
 
 @shape(stack_volumes, "every replica has its own volume")

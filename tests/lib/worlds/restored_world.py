@@ -3,8 +3,10 @@
 from lib.worlds.volume_world import OperationWorld
 from msgspec.structs import replace
 
+from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.core.tasks.task_data import local_volumes
+from pyswarm.manager.core.volumes.cluster_users import named_mounts
 from pyswarm.manager.features.volumes.inventory.moved_volumes import follow_moved_volume
 from pyswarm.manager.features.volumes.inventory.progress import expect_inventories, finish_inventory, overdue_changes
 from pyswarm.manager.features.volumes.inventory.reports import record_inventory
@@ -20,6 +22,9 @@ from pyswarm.proto.v1 import node_storage_pb2 as pb
 class RestoredWorld(OperationWorld):
     def __init__(self) -> None:
         super().__init__()
+        for node in list(self.snapshot.nodes()):
+            features = (*node.description.features, EXCLUSIVE_MOUNTS)
+            self.apply([Update(replace(node, description=replace(node.description, features=features)))])
         self.disks: dict[str, pb.NodeStorageReport] = {}
         """What each node had when the managers were lost."""
 
@@ -70,9 +75,16 @@ class RestoredWorld(OperationWorld):
     def _report_of(self, node_id: str) -> pb.NodeStorageReport:
         """The records are right as long as the managers live."""
         report = pb.NodeStorageReport(inventory=pb.NodeInventory())
+        labels = {
+            name: mount.volume.labels
+            for service in self.snapshot.services()
+            for name, mount in named_mounts(self.snapshot, service)
+            if mount.volume is not None
+        }
         for location in self.snapshot.found_by(DataLocation, "node", node_id):
             volume = report.volumes.add().volume
             volume.name, volume.created_at = location.name_on_node, location.created_at
+            volume.labels.update(labels.get(location.name_on_node, {}))
 
         for task in self.snapshot.tasks_of_node(node_id):
             revision = self.snapshot.revision_of(task)

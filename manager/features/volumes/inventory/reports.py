@@ -11,19 +11,23 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.tasks.slot_history import age_key
+from pyswarm.common.specs.storage.replica_volumes import can_name, identify_replica_volume
 from pyswarm.common.specs.storage.volume_options import LOCAL
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.object_name import is_object_name
 from pyswarm.common.values.volume_name import is_volume_name
+from pyswarm.manager.core.orchestrator.named_volumes import add_mounts
+from pyswarm.manager.core.tasks.keeps import names_volumes
 from pyswarm.manager.core.tasks.network_support import addressed_network_ids
 from pyswarm.manager.core.tasks.task_data import name_on_node
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.location_draft import DraftLocation, LocationDraft
 from pyswarm.manager.core.volumes.locations import keeps_data, locations_of_volume, locations_on
 from pyswarm.manager.features.volumes.inventory.outdated_tasks import OutdatedTasks, stopped_for_restore
-from pyswarm.manager.store.changes import Create, Plan
+from pyswarm.manager.store.changes import Change, Create, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Presence, Storage, StorageKind, UseState
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import Node, Service, Task, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import node_storage_pb2 as pb
@@ -64,7 +68,7 @@ class _Comparison:
         if self._report.HasField("inventory"):
             self._stop_absent_tasks()
 
-        changes = (*self._draft.changes(), *self._outdated.changes(), *map(Create, self._adopted))
+        changes = (*self._draft.changes(), *self._outdated.changes(), *map(Create, self._adopted), *self._new_mounts())
         return Plan(changes, why=f"node {node_name(self._node)} has reported its volumes and tasks")
 
     def _check_record(self, location: DataLocation) -> None:
@@ -93,6 +97,8 @@ class _Comparison:
             if (copy := self._copy_for(name, service, reported.slot)) is not None:
                 use = DataUse(reported.service_name, reported.slot, reported.service_id, has_run=True)
                 use = replace(use, is_read_only=not is_written, is_job=service is not None and not is_replica)
+                if (identity := self._identify(name)) is not None:
+                    use = replace(use, replica_volume=identity[2])
                 self._record_use(copy, use, is_latest=last_start > 0, is_running=reported.is_running)
 
         if service is not None and is_replica and known and (reported.keeps_files or reported.volumes):
@@ -183,7 +189,29 @@ class _Comparison:
             return
         is_known = any(use.service_name or not other.presence.is_found for other in others for use in other.uses)
         copy = self._add_copy(Storage(volume.name), volume)
-        copy.put_slot(DataUse(), UseState.OUTLIVED if is_known else UseState.CURRENT)
+        if (identity := self._identify(volume.name)) is None:
+            copy.put_slot(DataUse(), UseState.OUTLIVED if is_known else UseState.CURRENT)
+            return
+
+        service_name, slot, replica_volume = identity
+        use = DataUse(service_name, slot, has_run=True, replica_volume=replica_volume)
+        self._record_use(copy, use, is_latest=False, is_running=False)
+
+    def _identify(self, name: str) -> tuple[str, int, ReplicaVolume] | None:
+        return identify_replica_volume(name, self._volumes[name].volume.labels)
+
+    def _new_mounts(self) -> Iterator[Change]:
+        """A service that exists already gets its anonymous volumes now. Any other does when it is deployed."""
+        by_service: defaultdict[str, list[ReplicaVolume]] = defaultdict(list)
+        for service_name, slot, volume in filter(None, map(self._identify, self._copies)):
+            service = self._snapshot.service_by_name(service_name)
+            if service is None or not names_volumes(service) or bool(slot) == service.spec.mode.is_per_node:
+                continue
+            if can_name(service.spec.task_template, volume):
+                by_service[service.id].append(volume)
+
+        for service in filter(None, map(self._snapshot.service, by_service)):
+            yield from add_mounts(self._snapshot, service, by_service[service.id])
 
     def _add_copy(self, storage: Storage, volume: Volume) -> DraftLocation:
         recorded = (other for other in locations_of_volume(self._snapshot, volume.name) if not other.presence.is_found)

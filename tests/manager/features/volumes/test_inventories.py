@@ -68,6 +68,28 @@ def test_a_volume_is_found_although_its_service_was_removed_or_the_agent_lists_n
     assert world.nodes_of("db") == ["n3"]
 
 
+@pytest.mark.parametrize("has_containers", [True, False])
+@pytest.mark.parametrize("is_deployed_first", [True, False])
+def test_a_later_service_finds_the_volume_of_its_image(has_containers: bool, is_deployed_first: bool) -> None:
+    world = RestoredWorld()
+    world.image_volumes = {"db:1": ("/var/lib/db",)}
+    backup = world.back_up()
+    run_on(world, mounting(), "n3")
+    volumes = world.service("db").keeps.named_volumes
+    world.restore(backup)
+    if not has_containers:
+        world.disks["n3"].inventory.ClearField("tasks")
+
+    world.kill("n3")
+    world.report("n1", "n2")
+    if is_deployed_first:
+        world.run(mounting())
+        assert not world.running("db")
+    world.report("n3")
+    world.run(mounting())
+    assert (world.nodes_of("db"), world.service("db").keeps.named_volumes) == (["n3"], volumes)
+
+
 def test_replicas_with_a_copy_each_return_to_their_own() -> None:
     spec = mounting(LOCAL, replicas=2)
     world = with_late_service(spec, "n2", "n3")
@@ -81,7 +103,7 @@ def test_no_task_starts_empty_while_a_node_has_yet_to_report() -> None:
     world = with_late_service(mounting(LOCAL), "n3")
     world.kill("n3")
     world.report("n1", "n2")
-    world.run(mounting(LOCAL), mounting(name="web"))
+    world.run(mounting(LOCAL), mounting(name="web", replicas=2))
     assert "waits for node n3 to report" in world.wait_reason("db")
     assert "`pyswarm node rm --force n3`" in remedies(world)
     assert "empty" not in remedies(world)
