@@ -41,11 +41,11 @@ class Database:
             "deploy": {"placement": {"constraints": [ON_WORKERS]}, "update_config": {"monitor": "1s"}},
         }
         file = self._folder / "compose.yaml"
-        file.write_text(json.dumps({"services": {"db": service}}))
+        file.write_text(json.dumps({"version": "3.8", "services": {"db": service}}))
 
         if self._interface == "up":
             self.run("pyswarm", "compose", "--name", self.stack, "-f", str(file), "up", "-y")
-        elif self._interface == "service create" and version == 1:
+        elif self._interface == "service create" and self.name not in self.run("pyswarm", "service", "ls"):
             options = ("--name", self.name, "-p", f"{self._port}:{PORT}", "--constraint", ON_WORKERS)
             self.run("pyswarm", "service", "create", *options, "-e", "VERSION=1", self._image)
         elif self._interface == "service create":
@@ -132,7 +132,8 @@ def test_an_upgrade_adopts_the_volume_of_a_running_database(tmp_path: Path) -> N
         assert database.task() == task
 
         release.upgrade(new, cluster, "w1")  # a new runtime finds out again who uses the volume
-        (volume,) = lab.host("w1").run("pyswarm", "volume", "ls", "-q").stdout.split()
+        cluster.until(lambda: bool(cluster.pyswarm("volume", "ls", "-q", on="w1")), "the runtime")
+        (volume,) = cluster.pyswarm("volume", "ls", "-q", on="w1").split()
         assert "in use" in cluster.refused("volume", "rm", volume, on="w1")
 
         database.update()

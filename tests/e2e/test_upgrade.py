@@ -300,11 +300,11 @@ def test_a_cluster_with_networks_and_volumes_keeps_serving_during_the_upgrade(
     [
         *(
             (commit, order)
-            for commit in (FORMAT_3_RELEASE, FORMAT_4_RELEASE, FORMAT_5_RELEASE)
+            for commit in (FORMAT_3_RELEASE, FORMAT_4_RELEASE, FORMAT_5_RELEASE, FORMAT_6_RELEASE)
             for order in (MANAGERS_FIRST, WORKER_FIRST)
         ),
-        pytest.param(FORMAT_6_RELEASE, MANAGERS_FIRST, marks=pytest.mark.journey("upgrade")),
-        (FORMAT_6_RELEASE, WORKER_FIRST),
+        pytest.param(release.LAST_RELEASE, MANAGERS_FIRST, marks=pytest.mark.journey("upgrade")),
+        (release.LAST_RELEASE, WORKER_FIRST),
     ],
     indirect=["versions"],
 )

@@ -63,6 +63,12 @@ def test_an_unchanged_up_restarts_once_and_never_chooses_between_two_copies(deve
     assert database.run("cat /data/log") == ["start", "stop", "start"]
 
     deploy = developer.run("stack", "deploy", "--detach=false", "-c", "compose.yaml", developer.name)
-    assert "which `pyswarm up` has mounted" in deploy.stderr
+    assert (deploy.returncode, "has mounted" in deploy.stderr) == (0, False)
+    developer.ok("up")
+    assert database.run("cat /data/log")[:4] == ["start", "stop", "start", "stop"]
+
+    database.define(**OPT_OUT)
+    developer.ok("up", "-y")
+    database.define()
     assert "already has other files" in developer.fails("up")
     assert database.run("cat /data/log") == ["start"]
