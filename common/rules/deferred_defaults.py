@@ -6,7 +6,9 @@ The migration lists them in `Service.deferred_defaults`. Until then, the plan, `
 from collections.abc import Mapping
 from typing import Final
 
+from pyswarm.common.specs.storage.backup_labels import gets_default_backups
 from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.spec import mounts_of
 
 BACKUPS: Final = "backups"
 
@@ -20,4 +22,10 @@ DESCRIPTIONS: Final[Mapping[str, str]] = {
 
 
 def describe_deferred_defaults(service: Service) -> list[str]:
-    return [f"from its next deploy on, {DESCRIPTIONS[name]}" for name in service.deferred_defaults]
+    return [f"from its next deploy on, {DESCRIPTIONS[name]}" for name in noticeable_defaults(service)]
+
+
+def noticeable_defaults(service: Service) -> list[str]:
+    """Backups are deferred before the nodes have said whether a service has anonymous volumes. Many have none."""
+    has_volumes = any(gets_default_backups(service.spec, mount) for mount in mounts_of(service.spec.task_template))
+    return [name for name in service.deferred_defaults if name != BACKUPS or has_volumes]

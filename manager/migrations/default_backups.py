@@ -1,5 +1,6 @@
 """Find the services of format 7 whose volumes an existing backup target would begin to cover (pure)."""
 
+from pyswarm.common.rules.storage.persistence import keeps_anonymous_volumes
 from pyswarm.common.specs.storage.backup_labels import gets_default_backups
 from pyswarm.common.specs.storage.cluster_volumes import has_backup_options
 from pyswarm.manager.core.volumes.cluster_users import named_mounts
@@ -10,8 +11,12 @@ from pyswarm.proto.model.volumes import ManagedVolume
 
 def gains_backups(snapshot: Snapshot, service: Service) -> bool:
     """A target that is created after the upgrade covers every service at once."""
-    mounts = named_mounts(snapshot, service) if snapshot.count("target") else ()
-    names = (name for name, mount in mounts if gets_default_backups(service.spec, mount))
+    if not snapshot.count("target"):
+        return False
+    if keeps_anonymous_volumes(service.spec):
+        return True  # the upgrade names them later, if it has any
+
+    names = (name for name, mount in named_mounts(snapshot, service) if gets_default_backups(service.spec, mount))
     return not all(_has_own_policy(snapshot, name) for name in names)
 
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
-from pyswarm.common.rules.deferred_defaults import DESCRIPTIONS
+from pyswarm.common.rules.deferred_defaults import DESCRIPTIONS, noticeable_defaults
 from pyswarm.common.rules.storage.keeps_text import describe_keeps
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.differences import differences
@@ -249,7 +249,7 @@ def _planned_service(
         ],
         starts_after=starts_after,
         keeps="" if keeps == kept_before else keeps,
-        new_defaults=[DESCRIPTIONS[name] for name in stored.deferred_defaults] if stored and service else (),
+        new_defaults=[DESCRIPTIONS[name] for name in noticeable_defaults(stored)] if stored and service else (),
     )
 
 

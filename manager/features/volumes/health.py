@@ -84,7 +84,8 @@ def _health_with_policy(snapshot: Snapshot, volume: ManagedVolume, now: float) -
 def next_backup_at(volume: ManagedVolume) -> float:
     """Return when to back up a volume that has a policy. The time is in the past until that has been attempted."""
     succeeded_at, attempted_at = last_success_at(volume), volume.status.attempted_at
-    if succeeded_at and succeeded_at >= volume.policy_since:
+    # The default begins anew after each `down`, which is no reason for another backup.
+    if succeeded_at and (succeeded_at >= volume.policy_since or volume.policy.is_default):
         due_at = _scheduled_after(volume, succeeded_at)
     else:
         due_at = volume.policy_since + FIRST_BACKUP_DELAY_SECONDS

@@ -137,7 +137,8 @@ def _record_changes(
     volume = with_current_node(snapshot, stored)
     volume = with_policy(volume, _policy_for(volume, labelled, default), now=now)
 
-    has_lost_policy = stored.policy.target and not volume.policy.target and volume.cluster is None
+    had_policy = stored.policy.target or stored.policy.is_default
+    has_lost_policy = had_policy and not volume.policy.target and volume.cluster is None
     if has_lost_policy and _has_no_history(volume) and operation_on(snapshot, volume.name, volume.node_id) is None:
         return [Delete("volume", volume.id, volume.version)]
     return [] if volume == stored else [Update(volume)]

@@ -23,6 +23,7 @@ from pyswarm.manager.features.volumes.operations import (
     with_comparison,
 )
 from pyswarm.manager.features.volumes.policies import policy_changes
+from pyswarm.manager.features.volumes.preemption import end_default_backups
 from pyswarm.manager.features.volumes.sets import volume_set
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -57,6 +58,12 @@ def plan_schedule(
     plan = policy_changes(snapshot, now=now, isolate=isolate)
     if plan.changes:
         return replace(plan, changes=plan.changes[:RECORDS_PER_PLAN_MAX], why="backup policies follow the services")
+
+    for volume in snapshot.all(ManagedVolume):
+        if volume.policy.is_default and not volume.policy.target:
+            ending = end_default_backups(snapshot, volume.name, volume.node_id, now=now)
+            if ending.changes:
+                return ending
 
     by_node: defaultdict[str, list[ManagedVolume]] = defaultdict(list)
     for volume in snapshot.all(ManagedVolume):

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import Subject, new_alert
-from pyswarm.common.rules.deferred_defaults import describe_deferred_defaults
+from pyswarm.common.rules.deferred_defaults import describe_deferred_defaults, noticeable_defaults
 from pyswarm.manager.features.alerts.predicates.findings import Findings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service
@@ -11,7 +11,7 @@ from pyswarm.proto.model.objects import Service
 
 def deferred_default_alerts(snapshot: Snapshot, _now: float) -> Findings:
     for service in snapshot.services():
-        if service.deferred_defaults:
+        if service.deferred_defaults and noticeable_defaults(service):
             name, cause = service.spec.name, "; ".join(describe_deferred_defaults(service))
             subject = Subject("service", service.id, name, service.stack)
             alert = new_alert("PyswarmDefaultsPending", subject, cause=cause, service=name)

@@ -30,6 +30,7 @@ from pyswarm.manager.features.volumes.local import stack_volumes as rules
 from pyswarm.manager.features.volumes.local.adoption import Adoption, plan_adoptions, record_adoptions
 from pyswarm.manager.features.volumes.local.folder_copies import new_folder_copy, record_copy, unconfirmed_copy
 from pyswarm.manager.features.volumes.local.stack_volumes import stack_volumes
+from pyswarm.manager.features.volumes.preemption import end_default_backups, with_plan
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
@@ -72,7 +73,9 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
         rights = caller_rights()
         check_stack_request(rights, stack)
         snapshot = await self._read()
-        await in_callers_thread(rules.check_removable, snapshot, stack, name, node_id)
+        # The leader's loop ends the default backup of a volume that no service mounts any more.
+        ending = end_default_backups(snapshot, name, node_id, now=self._clock.now())
+        await in_callers_thread(rules.check_removable, with_plan(snapshot, ending), stack, name, node_id)
         authorize(rights, snapshot, rules.forget_volume(snapshot, name, node_id).changes)
 
         node = snapshot.node(node_id)
@@ -81,7 +84,7 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
                 f"its node {node_name(node)} is down",
                 remedy="Repeat the command when the node is back, or after `pyswarm node rm` if it is lost for good.",
             )
-        if node is not None and rules.has_stopping_tasks(snapshot, name, node_id):
+        if ending.changes or (node is not None and rules.has_stopping_tasks(snapshot, name, node_id)):
             return pb.RemoveStackVolumeResponse(is_stopping=True)
 
         # The attempt is recorded first, so that no data is deleted without a record.

@@ -4,6 +4,7 @@ The decisions are in manager/features/volumes.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Unpack
 
 from pyswarm.common.log import get_logger
@@ -28,6 +29,7 @@ from pyswarm.manager.features.volumes.cluster.status import cluster_status
 from pyswarm.manager.features.volumes.health import backup_health
 from pyswarm.manager.features.volumes.local.unrecorded import unrecorded_volumes
 from pyswarm.manager.features.volumes.lookup import one_volume
+from pyswarm.manager.features.volumes.preemption import preempting
 from pyswarm.manager.features.volumes.requests import back_up, discard, forget, move, one_operation, set_policy, verify
 from pyswarm.manager.features.volumes.restore.destination import restore_warnings
 from pyswarm.manager.features.volumes.restore.request import restore, unchanged_volumes
@@ -153,7 +155,9 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
         self, plan_for: Callable[..., Plan], selector: pb.VolumeSelector, **options: object
     ) -> pb.VolumeOperation:
         def decide(snapshot: Snapshot, volume: ManagedVolume) -> Plan:
-            return plan_for(snapshot, volume, now=self._clock.now(), new_id=self._entropy.new_id, **options)
+            now = self._clock.now()
+            start = partial(plan_for, volume=volume, now=now, new_id=self._entropy.new_id, **options)
+            return preempting(snapshot, volume, start, now=now)
 
         return _written_operation(*await self._commit(selector, decide))
 
@@ -190,9 +194,9 @@ def plan_restore(
     volume = one_volume(snapshot, request.volume.name, request.volume.node)
     # The other volumes of the set need not be an operator's to restore.
     only = request.only or not rights.is_admin
-    plan = restore(
-        snapshot,
-        volume,
+    start = partial(
+        restore,
+        volume=volume,
         id=request.id,
         new_name=request.new_name,
         to_node=request.to_node,
@@ -201,6 +205,7 @@ def plan_restore(
         now=now,
         new_id=new_id,
     )
+    plan = preempting(snapshot, volume, start, now=now) if rights.is_admin else start(snapshot)
     authorize(rights, snapshot, plan.changes)
     return volume, plan
 

@@ -1,11 +1,13 @@
 """The cluster's first backup target covers the volumes of services."""
 
+from functools import partial
+
 import pytest
 from lib.worlds.pool_world import PoolWorld, database
 from lib.worlds.volume_world import BIND, LOCAL, NFS, PLUGIN, OperationWorld, mounting
 from msgspec.structs import replace
 
-from pyswarm.common.rules.deferred_defaults import BACKUPS
+from pyswarm.common.rules.deferred_defaults import BACKUPS, noticeable_defaults
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.elevation import elevations
 from pyswarm.manager.core.isolation import no_isolation
@@ -16,15 +18,17 @@ from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.jobs import jobs_on
 from pyswarm.manager.features.volumes.lookup import one_volume
 from pyswarm.manager.features.volumes.policies import policy_changes
+from pyswarm.manager.features.volumes.preemption import preempting
 from pyswarm.manager.features.volumes.results import apply_result
 from pyswarm.manager.features.volumes.schedule import plan_schedule
+from pyswarm.manager.features.volumes.transitions import unfinished_operations
 from pyswarm.manager.migrations.format_8 import convert_services
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import GlobalMode, Mount, ServiceMode, ServiceSpec, VolumeSpec
-from pyswarm.proto.model.volumes import Backup, BackupTarget, ManagedVolume
+from pyswarm.proto.model.volumes import Backup, BackupTarget, ManagedVolume, OperationKind
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJobResult
 
 OFF = {"com.pyswarm.backup": "off"}
@@ -183,10 +187,47 @@ def test_an_upgraded_cluster_with_a_target_waits_for_each_services_next_deploy(w
     assert targets(world) == [("chosen", "another")]
     while world.apply(convert_services(world.snapshot)):
         assert targets(world) == [("chosen", "another")]
-    assert [BACKUPS in world.service(name).deferred_defaults for name in ("db", "chosen")] == [True, False]
+    assert [BACKUPS in noticeable_defaults(world.service(name)) for name in ("db", "chosen")] == [True, False]
 
     world.run(mounting(LOCAL, image="db:2"))
     assert targets(world) == [("chosen", "another"), ("pg", "offsite")]
+
+
+def test_anonymous_volumes_that_the_upgrade_names_wait_for_the_next_deploy_too(world: OperationWorld) -> None:
+    world.run(mounting())
+    as_of_last_release(world)
+    while world.apply(convert_services(world.snapshot)):
+        pass
+    assert noticeable_defaults(world.service("db")) == []
+
+    world.image_volumes = {"db:1": ("/var/lib/db",)}
+    world.settle()
+    assert (targets(world), noticeable_defaults(world.service("db"))) == ([], [BACKUPS])
+
+
+def start_backup(world: OperationWorld) -> None:
+    world.run(mounting(LOCAL))
+    targets(world)
+    world.clock.advance(60)
+    world.apply(plan_schedule(world.snapshot, now=world.clock.now(), new_id=world.new_id).changes)
+    assert [operation.kind for operation in unfinished_operations(world.snapshot)] == [OperationKind.BACKUP]
+
+
+def test_a_default_backup_gives_way_to_a_request_without_an_alert(world: OperationWorld) -> None:
+    start_backup(world)
+    volume, now = one_volume(world.snapshot, "pg", ""), world.clock.now()
+    move = partial(requests.move, volume=volume, to_node="", now=now, new_id=world.new_id)
+    world.apply(preempting(world.snapshot, volume, move, now=now).changes)
+    assert [operation.kind for operation in unfinished_operations(world.snapshot)] == [OperationKind.MOVE]
+    assert alerts(world) == []
+
+
+def test_a_default_backup_ends_with_its_service_and_leaves_no_record(world: OperationWorld) -> None:
+    start_backup(world)
+    world.remove("db")
+    while world.apply(plan_schedule(world.snapshot, now=world.clock.now(), new_id=world.new_id).changes):
+        pass
+    assert (list(unfinished_operations(world.snapshot)), world.snapshot.count("volume")) == ([], 0)
 
 
 def test_a_target_that_is_created_after_the_upgrade_covers_the_running_services() -> None:
