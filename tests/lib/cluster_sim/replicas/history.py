@@ -119,14 +119,15 @@ class LockstepSimulation(ReplicaSimulation):
 
 
 def _clears_history(event: Event) -> bool:
-    """Whether a revision is deleted, or a task that has ended and is not wanted is removed."""
+    """Whether a revision is deleted, or a task that has ended and is not wanted is removed or loses its files."""
     if not isinstance(event.object, Task):
         return event.kind == "revision" and event.action == "delete"
 
     before = event.old if isinstance(event.old, Task) else event.object
     is_on_node = TaskState.ASSIGNED <= before.state <= TaskState.RUNNING
     is_removed = event.action == "delete" or event.object.desired_state is TaskState.REMOVE
-    return is_removed and not before.is_wanted and not is_on_node
+    is_settled = event.object.files_fate != before.files_fate
+    return (is_removed or is_settled) and not before.is_wanted and not is_on_node
 
 
 def _count_wanted(snapshot: Snapshot, service_id: str) -> int:
