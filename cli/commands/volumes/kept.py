@@ -47,9 +47,7 @@ class _Located(NamedTuple):
         return KeptFilesRequest(id=files.id, stack=files.stack, service=files.service, node_id=self.node.id)
 
 
-kept = CommandGroup(
-    "kept", help="Manage the files that deploys have replaced or removed, or that tasks have left behind."
-)
+kept = CommandGroup("kept", help="Manage the files that deploys have replaced or tasks have left.")
 
 
 @kept.command("ls", help="List kept files. The filters are stack, service, node and reason.")

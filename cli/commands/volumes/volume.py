@@ -43,7 +43,7 @@ _LAZY = {
     "move": Lazy(".volumes.move:move", "Move a volume and its tasks to another node."),
     "cancel": Lazy(".volumes.move:cancel", "Cancel the operation in progress on a volume."),
     "target": Lazy(".volumes.target:target", "Manage backup targets: the places that store backups."),
-    "kept": Lazy(".volumes.kept:kept", "Manage the files that deploys have replaced or removed."),
+    "kept": Lazy(".volumes.kept:kept", "Manage the files that deploys have replaced or tasks have left."),
     "rm": Lazy(".volumes.remove:remove", "Remove one or more volumes and their data."),
     "prune": Lazy(".volumes.remove:prune", "Remove unused anonymous volumes."),
 }
