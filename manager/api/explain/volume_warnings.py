@@ -25,6 +25,7 @@ from pyswarm.common.rules.storage.persistence import PERSISTENT_LABEL, keeps_ano
 from pyswarm.common.specs.storage.cluster_volumes import INSTALL_REMEDY, cluster_mounts
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
 from pyswarm.manager.api.explain.data_warnings import data_warnings, next_destination
+from pyswarm.manager.core.operations.shared_volumes import with_shared_volumes
 from pyswarm.manager.core.orchestrator.named_volumes import with_named_volumes
 from pyswarm.manager.core.scheduler.mounts.single_node import VolumeGroups
 from pyswarm.manager.core.tasks.placement import satisfies
@@ -32,6 +33,7 @@ from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import ServiceSpec, container_names, mounts_of
 from pyswarm.proto.model.states import Concurrency, UpdateOrder
@@ -45,6 +47,10 @@ _WRITERS_MAX = 50
 
 def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[str]:
     """Return the warnings for valid specs that are about to be written together."""
+    try:
+        specs = with_shared_volumes(snapshot, specs)
+    except InvalidArgument:
+        return []  # the write will be refused with this error
     with_mounts = [spec for spec in specs if mounts_of(spec.task_template) and _concurrent_tasks(spec)]
     writers = _Writers(snapshot, specs)
     locations = VolumeLocations(snapshot)

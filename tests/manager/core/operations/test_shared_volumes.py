@@ -121,6 +121,12 @@ def test_different_services_share_one_copy_in_any_order(world, client, order):
     assert world.running("app") + world.running("worker") + world.running("proxy") == tasks
 
 
+def test_services_that_will_share_one_copy_get_no_warning(world):
+    assert world.warnings(service("app"), service("worker")) == []
+    deploy(world, service("app"))
+    assert world.warnings(service("proxy", read_only(LOCAL), replicas=3)) == []
+
+
 def test_the_first_placement_suits_every_service_of_the_volume(world):
     deploy(world, service("app"), service("worker", on="n3"))
     assert nodes(world, "app") == nodes(world, "worker") == {"n3"}
