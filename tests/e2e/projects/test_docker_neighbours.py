@@ -7,16 +7,14 @@ from pathlib import Path
 
 import pytest
 from lib.labs.cluster import Cluster
+from lib.projects.docker_on_node import PROGRAMS, on_node
 from lib.projects.project_lab import BUSYBOX, Developer
-from peers.docker_api import clients
 
 from pyswarm.common.specs.compose_labels import NAME_LABEL, SERVICE_LABEL
 from pyswarm.common.values.container_name import EXPOSE_LABEL
-from pyswarm.proto.paths import NodePaths
 
 pytestmark = pytest.mark.exhaustive
 
-PROGRAMS = clients.PROGRAMS["29"].parent
 SOCKET, ROOT = "/var/run/docker.sock", "/var/lib/docker"
 
 
@@ -28,13 +26,6 @@ def server(text: str, **keys: object) -> dict[str, object]:
 
 def write(developer: Developer, **services: object) -> None:
     developer.write({"compose.yaml": json.dumps({"services": services})})
-
-
-def on_node(cluster: Cluster, program: str, *words: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-    """Run one of Docker's clients on m1, against pyswarm's socket."""
-    host = cluster.lab.host("m1")
-    variables = (f"DOCKER_HOST=unix://{NodePaths(host.state).docker_socket}", f"DOCKER_CONFIG={host.state}/docker")
-    return host.run("env", *variables, str(PROGRAMS / program), *words, check=check)
 
 
 def get(cluster: Cluster, url: str, *words: str, on: str = "m1") -> str:

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import ROUTES
 from pyswarm.common.rules.storage.persistence import replica_hostname
+from pyswarm.common.specs.storage.single_node_labels import SINGLE_NODE_LABEL
 from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
 from pyswarm.manager.core.operations.services import stop_or_start_service
@@ -37,10 +38,11 @@ def check_one_user_of_each_address(world):
 
 
 def project(*mounts, networks=("net",), **options):
-    """Return a service as `up` deploys it."""
+    """Return a service as `up` deploys it, with a copy of its volumes on each node."""
     spec = mounting(*mounts, name="shop_db", **options)
     template = replace(spec.task_template, networks=tuple(NetworkReference(network_name=name) for name in networks))
-    return replace(spec, labels={STACK_LABEL: "shop", PROJECT_LABEL: "shop"}, task_template=template)
+    labels = {STACK_LABEL: "shop", PROJECT_LABEL: "shop", SINGLE_NODE_LABEL: "false"}
+    return replace(spec, labels=labels, task_template=template)
 
 
 def identities(world):
