@@ -40,12 +40,8 @@ from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.progress.follow import prepare_goal
-from pyswarm.cli.projects.volumes.takeover import detached_data
 from pyswarm.cli.records import StackChange
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.common.specs.storage.replica_volumes import replica_volumes_of
-from pyswarm.proto.model.objects import PROJECT_LABEL
-from pyswarm.proto.model.spec import ServiceSpec, map_mounts
 
 
 @click.command(
@@ -152,11 +148,6 @@ async def submit_stack(
     unmet = await unmet_needs(client, services)
     echo_warnings(unmet)
     echo_warnings(await unmet_fixed_addresses(client, services, parsed, rows))
-    from_up = [_without_replica_volumes(row.spec) for row in rows if PROJECT_LABEL in row.spec.labels]
-    echo_warnings(
-        f"{line}, which `pyswarm up` has mounted; its data stays on the node"
-        for line in detached_data(services, from_up, removed=())
-    )
     ids = {row.service.spec.name: row.service.id for row in rows}
     goals_by_name = {} if detach else {n: await prepare_goal(client, i, n) for n, i in ids.items()}
     policy = await policy_of(client, request)
@@ -170,9 +161,3 @@ async def submit_stack(
         goals = [replace(goal, tolerates_crashes=True) for goal in goals]
     routed = {spec.name for spec in services if spec.endpoint_spec.routes}
     return result.changes, goals, routed
-
-
-def _without_replica_volumes(spec: ServiceSpec) -> ServiceSpec:
-    """The managers keep those mounted, although the stack file does not name them."""
-    kept = {volume.source for volume in replica_volumes_of(spec)}
-    return map_mounts(spec, lambda mount: replace(mount, source="") if mount.source in kept else mount)
