@@ -79,7 +79,7 @@ async def test_an_operator_cannot_change_what_a_privileged_sidecar_reads() -> No
     with pytest.raises(PermissionDenied, match="service shop_a uses it"):
         await api.rotate("shop_key")
     with pytest.raises(PermissionDenied, match="an elevated service uses the volume shop_data"):
-        await api.create(moved_to_sidecar(volume("shop_data")(WEB)))
+        await api.create(moved_to_sidecar(volume("shop_data")(in_stack("shop_web", image="registry.lab:5000/web:2"))))
     with pytest.raises(PermissionDenied, match="in container shipper"):
         await api.remove("shop_a")
 

@@ -204,7 +204,7 @@ async def test_a_volume_that_an_admin_has_shared_stays_usable_as_far_as_it_was_s
     await api.update(reader(in_stack("shop_web", image="registry.lab:5000/web:2")))
     await api.create(reader(in_stack("shop_report")))
     with pytest.raises(PermissionDenied, match="an elevated service uses the volume"):
-        await api.update(volume()(in_stack("shop_web")))
+        await api.update(volume()(in_stack("shop_web", image="registry.lab:5000/web:2")))
 
 
 async def test_the_ports_that_a_cluster_chose_for_itself_need_an_admin() -> None:

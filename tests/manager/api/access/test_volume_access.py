@@ -8,6 +8,7 @@ from lib.specs.builders import a_service_spec, a_task
 from lib.specs.elevated import container, port, volume
 from msgspec.structs import replace
 
+from pyswarm.common.specs.storage.single_node_labels import SINGLE_NODE_LABEL
 from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.access.view import view_of
 from pyswarm.manager.store.changes import Create
@@ -45,7 +46,8 @@ async def test_the_volume_of_a_service_that_an_admin_gave_more_cannot_be_mounted
     await api.create_secret("blog_key")
     await api.create(restricted(volume("shop_scripts")(in_stack("shop_job"))))
     await api.record_volume_owners()
-    assert "service shop_job uses the volume shop_scripts" in await refusal(api, volume("shop_scripts")(WEB))
+    web = replace(WEB, labels={**WEB.labels, SINGLE_NODE_LABEL: "false"})
+    assert "service shop_job uses the volume shop_scripts" in await refusal(api, volume("shop_scripts")(web))
     await api.create(volume("shop_other")(WEB))
 
 

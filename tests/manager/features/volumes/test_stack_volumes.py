@@ -6,6 +6,7 @@ from lib.worlds.volume_world import OperationWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.common.node.required_volumes import RequiredVolume
+from pyswarm.common.specs.storage.single_node_labels import SINGLE_NODE_LABEL
 from pyswarm.manager.api.access.checks import authorize
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
@@ -32,7 +33,8 @@ from pyswarm.proto.v1.node_storage_pb2 import NodeStorageReport
 
 def service(stack: str, *volumes: str, on: str = "", replicas: int = 1) -> ServiceSpec:
     mounts = (Mount(MountType.VOLUME, name, f"/{index}") for index, name in enumerate(volumes))
-    return replace(mounting(*mounts, name=f"{stack}_db", on=on, replicas=replicas), labels={STACK_LABEL: stack})
+    labels = {STACK_LABEL: stack, SINGLE_NODE_LABEL: "false"}
+    return mounting(*mounts, name=f"{stack}_db", on=on, replicas=replicas, labels=labels)
 
 
 def deployed(*specs: ServiceSpec) -> OperationWorld:
