@@ -18,6 +18,7 @@ from pyswarm.common.specs.newer_fields import (
     check_keeps_route_options,
     has_stripped_task_volume,
 )
+from pyswarm.common.specs.storage.single_node_labels import without_inferred_marks
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.checks import check_request
 from pyswarm.manager.api.access.quotas import has_quotas
@@ -257,7 +258,7 @@ def service_update_decision(
             if not request.rollback:
                 check_keeps_inheritance(service.spec, spec)
             if not (request.rollback or request.removes_newer_fields):
-                check_keeps_newer_fields(service.spec, spec)
+                check_keeps_newer_fields(without_inferred_marks(service.spec), spec)
             if not (request.rollback or request.removes_route_options):
                 check_keeps_route_options(service.spec, spec)
             plan = services.update_service(
