@@ -79,14 +79,10 @@ def test_a_half_full_synchronous_volume_is_restored_in_place_and_then_on_one_mac
         run("node rm --force w1 w2")
         output = run("volume restore --all-lost --yes")
         assert "volume pg will have one copy only" in output
-        assert f"host folder {folder}" in output
-        cluster.until(lambda: "mount it on m2" in run("why conf"), "the task has tried the new machine")
+        assert f"Check host path {folder} on node m2" in output
         folder.mkdir()
-        run("service update --force -d conf")
         fixes = r"`pyswarm (node update --label-add|service update --(?:constraint|affinity|re\w+)-)([^`]*)`"
         for start, rest in re.findall(fixes, output):
-            if rest.endswith((" NODE", "==ID conf")):
-                continue  # these are for a folder that another machine has
             run(start + rest + " -d" * start.startswith("service"))
         wait_for(db=1, wiki=1, web=2, apart=2, large=1, agent=1, conf=1)
         run("service exec db md5sum -c /data/sum")
