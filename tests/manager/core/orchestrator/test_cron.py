@@ -346,6 +346,7 @@ def test_no_scheduled_time_ever_has_two_runs_and_forbid_never_two_active_ones(sc
             number = spec.task_template.force_update + 1
             with suppress(FailedPrecondition):
                 world.update(replace(spec, task_template=replace(spec.task_template, force_update=number)))
+            check(world)
         else:
             until(world, world.clock.now() + seconds)
     assert all(count == 1 for count in times.values())
