@@ -14,7 +14,6 @@ from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.manager.api.explain.contention import Contention
 from pyswarm.manager.api.explain.loss_scenario import LossScenario
 from pyswarm.manager.api.explain.verdicts import NodeGroup, remedies, verdicts_on
-from pyswarm.manager.core.orchestrator.run_guard import awaited_node
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.node_table import NodeTable
@@ -22,6 +21,7 @@ from pyswarm.manager.core.tasks.conditions import worst_condition
 from pyswarm.manager.core.tasks.names import name_of_node, node_reference
 from pyswarm.manager.core.tasks.placement import is_lost, reason_to_leave
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
+from pyswarm.manager.core.tasks.run_guard import awaited_node
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.node_loss import Outcome, ServiceImpact
 from pyswarm.proto.model.objects import Node, Service, Task

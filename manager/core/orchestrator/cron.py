@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from pyswarm.common.values.cron import last_run_time, next_run_time
 from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.orchestrator.jobs import plan_run
-from pyswarm.manager.core.orchestrator.run_guard import blocking_run
+from pyswarm.manager.core.tasks.run_guard import blocking_run
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.store.changes import Change, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot

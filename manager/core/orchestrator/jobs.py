@@ -25,12 +25,6 @@ from pyswarm.manager.core.health.counts import completed_slots
 from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.orchestrator.moves.node_conditions import ConditionPolicy
 from pyswarm.manager.core.orchestrator.restart import restart_after_exit, restart_after_node_loss
-from pyswarm.manager.core.orchestrator.run_guard import (
-    awaited_node,
-    describe_node_wait,
-    may_still_run,
-    unfinished_earlier_tasks,
-)
 from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
 from pyswarm.manager.core.orchestrator.successors import as_successor
 from pyswarm.manager.core.orchestrator.updates.pending_revision import with_current_version
@@ -41,6 +35,12 @@ from pyswarm.manager.core.tasks.placement import (
     is_drained,
     reason_to_leave,
     satisfies,
+)
+from pyswarm.manager.core.tasks.run_guard import (
+    awaited_node,
+    describe_node_wait,
+    may_still_run,
+    unfinished_earlier_tasks,
 )
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
