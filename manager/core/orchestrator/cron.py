@@ -42,7 +42,8 @@ def reconcile_scheduled(snapshot: Snapshot, service: Service, *, now: float, new
     """Return the next changes of a scheduled job. Repeated calls converge until its next scheduled time."""
     schedule = service.spec.schedule
     assert schedule is not None
-    step = _advance_schedule(service, schedule, now)
+    restored_at = 0.0 if snapshot.cluster is None else snapshot.cluster.restored_at
+    step = _advance_schedule(service, schedule, now, restored_at=restored_at)
     if step.service != service:
         return Plan((Update(step.service),), step.recheck_at, step.why)
 
@@ -96,7 +97,7 @@ def with_manual_run(service: Service) -> Service:
     return _with_new_run(replace(service, cron=replace(service.cron, message="")), schedule, 0.0)
 
 
-def _advance_schedule(service: Service, schedule: CronSchedule, now: float) -> _ScheduleStep:
+def _advance_schedule(service: Service, schedule: CronSchedule, now: float, *, restored_at: float) -> _ScheduleStep:
     """Advance the schedule to `now`, and start a run if one is due."""
     status = service.cron
     if schedule.suspended:
@@ -116,14 +117,19 @@ def _advance_schedule(service: Service, schedule: CronSchedule, now: float) -> _
     if scheduled_at <= processed_until:
         return _ScheduleStep(service, recheck_at)
 
-    skip_reason = _skip_reason(service, schedule, scheduled_at, now)
+    skip_reason = _skip_reason(service, schedule, scheduled_at, now, restored_at=restored_at)
     advanced = replace(service, cron=replace(status, last_at=scheduled_at, message=skip_reason))
     if skip_reason:
         return _ScheduleStep(advanced, recheck_at, f"no run: {skip_reason}")
     return _ScheduleStep(_with_new_run(advanced, schedule, scheduled_at), recheck_at, "a run is due")
 
 
-def _skip_reason(service: Service, schedule: CronSchedule, scheduled_at: float, now: float) -> str:
+def _skip_reason(
+    service: Service, schedule: CronSchedule, scheduled_at: float, now: float, *, restored_at: float
+) -> str:
+    if scheduled_at <= restored_at <= now:
+        return "the managers were restored from a state before that time, and do not know whether it has run"
+
     late = now - scheduled_at
     if late > schedule.missed_run_window_seconds:
         return f"it was missed by {late:.0f} s, and the window is {schedule.missed_run_window_seconds:g} s"

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.manager.core.tasks.names import node_reference
+from pyswarm.manager.core.tasks.run_guard import waits_for_silent_nodes
 from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.core.volumes.locations import (
     NAMES_MAX,
@@ -40,6 +41,8 @@ def awaited_nodes(locations: VolumeLocations, task: Task, revision: Revision) ->
         return ()  # a task that is bound to a node can only use what that node has
 
     service = snapshot.service(task.service_id)
+    if service is not None and waits_for_silent_nodes(service.spec):
+        return unreported_nodes(snapshot)  # one of them may still have a task of a run that the managers do not know
     if service is None or not waits_for_data(snapshot, service):
         return _nodes_with(snapshot, Inventory.EXPECTED) if task.keeps_files else ()
 

@@ -47,13 +47,17 @@ class RestoredWorld(OperationWorld):
     def report(self, *node_ids: str) -> None:
         """Let the nodes connect and report, one after the other. Tasks may start in between."""
         for node_id in node_ids:
-            self.apply([Update(self.in_state(node_id, NodeState.READY))])
-            self.apply(record_inventory(self.snapshot, node_id, self.disks[node_id]).changes)
-            assert not record_inventory(self.snapshot, node_id, self.disks[node_id]).changes, "a new leader repeats it"
-            self._run_inventory_loop()
-            self.apply(finish_inventory(self.snapshot, node_id).changes)
+            self.connect(node_id)
             self.dead.discard(node_id)
             self.rounds(20)
+
+    def connect(self, node_id: str) -> None:
+        """Let a node report. Its agent does nothing else yet."""
+        self.apply([Update(self.in_state(node_id, NodeState.READY))])
+        self.apply(record_inventory(self.snapshot, node_id, self.disks[node_id]).changes)
+        assert not record_inventory(self.snapshot, node_id, self.disks[node_id]).changes, "a new leader repeats it"
+        self._run_inventory_loop()
+        self.apply(finish_inventory(self.snapshot, node_id).changes)
 
     def round(self, *, not_after: float = float("inf")) -> float | None:
         self._run_inventory_loop()

@@ -23,6 +23,7 @@ from pyswarm.manager.core.tasks.task_data import name_on_node
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.location_draft import DraftLocation, LocationDraft
 from pyswarm.manager.core.volumes.locations import keeps_data, locations_of_volume, locations_on
+from pyswarm.manager.features.volumes.inventory.job_runs import follow_reported_runs
 from pyswarm.manager.features.volumes.inventory.outdated_tasks import OutdatedTasks, stopped_for_restore
 from pyswarm.manager.store.changes import Change, Create, Plan
 from pyswarm.manager.store.snapshot import Snapshot
@@ -65,11 +66,13 @@ class _Comparison:
             if name not in self._copies and not is_standalone:
                 self._record_unused_volume(entry.volume)
 
+        runs: Iterable[Change] = ()
         if self._report.HasField("inventory"):
             self._stop_absent_tasks()
+            runs = follow_reported_runs(self._snapshot, self._node.id, self._report.inventory)
 
         changes = (*self._draft.changes(), *self._outdated.changes(), *map(Create, self._adopted), *self._new_mounts())
-        return Plan(changes, why=f"node {node_name(self._node)} has reported its volumes and tasks")
+        return Plan((*changes, *runs), why=f"node {node_name(self._node)} has reported its volumes and tasks")
 
     def _check_record(self, location: DataLocation) -> None:
         copy = self._draft.at(location.storage, location.node_id)

@@ -1,0 +1,86 @@
+"""Managers that are restored from an older state repeat no run of a scheduled job."""
+
+import pytest
+from lib.specs.builders import a_service_spec
+from lib.worlds.restored_world import RestoredWorld
+from lib.worlds.world import WORK_SECONDS
+from msgspec.structs import replace
+
+from pyswarm.common.values.cron import next_run_time
+from pyswarm.proto.model.spec import CronSchedule, ReplicatedJob
+from pyswarm.proto.model.states import JobState, TaskState
+
+NIGHTLY = CronSchedule("0 3 * * *")
+NODES = ("n1", "n2", "n3")
+
+
+def with_job() -> RestoredWorld:
+    world = RestoredWorld()
+    world.create(a_service_spec("report", job=ReplicatedJob(1, 1), schedule=NIGHTLY))
+    world.run_for(1)
+    return world
+
+
+def run_now(world: RestoredWorld) -> None:
+    spec = world.service("report").spec
+    template = replace(spec.task_template, force_update=spec.task_template.force_update + 1)
+    world.update(replace(spec, task_template=template))
+
+
+def test_a_time_that_was_due_before_the_restore_is_missed() -> None:
+    world = with_job()
+    backup = world.back_up()
+    world.run_for(next_run_time(NIGHTLY, world.clock.now()) - world.clock.now() + WORK_SECONDS + 5)
+    assert world.service("report").job_status.state is JobState.COMPLETE
+
+    world.restore(backup)
+    world.report(*NODES)
+    assert world.tasks("report") == ()
+    assert "do not know whether it has run" in world.service("report").cron.message
+
+
+@pytest.mark.parametrize("had_started", [True, False])
+def test_a_run_that_has_completed_since_the_backup_is_not_repeated(had_started: bool) -> None:
+    world = with_job()
+    run_now(world)
+    if had_started:
+        world.run_for(1)
+    backup = world.snapshot
+    world.run_for(WORK_SECONDS + 5)
+
+    world.restore(backup)
+    world.report(*NODES)
+    assert not any(task.is_live or task.state is TaskState.COMPLETE for task in world.tasks("report"))
+    assert "its outcome is unknown" in world.service("report").job_status.message
+
+
+def test_a_run_that_a_node_still_has_goes_on() -> None:
+    world = with_job()
+    run_now(world)
+    world.run_for(1)
+    world.restore(world.snapshot)
+    world.report(*NODES)
+    world.run_for(WORK_SECONDS + 5)
+    assert world.service("report").job_status.state is JobState.COMPLETE
+
+
+def test_a_new_run_waits_for_the_task_of_a_run_that_the_backup_lacks() -> None:
+    world = with_job()
+    backup = world.back_up()
+    run_now(world)
+    world.run_for(1)
+    (first,) = world.running("report")
+
+    world.restore(backup)
+    world.report(*(id for id in NODES if id != first.node_id))
+    run_now(world)
+    world.run_for(120)
+    assert not any(task.node_id for task in world.tasks("report"))
+
+    world.connect(first.node_id)
+    world.run_for(5)
+    assert [task.id for task in world.tasks("report") if task.node_id] == [first.id]
+
+    world.dead.clear()
+    world.run_for(WORK_SECONDS + 5)
+    assert world.service("report").job_status.state is JobState.COMPLETE
