@@ -204,6 +204,8 @@ def describe_tasks(containers: Iterable[runtime_pb2.Container]) -> list[pb.NodeT
         for mount in config.mounts:
             if mount.type == types_pb2.VOLUME and mount.source:
                 task.volumes[mount.source] |= not mount.read_only
+            elif mount.type == types_pb2.BIND and not mount.read_only and mount.source not in task.written_paths:
+                task.written_paths.append(mount.source)
         if container.id != task_id:
             continue  # an init container or a sidecar
 
@@ -211,7 +213,7 @@ def describe_tasks(containers: Iterable[runtime_pb2.Container]) -> list[pb.NodeT
         slot = labels.get(TASK_NAME_LABEL, "").removeprefix(f"{task.service_name}.").removesuffix(f".{task_id}")
         task.slot = int(slot) if slot.isdecimal() and slot != labels.get(_NODE_LABEL) else 0
         task.started_at, task.is_running = container.started_at, is_alive(container)
-        task.keeps_files = config.keeps_files
+        task.keeps_files, task.stack = config.keeps_files, labels.get(STACK_LABEL, "")
     return list(tasks.values())
 
 

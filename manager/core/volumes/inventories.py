@@ -6,6 +6,8 @@ The records are then older than the disks. features/volumes/inventory asks each 
 from collections.abc import Sequence
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.storage.host_data import written_folders
+from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.run_guard import waits_for_silent_nodes
@@ -19,7 +21,7 @@ from pyswarm.manager.core.volumes.locations import (
 )
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, Inventory, Presence, Storage, UseState
-from pyswarm.proto.model.objects import Node, Revision, Task
+from pyswarm.proto.model.objects import Node, Revision, Service, Task
 
 
 def unreported_nodes(snapshot: Snapshot) -> Sequence[Node]:
@@ -33,8 +35,8 @@ def has_unreported_nodes(snapshot: Snapshot) -> bool:
 def awaited_nodes(locations: VolumeLocations, task: Task, revision: Revision) -> Sequence[Node]:
     """Return the nodes that must report before a pending task is placed.
 
-    Any node may have newer data, so every task with data waits for those that are expected soon. Only a task that would
-    start empty waits for the others.
+    Any node may have newer data, so every task with data waits for those that are expected soon. Only a task that could
+    start empty, or beside one that the managers do not know, waits for the others.
     """
     snapshot = locations.snapshot
     if task.node_id or not has_unreported_nodes(snapshot):
@@ -46,6 +48,10 @@ def awaited_nodes(locations: VolumeLocations, task: Task, revision: Revision) ->
     if service is None or not waits_for_data(snapshot, service):
         return _nodes_with(snapshot, Inventory.EXPECTED) if task.keeps_files else ()
 
+    if writes_outside_volumes(service):
+        # No record proves that a folder is the latest, or that its writer has stopped.
+        return unreported_nodes(snapshot)
+
     volumes = local_volumes(revision.task_template, revision.service_name, task.slot)
     # Only a node knows whether the image has a `VOLUME`, so that is open until a task has started.
     has_started = earlier_of(task).version_in_use > 0
@@ -53,6 +59,11 @@ def awaited_nodes(locations: VolumeLocations, task: Task, revision: Revision) ->
     if may_have_anonymous_volumes or not all(_has_known_data(locations, task, revision, name) for name in volumes):
         return unreported_nodes(snapshot)
     return _nodes_with(snapshot, Inventory.EXPECTED) if volumes or task.keeps_files else ()
+
+
+def writes_outside_volumes(service: Service) -> bool:
+    """Whether a replica has its data in host folders, or on shared storage that it alone may write."""
+    return keeps_of(service).is_sole_writer or bool(written_folders(service.spec))
 
 
 def inventory_wait(nodes: Sequence[Node], service_name: str) -> str:

@@ -3,9 +3,11 @@
 from lib.worlds.volume_world import OperationWorld
 from msgspec.structs import replace
 
+from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
+from pyswarm.common.specs.storage.volume_options import is_named_volume
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
-from pyswarm.manager.core.tasks.task_data import local_volumes
+from pyswarm.manager.core.tasks.task_data import name_in_slot
 from pyswarm.manager.core.volumes.cluster_users import named_mounts
 from pyswarm.manager.features.volumes.inventory.moved_volumes import follow_moved_volume
 from pyswarm.manager.features.volumes.inventory.progress import expect_inventories, finish_inventory, overdue_changes
@@ -14,7 +16,8 @@ from pyswarm.manager.features.volumes.recovery import end_after_cluster_restore
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation
-from pyswarm.proto.model.objects import Task
+from pyswarm.proto.model.objects import Revision, Task
+from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
@@ -101,7 +104,8 @@ class RestoredWorld(OperationWorld):
                 started_at=task.status.running_at,
                 is_running=task.state is TaskState.RUNNING,
                 keeps_files=task.keeps_files,
-                volumes=local_volumes(revision.task_template, revision.service_name, task.slot),
+                volumes=_volumes_of(revision, task.slot),
+                written_paths=sorted(host_data_paths(revision.task_template)),
             )
         return report
 
@@ -110,3 +114,9 @@ class RestoredWorld(OperationWorld):
         self.disks[new_id] = pb.NodeStorageReport(volumes=self.disks[node_id].volumes, inventory=pb.NodeInventory())
         model = next(iter(self.snapshot.nodes()))
         self.join(replace(model, id=new_id, number=99, description=replace(model.description, hostname=new_id)))
+
+
+def _volumes_of(revision: Revision, slot: int) -> dict[str, bool]:
+    """A node lists the volumes of every driver."""
+    mounts = filter(is_named_volume, mounts_of(revision.task_template))
+    return {name_in_slot(mount.source, revision.service_name, slot): not mount.read_only for mount in mounts}

@@ -4,12 +4,15 @@ A node gets no assignments before this, so it still has the containers of the ta
 show which slot has used which volume, and they have the replicas' files.
 """
 
+import posixpath
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.storage.host_data import may_hold_data
 from pyswarm.common.rules.tasks.slot_history import age_key
 from pyswarm.common.specs.storage.replica_volumes import can_name, identify_replica_volume
 from pyswarm.common.specs.storage.volume_options import LOCAL
@@ -21,6 +24,7 @@ from pyswarm.manager.core.tasks.keeps import names_volumes
 from pyswarm.manager.core.tasks.network_support import addressed_network_ids
 from pyswarm.manager.core.tasks.task_data import name_on_node
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.inventories import writes_outside_volumes
 from pyswarm.manager.core.volumes.location_draft import DraftLocation, LocationDraft
 from pyswarm.manager.core.volumes.locations import keeps_data, locations_of_volume, locations_on
 from pyswarm.manager.features.volumes.inventory.job_runs import follow_reported_runs
@@ -96,16 +100,32 @@ class _Comparison:
             return  # the managers deleted it while this node was away
 
         is_replica = service is not None and not service.spec.mode.is_job
+        is_job = service is not None and not is_replica
+        use = DataUse(reported.service_name, reported.slot, reported.service_id, is_job=is_job, has_run=True)
+        record = partial(self._record_use, is_latest=last_start > 0, is_running=reported.is_running)
         for name, is_written in reported.volumes.items():
             if (copy := self._copy_for(name, service, reported.slot)) is not None:
-                use = DataUse(reported.service_name, reported.slot, reported.service_id, has_run=True)
-                use = replace(use, is_read_only=not is_written, is_job=service is not None and not is_replica)
-                if (identity := self._identify(name)) is not None:
-                    use = replace(use, replica_volume=identity[2])
-                self._record_use(copy, use, is_latest=last_start > 0, is_running=reported.is_running)
+                identity = self._identify(name)
+                replica_volume = None if identity is None else identity[2]
+                record(copy, replace(use, is_read_only=not is_written, replica_volume=replica_volume))
 
-        if service is not None and is_replica and known and (reported.keeps_files or reported.volumes):
+        folders = self._written_folders(service, reported)
+        for folder in folders:
+            record(self._draft.at(folder, self._node.id), use)
+
+        if service is not None and is_replica and known and (reported.keeps_files or reported.volumes or folders):
             self._adopt(service, reported, known)
+
+    def _written_folders(self, service: Service | None, reported: pb.NodeTask) -> list[Storage]:
+        """A global service's folders have no records."""
+        mounted = () if service is None else self._draft.mounts.of_slot(service, reported.slot)
+        known = {name_on_node(each.name, self._node): each for each in mounted if each.kind is StorageKind.FOLDER}
+        paths = dict.fromkeys(map(posixpath.normpath, reported.written_paths if reported.slot else ()))
+        return [
+            known.get(path, Storage(path, StorageKind.FOLDER, reported.stack))
+            for path in paths
+            if may_hold_data(path) and not has_placeholder(path)
+        ]
 
     def _tasks_of_slot(self, service: Service, slot: int) -> list[Task]:
         tasks = self._snapshot.tasks_of_service(service.id)
@@ -237,10 +257,14 @@ class _Comparison:
         """The node would start them afresh, although their slot's latest data may be on another node."""
         present = {task.id for task in self._report.inventory.tasks}
         for task in self._snapshot.tasks_of_node(self._node.id):
-            revision = self._snapshot.revision_of(task)
-            has_data = task.keeps_files or (revision is not None and keeps_data(revision.task_template))
-            if has_data and task.state is TaskState.RUNNING and task.id not in present:
+            is_on_node = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
+            if is_on_node and task.id not in present and self._has_data(task):
                 self._outdated.stop(task.id)
+
+    def _has_data(self, task: Task) -> bool:
+        service, revision = self._snapshot.service(task.service_id), self._snapshot.revision_of(task)
+        has_volumes = revision is not None and keeps_data(revision.task_template)
+        return task.keeps_files or has_volumes or (service is not None and writes_outside_volumes(service))
 
 
 def _newest_of_each_slot(tasks: Iterable[pb.NodeTask]) -> list[pb.NodeTask]:

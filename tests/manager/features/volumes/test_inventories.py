@@ -4,14 +4,14 @@ from itertools import permutations
 
 import pytest
 from lib.worlds.restored_world import RestoredWorld
-from lib.worlds.volume_world import LOCAL, mounting
+from lib.worlds.volume_world import BIND, LOCAL, NFS, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.core.volumes.data_sources import recovery_remedy
 from pyswarm.manager.core.volumes.records import create_or_update, record_for
 from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import Availability, Persistence, VolumePolicy
+from pyswarm.proto.model.states import Availability, Persistence, TaskState, VolumePolicy
 from pyswarm.proto.model.volumes import ManagedVolume
 
 NODES = ("n1", "n2", "n3")
@@ -256,3 +256,40 @@ def test_a_task_that_the_managers_had_deleted_before_the_backup_changes_nothing(
     world.disks["n2"].inventory.tasks[0].started_at -= 100
     world.report("n2", "n1", "n3")
     assert [other.id for other in world.running("db")] == [task.id]
+
+
+@in_any_order
+@pytest.mark.parametrize("is_deployed_first", [True, False])
+def test_a_later_service_finds_its_host_folder(order: tuple[str, ...], is_deployed_first: bool) -> None:
+    world = with_late_service(mounting(BIND), "n3")
+    if not is_deployed_first:
+        world.report(*order)
+    world.create(mounting(BIND))
+    if is_deployed_first:
+        world.report(*order)
+    world.settle()
+    assert world.nodes_of("db") == ["n3"]
+
+
+def test_a_sole_writer_waits_for_the_node_to_which_it_has_moved_since_the_backup() -> None:
+    world = RestoredWorld()
+    run_on(world, mounting(NFS), "n1")
+    backup = world.back_up()
+    world.drain("n2", Availability.PAUSE)
+    world.drain("n1")
+    world.settle()
+    assert world.nodes_of("db") == ["n3"]
+
+    world.restore(backup)
+    world.disks["n1"].inventory.ClearField("tasks")
+    world.report("n1", "n2")
+    world.run_for(120)
+    assert "waits for node n3 to report" in world.wait_reason("db")
+
+    world.connect("n3")
+    world.run_for(5)
+    assert [task.node_id for task in world.tasks("db") if task.state is TaskState.RUNNING] == ["n3"]
+
+    world.dead.clear()
+    world.settle()
+    assert len(world.running("db")) == 1
