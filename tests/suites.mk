@@ -113,7 +113,12 @@ sim-node-loss: dev
 sim-replicas: dev
 	@$(PY) tests/sim/run_cluster.py --replicas --seeds $(SEEDS) --first $(SEED) $(OPTIONS)
 
-# The same scenario must lead to the same decisions with every history limit.
+# The second scenario of sim-replicas alone: nothing is lost or done twice under default settings.
+.PHONY: sim-defaults
+sim-defaults: dev
+	@$(PY) tests/sim/run_cluster.py --defaults --seeds $(SEEDS) --first $(SEED) $(OPTIONS)
+
+# The first scenario of sim-replicas must lead to the same decisions with every history limit.
 .PHONY: sim-history
 sim-history: dev
 	@$(PY) tests/sim/run_cluster.py --history --seeds $(SEEDS) --first $(SEED) $(OPTIONS)

@@ -4,8 +4,9 @@
 
 One seed in ten, each that ends in 9, overloads the managers; the others have the remaining faults.
 With --node-loss, every seed instead compares the prediction of `pyswarm why --without` with the loss itself.
-With --replicas, it checks that replicas keep their data, their room and a version that works. With --history, it runs
-that scenario with several history limits, and compares the decisions.
+With --replicas, it runs two scenarios. In the first, replicas must keep their data, their room and a version that
+works; --history runs it with several history limits, and compares the decisions. In the second, which --defaults runs
+alone, nothing may be lost or done twice under default settings.
 
 Ends with one line of JSON, and exits with 1 when a seed fails. A failing seed prints the violation, the end of its
 trace and the command that reproduces it.
@@ -25,6 +26,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from lib.cluster_sim.node_loss import simulate_loss
 from lib.cluster_sim.overload import OverloadSimulation
+from lib.cluster_sim.replicas.defaults.scenario import DefaultsSimulation
 from lib.cluster_sim.replicas.history import compare_history_limits
 from lib.cluster_sim.replicas.scenario import ReplicaSimulation
 from lib.cluster_sim.simulation import Broken, Report, Simulation, simulate
@@ -36,17 +38,20 @@ def _simulate_faults(seed: int) -> Report:
     return simulate(seed, OverloadSimulation if seed % OVERLOAD_EVERY == OVERLOAD_EVERY - 1 else Simulation)
 
 
+_simulate_defaults = partial(simulate, kind=DefaultsSimulation)
+
 SCENARIOS = {
-    "cluster": _simulate_faults,
-    "node-loss": simulate_loss,
-    "replicas": partial(simulate, kind=ReplicaSimulation),
-    "history": compare_history_limits,
+    "cluster": [_simulate_faults],
+    "node-loss": [simulate_loss],
+    "replicas": [partial(simulate, kind=ReplicaSimulation), _simulate_defaults],
+    "defaults": [_simulate_defaults],
+    "history": [compare_history_limits],
 }
 
 
-def _outcome(seed: int, *, scenario: str) -> Report | str:
+def _outcome(seed: int, *, scenario: str) -> list[Report] | str:
     try:
-        return SCENARIOS[scenario](seed)
+        return [run(seed) for run in SCENARIOS[scenario]]
     except Broken as broken:
         return str(broken)
 
@@ -75,10 +80,10 @@ def main() -> int:
     again = f"make sim-{options.scenario}"
     with ProcessPoolExecutor(options.processes) as pool:
         for seed, outcome in zip(seeds, pool.map(run, seeds, chunksize=5), strict=True):
-            if isinstance(outcome, Report):
-                reports.append(outcome)
+            if isinstance(outcome, list):
+                reports += outcome
                 if options.digest:
-                    print(seed, outcome.digest)
+                    print(seed, *(report.digest for report in outcome))
             else:
                 broken.append(seed)
                 print(f"{outcome}\nrun it again: {again} SEEDS=1 SEED={seed}\n", flush=True)

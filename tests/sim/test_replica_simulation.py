@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from lib.cluster_sim.replicas.defaults.rules import RULES
 from lib.cluster_sim.replicas.history import compare_history_limits
 from lib.cluster_sim.replicas.scenario import ReplicaSimulation
 from lib.cluster_sim.simulation import Broken, simulate
@@ -30,7 +31,7 @@ DEFECTS = {
 @pytest.mark.long
 def test_replicas_keep_their_data_their_room_and_a_working_version() -> None:
     output = _run_seeds("--replicas", "--seeds=30")
-    for rule in DEFECTS:
+    for rule in (*DEFECTS, *RULES):
         assert f"checked: {rule}" in output
 
 

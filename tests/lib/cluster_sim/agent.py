@@ -23,6 +23,7 @@ from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.dispatcher.serving.node_watch import SessionEnd
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE, DISK_FULL, NodeCondition
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import ContainerStatus, HostFolder, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.worker.network.model.views import Views, apply_updates
@@ -55,9 +56,6 @@ HEALTH_SECONDS = (0.0, 0.8)
 UNHEALTHY_SECONDS = 3.0
 """How long a container may be unhealthy before its agent gives it up."""
 
-JOB_SECONDS = (0.5, 6.0)
-"""How long a job's container runs."""
-
 
 @dataclass
 class AgentTask:
@@ -70,12 +68,17 @@ class AgentTask:
     node_condition: str = ""
     container: ContainerStatus | None = None
     folders: tuple[HostFolder, ...] = ()
+    named_volumes: tuple[ReplicaVolume, ...] = ()
     changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
     def report(self) -> TaskStatus:
         return TaskStatus(
-            self.status, node_condition=self.node_condition, container_status=self.container, folders=self.folders
+            self.status,
+            node_condition=self.node_condition,
+            container_status=self.container,
+            folders=self.folders,
+            named_volumes=self.named_volumes,
         )
 
     @property
@@ -84,6 +87,9 @@ class AgentTask:
 
 
 class SimAgent:
+    job_seconds = (0.5, 6.0)
+    """How long a job's container runs."""
+
     def __init__(
         self,
         node_id: str,
@@ -100,6 +106,7 @@ class SimAgent:
         self.views = Views()
         self.images: set[str] = set()
         self.can_pull: Callable[[str], bool] = lambda image: MISSING not in image
+        self.on_completed: Callable[[AgentTask], None] = lambda _: None
         self.features: tuple[str, ...] = (IMAGE_PREFETCH,)
         self.missing_paths: set[str] = set()
         """A task that mounts one of these is rejected."""
@@ -267,6 +274,7 @@ class SimAgent:
         stop = end.subscribe(assigner.woken)
         self._session_since = (asyncio.get_running_loop().time(), end)
         try:
+            await assigner._wait_for_inventory()
             with assigner.listening():
                 while not end.is_over:
                     if (due := assigner.next_message()) is not None:
@@ -394,8 +402,9 @@ class SimAgent:
             if CRASHING in container.image and await self._until_or(self._rng.uniform(*CRASH_SECONDS), held):
                 return TaskState.FAILED
             is_job = held.assigned.task.desired_state is TaskState.COMPLETE
-            has_worked = await self._until_or(self._rng.uniform(*JOB_SECONDS) if is_job else None, held)
+            has_worked = await self._until_or(self._rng.uniform(*self.job_seconds) if is_job else None, held)
             if has_worked:
+                self.on_completed(held)
                 return TaskState.COMPLETE
         if not held.is_running:
             return TaskState.FAILED

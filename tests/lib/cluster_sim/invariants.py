@@ -67,6 +67,12 @@ class InvariantChecker:
         self.nodes_lost = 0
         self.reinstatements = 0
 
+    def restored(self) -> None:
+        """Restored managers may know none of the tasks that the nodes have, and number their runs anew."""
+        self._given_up.update(id for agent in self._agents.values() for id in agent.tasks)
+        self._unreplaced.clear()
+        self._begun.clear()
+
     # -- at every commit
 
     def committed(self, commit: Commit, now: float) -> None:

@@ -448,6 +448,20 @@ class Simulation:
         self._faulty.discard(agent.node_id)
         self._blipped[agent.node_id] = self.clock.now() + BETWEEN_BLIPS_SECONDS
 
+    async def _outage(self, agent: SimAgent, begin: Callable[[SimAgent], None], *, seconds: float) -> None:
+        if agent.node_id in self._faulty:
+            return
+        self._faulty.add(agent.node_id)
+        self._trace(f"{agent.node_id}: {begin.__name__}")
+        begin(agent)
+        await asyncio.sleep(seconds)
+
+        self._trace(f"{agent.node_id}: recovers")
+        agent.recover()
+        assert self.store.view.cluster is not None
+        await asyncio.sleep(self.store.view.cluster.spec.heartbeat_period_seconds)
+        self._faulty.remove(agent.node_id)
+
     async def _power_cut(self) -> None:
         with self._faulty_node("loses power") as agent:
             if agent is not None:

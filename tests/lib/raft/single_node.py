@@ -105,6 +105,10 @@ class SingleNodeConsensus:
         """Be elected, in a new term."""
         self._board.publish(Leadership(self.leadership.term + 1, self._self, is_leader=True, is_ready=True))
 
+    def start_anew(self, member: Member, *, index: int) -> None:
+        """Be the only member of a restored cluster, whose state machine has applied `index`."""
+        self._self, self._members, self._index = member, {member.raft_id: member}, index
+
     def lose_quorum(self) -> None:
         """Refuse writes and reads until `regain_quorum`."""
         self._has_quorum = False

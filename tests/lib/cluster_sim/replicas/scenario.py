@@ -1,6 +1,7 @@
 """Replicas on full nodes go through crashes, bad updates, rollbacks, reboots and the upgrade of the store's format.
 
 The rules are in disks.py, room.py and versions.py, and those for the final state in outcome.py.
+defaults/ has a second scenario, with jobs, other kinds of storage and restores.
 """
 
 import asyncio
@@ -161,19 +162,6 @@ class ReplicaSimulation(Simulation):
 
     async def _disconnect(self, name: str, rng: Random) -> None:
         await self._outage(self._node_of(name, rng), SimAgent.cut_off, seconds=rng.uniform(4.0, 14.0))
-
-    async def _outage(self, agent: SimAgent, begin: Callable[[SimAgent], None], *, seconds: float) -> None:
-        if agent.node_id in self._faulty:
-            return
-        self._faulty.add(agent.node_id)
-        self._trace(f"{agent.node_id}: {begin.__name__}")
-        begin(agent)
-        await asyncio.sleep(seconds)
-
-        self._trace(f"{agent.node_id}: recovers")
-        agent.recover()
-        await asyncio.sleep(HEARTBEAT_SECONDS)
-        self._faulty.remove(agent.node_id)
 
     async def _drain_node(self, name: str, rng: Random) -> None:
         node_id = self._node_of(name, rng).node_id
