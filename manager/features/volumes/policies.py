@@ -183,8 +183,8 @@ def _new_default_records(
 
 
 def with_policy(volume: ManagedVolume, policy: BackupPolicy, *, now: float) -> ManagedVolume:
-    """Return the record with a new policy. If the target changes, a backup is due soon and old errors are cleared."""
-    if policy.target == volume.policy.target:
+    """Return the record with a new policy. A newly chosen target gets a backup soon, and old errors are cleared."""
+    if (policy.target, policy.is_default) == (volume.policy.target, volume.policy.is_default):
         return replace(volume, policy=policy)
     status = BackupStatus(volume.status.attempted_at, volume.status.succeeded_at)
     return replace(volume, policy=policy, policy_since=now, status=status, verify_error="")

@@ -15,6 +15,7 @@ from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
 from pyswarm.manager.features.backups.targets import remove_target
 from pyswarm.manager.features.volumes import requests
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
+from pyswarm.manager.features.volumes.health import FIRST_BACKUP_DELAY_SECONDS, next_backup_at
 from pyswarm.manager.features.volumes.jobs import jobs_on
 from pyswarm.manager.features.volumes.lookup import one_volume
 from pyswarm.manager.features.volumes.policies import policy_changes
@@ -28,7 +29,7 @@ from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import GlobalMode, Mount, ServiceMode, ServiceSpec, VolumeSpec
-from pyswarm.proto.model.volumes import Backup, BackupTarget, ManagedVolume, OperationKind
+from pyswarm.proto.model.volumes import Backup, BackupStatus, BackupTarget, ManagedVolume, OperationKind
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJobResult
 
 OFF = {"com.pyswarm.backup": "off"}
@@ -127,6 +128,16 @@ def test_a_chosen_policy_comes_before_the_default(world: OperationWorld) -> None
     set_policy(world, target="")
     world.run(mounting(labelled({"pyswarm.backup": "another"})))
     assert targets(world) == [("pg", "another")]
+
+
+def test_choosing_the_default_target_starts_a_backup_as_choosing_any_other_does(world: OperationWorld) -> None:
+    world.run(mounting(LOCAL))
+    targets(world)
+    (volume,) = world.snapshot.all(ManagedVolume)
+    world.apply([Update(replace(volume, status=BackupStatus(world.clock.now(), world.clock.now())))])
+    world.clock.advance(1)
+    set_policy(world, target="offsite")
+    assert next_backup_at(one_volume(world.snapshot, "pg", "")) == world.clock.now() + FIRST_BACKUP_DELAY_SECONDS
 
 
 def test_the_default_passes_to_the_next_target_and_ends_with_the_last(world: OperationWorld) -> None:
