@@ -126,4 +126,4 @@ def test_the_runtime_can_be_reached_on_its_own_socket_only() -> None:
 
 
 def test_the_reference_lists_every_method_with_its_access() -> None:
-    assert documented_lines() == declared_lines(), "update the table in docs/reference/access.md"
+    assert documented_lines() == declared_lines(), "update the table in docs/contributing/internal-interfaces.md"

@@ -1,4 +1,4 @@
-"""The table of methods in docs/reference/access.md: what it says, and what the protocol's options say it should."""
+"""The manual's table of methods: what it says, and what the protocol's options say it should."""
 
 from importlib import import_module
 from typing import NamedTuple
@@ -9,6 +9,7 @@ from lib.source_checks.source import ROOT
 from pyswarm.common.rpc.access import rule_of
 from pyswarm.proto.model.states import Role
 
+PAGE = ROOT / "docs/contributing/internal-interfaces.md"
 HEADER = "| service | methods | no certificate | worker | manager | root's socket | lowest user role | scoped users |"
 ALL = "all"
 
@@ -42,7 +43,7 @@ def path_of(method: MethodDescriptor) -> str:
 
 
 def documented_lines() -> list[str]:
-    lines = (ROOT / "docs/reference/access.md").read_text().partition(HEADER + "\n")[2].partition("\n\n")[0]
+    lines = PAGE.read_text().partition(HEADER + "\n")[2].partition("\n\n")[0]
     return lines.splitlines()[1:]
 
 

@@ -1,4 +1,4 @@
-"""Every RPC, from every kind of caller, on the leader and on a follower, is admitted as docs/reference/access.md says.
+"""Every RPC, from every kind of caller, on the leader and on a follower, is admitted as the manual's table says.
 
 The managers, their TLS, gates and forwarding are real, and so is the root rotation. Only the methods' bodies are
 replaced, for these callers: a call that gets through reports on which manager it would have run. test_scope_matrix.py
