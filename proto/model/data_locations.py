@@ -46,20 +46,6 @@ class UseState(IntEnum):
     """An earlier format did not store which of the service's copies was written last."""
 
 
-class Inventory(IntEnum):
-    """Whether a node has reported its volumes and tasks since the managers were restored from an older state."""
-
-    UNSET = 0
-    EXPECTED = 1
-    OVERDUE = 2
-    """It is down, or has not answered in time."""
-    RECORDED = 3
-
-    @property
-    def is_awaited(self) -> bool:
-        return self in (Inventory.EXPECTED, Inventory.OVERDUE)
-
-
 class Presence(IntEnum):
     """How a copy's record compares with its node's inventory, after the managers were restored from an older state."""
 

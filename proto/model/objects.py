@@ -10,7 +10,6 @@ from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.attempts import Booking, EarlierAttempts, NodeFailure
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
-from pyswarm.proto.model.data_locations import Inventory
 from pyswarm.proto.model.keeps import Keeps, ReplicaVolume
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.networks import (
@@ -36,6 +35,7 @@ from pyswarm.proto.model.spec import (
 from pyswarm.proto.model.states import (
     FilesFate,
     FolderState,
+    Inventory,
     JobState,
     NodeState,
     PrefetchState,

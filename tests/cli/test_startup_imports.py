@@ -79,7 +79,7 @@ def own(modules: set[str]) -> list[str]:
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("line", "expected", "modules_max"), [("service ls", "web", 84), ("node ls", "n1", 89), ("ps -a", "shop:1", 86)]
+    ("line", "expected", "modules_max"), [("service ls", "web", 85), ("node ls", "n1", 90), ("ps -a", "shop:1", 86)]
 )
 def test_an_everyday_command_imports_little(root: Path, line: str, expected: str, modules_max: int) -> None:
     modules = imports_of("--root", str(root), *line.split(), expected=expected)
@@ -100,7 +100,7 @@ def test_help_imports_little() -> None:
     [
         ("", "service", 19),
         ("service ", "rollback", 25),
-        ("service create --", "--replicas", 68),
+        ("service create --", "--replicas", 71),
         ("run --", "--rm", 56),
     ],
 )

@@ -20,8 +20,9 @@ from pyswarm.manager.core.volumes.locations import (
     waits_for_data,
 )
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.data_locations import DataLocation, Inventory, Presence, Storage, UseState
+from pyswarm.proto.model.data_locations import DataLocation, Presence, Storage, UseState
 from pyswarm.proto.model.objects import Node, Revision, Service, Task
+from pyswarm.proto.model.states import Inventory
 
 
 def unreported_nodes(snapshot: Snapshot) -> Sequence[Node]:

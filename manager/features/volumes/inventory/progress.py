@@ -7,9 +7,9 @@ from pyswarm.manager.features.volumes.inventory.job_runs import end_unplaced_run
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.data_locations import DataLocation, Inventory, Presence, StorageKind
+from pyswarm.proto.model.data_locations import DataLocation, Presence, StorageKind
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.states import NodeState
+from pyswarm.proto.model.states import Inventory, NodeState
 
 
 def expect_inventories(snapshot: Snapshot) -> Plan:
