@@ -31,10 +31,10 @@ from pyswarm.manager.features.volumes.sets import choose_destination
 from pyswarm.manager.features.volumes.transitions import advance, prune_operations
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.data_locations import DataLocation, Inventory
+from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import ContainerSpec, Mount
-from pyswarm.proto.model.states import MountType
+from pyswarm.proto.model.states import Inventory, MountType
 from pyswarm.proto.model.volumes import (
     ClusterVolume,
     ManagedVolume,
