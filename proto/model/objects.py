@@ -5,6 +5,7 @@ is set at apply; `created_at` and `updated_at` (seconds since the epoch) are sta
 """
 
 from collections.abc import Mapping
+from enum import IntEnum
 
 from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.attempts import Booking, EarlierAttempts, NodeFailure
@@ -35,7 +36,6 @@ from pyswarm.proto.model.spec import (
 from pyswarm.proto.model.states import (
     FilesFate,
     FolderState,
-    Inventory,
     JobState,
     NodeState,
     PrefetchState,
@@ -524,6 +524,20 @@ class NodeTrust(Struct, frozen=True, omit_defaults=True, gc=False):
     agent_issuer_digest: str = ""
     manager_bundle_digest: str = ""
     manager_issuer_digest: str = ""
+
+
+class Inventory(IntEnum):
+    """Whether a node has reported its volumes and tasks since the managers were restored from an older state."""
+
+    UNSET = 0
+    EXPECTED = 1
+    OVERDUE = 2
+    """It is down, or has not answered in time."""
+    RECORDED = 3
+
+    @property
+    def is_awaited(self) -> bool:
+        return self in (Inventory.EXPECTED, Inventory.OVERDUE)
 
 
 class Node(Struct, frozen=True, omit_defaults=True, gc=False, tag="node"):

@@ -126,20 +126,6 @@ class VolumePolicy(IntEnum):
     EMPTY = 2
 
 
-class Inventory(IntEnum):
-    """Whether a node has reported its volumes and tasks since the managers were restored from an older state."""
-
-    UNSET = 0
-    EXPECTED = 1
-    OVERDUE = 2
-    """It is down, or has not answered in time."""
-    RECORDED = 3
-
-    @property
-    def is_awaited(self) -> bool:
-        return self in (Inventory.EXPECTED, Inventory.OVERDUE)
-
-
 class FolderState(IntEnum):
     """What a node has at a host path. A file counts as FILLED unless it has no bytes."""
 

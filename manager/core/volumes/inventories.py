@@ -21,8 +21,7 @@ from pyswarm.manager.core.volumes.locations import (
 )
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, Presence, Storage, UseState
-from pyswarm.proto.model.objects import Node, Revision, Service, Task
-from pyswarm.proto.model.states import Inventory
+from pyswarm.proto.model.objects import Inventory, Node, Revision, Service, Task
 
 
 def unreported_nodes(snapshot: Snapshot) -> Sequence[Node]:

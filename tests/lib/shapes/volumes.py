@@ -32,9 +32,9 @@ from pyswarm.manager.features.volumes.transitions import advance, prune_operatio
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation
-from pyswarm.proto.model.objects import Node, Service
+from pyswarm.proto.model.objects import Inventory, Node, Service
 from pyswarm.proto.model.spec import ContainerSpec, Mount
-from pyswarm.proto.model.states import Inventory, MountType
+from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.volumes import (
     ClusterVolume,
     ManagedVolume,

@@ -8,8 +8,8 @@ from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, Presence, StorageKind
-from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.states import Inventory, NodeState
+from pyswarm.proto.model.objects import Inventory, Node
+from pyswarm.proto.model.states import NodeState
 
 
 def expect_inventories(snapshot: Snapshot) -> Plan:
