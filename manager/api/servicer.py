@@ -7,6 +7,7 @@ from typing import TypedDict
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.manager.core.operations.defaults import restricting_users
+from pyswarm.manager.core.volumes.inventories import has_unreported_nodes
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
@@ -50,4 +51,6 @@ class StoreServicer:
     ) -> AbstractAsyncContextManager[None]:
         """Serialize a write if it needs it, or if the `labels` of its object name a stack with a quota."""
         has_quota = labels and restricting_users(self._store.view, labels.get(STACK_LABEL, ""))
-        return self._writer.serialized() if depends_on_others or has_quota else nullcontext()
+        # After a restore, a new service and a node's inventory must see each other, or its volumes are not mounted.
+        awaits_inventory = has_unreported_nodes(self._store.view)
+        return self._writer.serialized() if depends_on_others or has_quota or awaits_inventory else nullcontext()
