@@ -4,16 +4,23 @@ As in Docker, a mount without options gets the node's volume of that name, whate
 cannot be removed. Those that are changed are applied by the node.
 """
 
+import posixpath
+
 from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
 from pyswarm.common.rules.storage.mount_claims import writes_data
+from pyswarm.common.rules.storage.persistence import keeps_of, requested_persistence
+from pyswarm.common.specs.storage.replica_volumes import first_generation
 from pyswarm.common.specs.storage.volume_options import LOCAL, is_cluster_mount, is_named_volume
-from pyswarm.manager.core.volumes.locations import locations_of_service, name_list
+from pyswarm.manager.core.tasks.task_data import name_in_slot
+from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.locations import locations_of_service, locations_of_volume, name_list
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.data_locations import StorageKind
+from pyswarm.proto.model.data_locations import DataLocation, StorageKind
+from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Service
-from pyswarm.proto.model.spec import Mount, ServiceSpec, mounts_of
-from pyswarm.proto.model.states import UpdateState
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, mounts_of, named_containers
+from pyswarm.proto.model.states import Persistence, UpdateState
 
 _NEW_NAME = "Give the volume another name. It starts empty, and the old storage keeps its data."
 
@@ -23,6 +30,7 @@ def check_storage_changes(snapshot: Snapshot, service: Service | None, spec: Ser
     if service is not None:
         _check_keeps_options(service, spec)
         _check_keeps_project_folders(service, spec)
+        _check_keeps_anonymous_data(snapshot, service, spec)
     if STACK_LABEL in spec.labels:
         _check_earlier_options(snapshot, service, spec)
 
@@ -69,6 +77,50 @@ def _check_keeps_project_folders(service: Service, spec: ServiceSpec) -> None:
             remedy="Deploy the project with `pyswarm up`, or mount that volume with `external: true`. "
             "To start without the data, remove the service first.",
         )
+
+
+def _check_keeps_anonymous_data(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> None:
+    """People add a volume to protect a database's data, and that would hide the data that it has."""
+    if requested_persistence(spec) is Persistence.DISPOSABLE:
+        return
+
+    for location in locations_of_service(snapshot, spec.name) if keeps_of(service).named_volumes else ():
+        for kept in _mounted_replica_volumes(service, location):
+            mount = _mount_in_place_of(kept, spec)
+            if mount is not None and _starts_empty(snapshot, mount, spec.name):
+                raise FailedPrecondition(
+                    f"service {spec.name} would start empty: its data at {kept.target} is in volume "
+                    f"{location.storage.name} on node {location.node_name}, and {mount.source} is a new volume",
+                    remedy="Remove the new mount: the data is kept without it. Or mount the existing volume, with "
+                    f"`name: {location.storage.name}`. To start empty, first run `pyswarm service rm {spec.name}`, "
+                    "which deletes no volume.",
+                )
+
+
+def _mount_in_place_of(kept: ReplicaVolume, spec: ServiceSpec) -> Mount | None:
+    """Return the user's mount at the volume's target. `up --renew-anon-volumes` asks for an empty one on purpose."""
+    mounts = named_containers(spec.task_template).get(kept.container, ContainerSpec()).mounts
+    others = (mount for mount in mounts if first_generation(mount.source) != first_generation(kept.source))
+    return next((mount for mount in others if posixpath.normpath(mount.target) == kept.target), None)
+
+
+def _mounted_replica_volumes(service: Service, location: DataLocation) -> list[ReplicaVolume]:
+    """Return those of the service's kept anonymous volumes whose data is in this copy."""
+    name, kept = service.spec.name, keeps_of(service).named_volumes
+    slots = [use.slot for use in location.slots if use.service_name == name and use.has_run]
+    return [each for each in kept if any(name_in_slot(each.source, name, n) == location.storage.name for n in slots)]
+
+
+def _starts_empty(snapshot: Snapshot, mount: Mount, service_name: str) -> bool:
+    """What a host folder, a device or a file server holds is unknown, and a project's folder brings its files."""
+    name = name_in_slot(mount.source, service_name, 1)
+    if is_cluster_mount(mount):
+        is_known = find_cluster_volume(snapshot, name) is not None
+    elif is_named_volume(mount) and not _has_options(mount):
+        is_known = bool(mount.seed_image or mount.merge_image)
+    else:
+        return False
+    return not is_known and not any(locations_of_volume(snapshot, name))
 
 
 def _with_options(spec: ServiceSpec) -> set[str]:

@@ -13,6 +13,7 @@ from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.migrations.format_8 import convert_services
 from pyswarm.manager.store.changes import Update
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import Mount, ReplicatedJob, mounts_of
@@ -207,3 +208,27 @@ def test_a_node_cannot_make_a_service_mount_another_volume(world: VolumeWorld) -
     world.apply(fold(world.snapshot, [Report(task.node_id, task.id, status)], now=world.clock.now()).changes)
     world.settle()
     assert not mounts_of(world.service("db").spec.task_template)
+
+
+def test_a_new_volume_may_not_hide_the_data_and_both_remedies_work(world: VolumeWorld) -> None:
+    world.run(mounting())
+    data = data_of(world)
+    ((_, name),) = data
+    new = replace(LOCAL, target=DATA)
+
+    with pytest.raises(FailedPrecondition, match=f"would start empty: .* is in volume {name}"):
+        world.update(mounting(new))
+    world.run(mounting(replace(new, source=name)))
+    assert data_of(world) == data
+
+    world.remove("db")
+    world.run(mounting(new))
+    assert [volume for _, volume in data_of(world)] == [new.source]
+
+
+def test_a_volume_that_has_been_filled_may_take_its_place(world: VolumeWorld) -> None:
+    world.run(mounting(), mounting(LOCAL, name="copy", image="web:1"))
+    world.remove("copy")
+
+    world.run(mounting(replace(LOCAL, target=DATA)))
+    assert [volume for _, volume in data_of(world)] == [LOCAL.source]
