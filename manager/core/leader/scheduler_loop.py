@@ -65,6 +65,9 @@ class SchedulerLoop:
         )
         with commits:
             pending = await self._offload(partial(PendingTasks, snapshot), tasks=snapshot.count("task"))
+            if commits.waiting:  # a round reads the latest snapshot, which must have no task that the table lacks
+                await _apply_commits(await commits.next_batch(), pending)
+
             while True:
                 has_written = False if pending.is_done else await self._round(pending, failures)
                 if not pending.is_done and not has_written:

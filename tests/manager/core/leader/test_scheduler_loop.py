@@ -363,3 +363,21 @@ async def test_a_waiting_task_whose_reason_changes_is_written_once(placed: Sched
     await placed.until(lambda snapshot: "does not exist" in _task(snapshot, "db1").status.err)
     await placed.write(Create(ManagedVolume("v1", name="pg", cluster=ClusterVolume(is_removing=True))))
     await placed.until(lambda snapshot: "being removed" in _task(snapshot, "db1").status.err)
+
+
+async def test_a_task_that_is_stored_while_the_table_is_built_counts_in_the_first_round(unled: SchedulerHarness):
+    """Restored managers store the tasks that nodes report, which no scheduler has placed."""
+    await unled.write(Create(a_node("n1", version=0)))
+    await unled.wait(waiting("t2", BIG, slot=2))
+    reported = a_task("t1", service=BIG, slot=1, node="n1", state=TaskState.RUNNING, version=0)
+
+    async def offload(decide, *, tasks):
+        decision = decide()
+        if unled.store.view.task("t1") is None:
+            await unled.wait(reported)
+        return decision
+
+    unled.placing = SchedulerLoop(store=unled.store, writer=unled.writer, clock=SYSTEM_CLOCK, offload=offload)
+    async with led(unled):
+        snapshot = await unled.until(lambda view: bool(_task(view, "t2").status.err or _task(view, "t2").node_id))
+    assert _task(snapshot, "t2").state is TaskState.PENDING
