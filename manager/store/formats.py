@@ -159,6 +159,7 @@ SINCE: Final[Mapping[str, int]] = {
     "TaskStatus.has_served": 8,
     "Task.files_fate": 8,
     "Task.sets_files_aside": 8,
+    "DataUse.awaits_deploy": 8,
     "DataUse.replica_volume": 8,
     "Task.keeps_volumes": 8,
     "TaskStatus.named_volumes": 8,

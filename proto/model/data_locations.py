@@ -82,6 +82,8 @@ class DataUse(Struct, frozen=True, omit_defaults=True, gc=False):
     """Whether an update has removed the mount since. A user may then delete the volume to start afresh."""
     replica_volume: ReplicaVolume | None = None
     """Set if the copy stands for an anonymous volume, so that a service of the same name gets the mount again."""
+    awaits_deploy: bool = False
+    """Whether a node has reported this use to restored managers that lack the service or its mount."""
 
 
 class DataLocation(Struct, frozen=True, omit_defaults=True, gc=False, tag="location"):

@@ -25,7 +25,7 @@ from pyswarm.manager.core.tasks.dependencies import dependency_graph
 from pyswarm.manager.core.volumes.locations import locations_on, services_needing
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
-from pyswarm.proto.model.data_locations import StorageKind
+from pyswarm.proto.model.data_locations import StorageKind, UseState
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.networks import FloatingAssignment
 from pyswarm.proto.model.objects import Cluster, Config, Node, Revision, Secret, Service, Task
@@ -246,6 +246,9 @@ def service_volumes_on(snapshot: Snapshot, node_id: str) -> Iterator[tuple[str, 
     for location in locations_on(snapshot, node_id):
         if node is None or location.storage.kind is not StorageKind.VOLUME:
             continue
+        for use in location.slots:
+            if use.awaits_deploy and use.state is not UseState.LEFT:
+                yield location.name_on_node, use.service_name
         for service, _ in services_needing(snapshot, location):
             volume_name = expand_placeholders(location.storage.name, _placeholder_values(service, node))
             # A volume named after a single task is never reused by another.

@@ -141,6 +141,9 @@ class _Recorder:
     def _record_idle_slots(self, copy: DraftLocation) -> None:
         storage, service = copy.record.storage, self._service
         for use in self._own(copy.slots.values()):
+            if use.awaits_deploy and self._draft.is_deployed(copy, use):
+                use = replace(use, awaits_deploy=False)
+                copy.put_slot(use, use.state)
             if service is not None and storage not in self._draft.mounts.of_slot(service, use.slot):
                 copy.put_slot(replace(use, was_unmounted=True), use.state)
             is_current_writer = use.state is UseState.CURRENT and not use.is_read_only

@@ -75,6 +75,15 @@ class LocationDraft:
         is_written = self.mounts.of_slot(service, use.slot).get(copy.record.storage, False)
         return is_written and (use.slot or copy.record.node_id) in self.slot_keys(service)
 
+    def is_deployed(self, copy: DraftLocation, use: DataUse) -> bool:
+        """Whether restored managers have a slot's service: it mounts the copy, or was created since the restore."""
+        service, cluster = self._snapshot.service_by_name(use.service_name), self._snapshot.cluster
+        if service is None or cluster is None:
+            return False
+        return service.created_at >= cluster.restored_at or copy.record.storage in self.mounts.of_slot(
+            service, use.slot
+        )
+
     def slot_keys(self, service: Service) -> set[int | str]:
         if service.id not in self._slot_keys:
             self._slot_keys[service.id] = existing_slots(self._snapshot, service.id)

@@ -108,6 +108,7 @@ class _Comparison:
                 identity = self._identify(name)
                 replica_volume = None if identity is None else identity[2]
                 record(copy, replace(use, is_read_only=not is_written, replica_volume=replica_volume))
+                self._keep_until_deployed(copy, use)
 
         folders = self._written_folders(service, reported)
         for folder in folders:
@@ -219,6 +220,13 @@ class _Comparison:
         service_name, slot, replica_volume = identity
         use = DataUse(service_name, slot, has_run=True, replica_volume=replica_volume)
         self._record_use(copy, use, is_latest=False, is_running=False)
+        self._keep_until_deployed(copy, use)
+
+    def _keep_until_deployed(self, copy: DraftLocation, use: DataUse) -> None:
+        """A prune would otherwise take the volume for one that a removed service has left."""
+        listed = copy.slots[use.service_name, use.slot]
+        if not self._draft.is_deployed(copy, listed):
+            copy.put_slot(replace(listed, awaits_deploy=True), listed.state)
 
     def _identify(self, name: str) -> tuple[str, int, ReplicaVolume] | None:
         return identify_replica_volume(name, self._volumes[name].volume.labels)

@@ -8,6 +8,7 @@ from lib.worlds.volume_world import BIND, LOCAL, NFS, mounting
 from msgspec.structs import replace
 
 from pyswarm.manager.api.control.explain import explain
+from pyswarm.manager.core.dispatcher.assignments import service_volumes_on
 from pyswarm.manager.core.volumes.data_sources import recovery_remedy
 from pyswarm.manager.core.volumes.records import create_or_update, record_for
 from pyswarm.proto.model.spec import ServiceSpec
@@ -293,3 +294,50 @@ def test_a_sole_writer_waits_for_the_node_to_which_it_has_moved_since_the_backup
     world.dead.clear()
     world.settle()
     assert len(world.running("db")) == 1
+
+
+def spared_on(world: RestoredWorld, node_id: str) -> set[str]:
+    """Return the volumes that a prune on the node must leave."""
+    return {volume for volume, _ in service_volumes_on(world.snapshot, node_id)}
+
+
+@pytest.mark.parametrize("is_mounted_again", [True, False])
+def test_a_prune_spares_the_volume_of_a_later_service_until_that_is_deployed_again(is_mounted_again: bool) -> None:
+    world = with_late_service(mounting(LOCAL), "n3")
+    world.report(*NODES)
+    assert list(service_volumes_on(world.snapshot, "n3")) == [("pg", "db")]
+
+    world.run(mounting(LOCAL) if is_mounted_again else mounting())
+    world.remove("db")
+    world.settle()
+    assert not spared_on(world, "n3")
+
+
+@pytest.mark.parametrize("has_containers", [True, False])
+def test_a_prune_spares_the_anonymous_volume_of_a_later_service(has_containers: bool) -> None:
+    world = RestoredWorld()
+    world.image_volumes = {"db:1": ("/var/lib/db",)}
+    backup = world.back_up()
+    run_on(world, mounting(), "n3")
+    (volume,) = spared_on(world, "n3")
+    world.restore(backup)
+    if not has_containers:
+        world.disks["n3"].inventory.ClearField("tasks")
+    world.report(*NODES)
+    assert spared_on(world, "n3") == {volume}
+
+
+@pytest.mark.parametrize("at_backup", ["removed", "without the mount"])
+def test_a_prune_spares_a_volume_that_a_known_service_has_mounted_since_the_backup(at_backup: str) -> None:
+    world = RestoredWorld()
+    run_on(world, mounting(LOCAL) if at_backup == "removed" else mounting(), "n3")
+    if at_backup == "removed":
+        world.remove("db")
+        world.settle()
+    assert not spared_on(world, "n3")
+    backup = world.back_up()
+    run_on(world, mounting(LOCAL), "n3")
+
+    world.restore(backup)
+    world.report(*NODES)
+    assert spared_on(world, "n3") == {"pg"}
