@@ -80,9 +80,8 @@ class LocationDraft:
         service, cluster = self._snapshot.service_by_name(use.service_name), self._snapshot.cluster
         if service is None or cluster is None:
             return False
-        return service.created_at >= cluster.restored_at or copy.record.storage in self.mounts.of_slot(
-            service, use.slot
-        )
+        is_mounted = copy.record.storage in self.mounts.of_slot(service, use.slot)
+        return is_mounted or service.created_at >= cluster.restored_at
 
     def slot_keys(self, service: Service) -> set[int | str]:
         if service.id not in self._slot_keys:

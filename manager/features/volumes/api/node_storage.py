@@ -99,6 +99,8 @@ def visible_volumes(
             *map(snapshot.service_by_name, data_owners.get(name, ())),
         )
         names = sorted({service.spec.name for service in services if service is not None and rights.can_see(service)})
+        if rights.scope is None:
+            names = sorted({*names, *data_owners.get(name, ())})  # restored managers may lack the service
 
         if rights.scope is None or names or rights.scope.has_volume(snapshot, name):
             size_bytes = entry.size_bytes if entry.HasField("size_bytes") else None

@@ -7,12 +7,15 @@ from lib.worlds.restored_world import RestoredWorld
 from lib.worlds.volume_world import BIND, LOCAL, NFS, mounting
 from msgspec.structs import replace
 
+from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.core.dispatcher.assignments import service_volumes_on
 from pyswarm.manager.core.volumes.data_sources import recovery_remedy
 from pyswarm.manager.core.volumes.records import create_or_update, record_for
+from pyswarm.manager.features.volumes.api.node_storage import visible_volumes
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import Availability, Persistence, TaskState, VolumePolicy
+from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import ManagedVolume
 
 NODES = ("n1", "n2", "n3")
@@ -306,6 +309,8 @@ def test_a_prune_spares_the_volume_of_a_later_service_until_that_is_deployed_aga
     world = with_late_service(mounting(LOCAL), "n3")
     world.report(*NODES)
     assert list(service_volumes_on(world.snapshot, "n3")) == [("pg", "db")]
+    (listed,) = visible_volumes(world.snapshot, Rights(UserRole.ADMIN), "n3", world.disks["n3"]).volumes
+    assert list(listed.services) == ["db"]
 
     world.run(mounting(LOCAL) if is_mounted_again else mounting())
     world.remove("db")
