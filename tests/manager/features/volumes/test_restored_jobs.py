@@ -6,6 +6,7 @@ from lib.worlds.restored_world import RestoredWorld
 from lib.worlds.world import WORK_SECONDS
 from msgspec.structs import replace
 
+from pyswarm.common.rules.tasks.health import last_ended_run
 from pyswarm.common.values.cron import next_run_time
 from pyswarm.proto.model.spec import CronSchedule, ReplicatedJob
 from pyswarm.proto.model.states import JobState, TaskState
@@ -82,5 +83,29 @@ def test_a_new_run_waits_for_the_task_of_a_run_that_the_backup_lacks() -> None:
     assert [task.id for task in world.tasks("report") if task.node_id] == [first.id]
 
     world.dead.clear()
+    world.run_for(WORK_SECONDS + 5)
+    assert world.service("report").job_status.state is JobState.COMPLETE
+
+
+@pytest.mark.parametrize("has_run_before", [True, False])
+def test_a_run_that_the_restore_cuts_short_has_failed(has_run_before: bool) -> None:
+    world = with_job()
+    if has_run_before:
+        run_now(world)
+        world.run_for(WORK_SECONDS + 5)
+    backup = world.back_up()
+    run_now(world)
+    world.run_for(1)
+    iteration = world.service("report").job_status.iteration
+
+    world.restore(backup)
+    world.report(*NODES)
+    run = last_ended_run(world.service("report"))  # the alert is about this one
+    assert run is not None
+    assert (run.iteration, run.state) == (iteration, JobState.FAILED)
+    assert "it was stopped" in run.message
+    assert not any(task.is_live for task in world.tasks("report"))
+
+    run_now(world)
     world.run_for(WORK_SECONDS + 5)
     assert world.service("report").job_status.state is JobState.COMPLETE
