@@ -26,7 +26,7 @@ from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1.kept_files_pb2 import KeptFileSets
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
-from pyswarm.worker.agent.tasks.steps import is_alive
+from pyswarm.worker.agent.tasks.steps import final_status, is_alive
 
 _NODE_LABEL = "pyswarm.node"
 _SERVICE_LABEL = "pyswarm.service"
@@ -214,6 +214,9 @@ def describe_tasks(containers: Iterable[runtime_pb2.Container]) -> list[pb.NodeT
         task.slot = int(slot) if slot.isdecimal() and slot != labels.get(_NODE_LABEL) else 0
         task.started_at, task.is_running = container.started_at, is_alive(container)
         task.keeps_files, task.stack = config.keeps_files, labels.get(STACK_LABEL, "")
+        if not task.is_running:
+            task.exit_code = container.exit_code
+            _, _, task.error = final_status(container, was_requested=False)
     return list(tasks.values())
 
 

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
+from pyswarm.common.rules.tasks.task_ends import exit_of
 from pyswarm.common.specs.storage.volume_options import is_named_volume
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.core.tasks.task_data import name_in_slot
@@ -106,6 +107,8 @@ class RestoredWorld(OperationWorld):
                 keeps_files=task.keeps_files,
                 volumes=_volumes_of(revision, task.slot),
                 written_paths=sorted(host_data_paths(revision.task_template)),
+                exit_code=exit_of(task).exit_code,
+                error=task.status.err,
             )
         return report
 

@@ -16,3 +16,11 @@ def test_a_task_is_listed_with_its_stack_and_the_host_paths_that_it_writes() -> 
 
     (task,) = describe_tasks([runtime_pb2.Container(id="t1", config=config)])
     assert (task.stack, list(task.written_paths), dict(task.volumes)) == ("shop", ["/srv/pg"], {"logs": True})
+
+
+def test_a_task_is_listed_with_how_its_container_has_ended() -> None:
+    config = runtime_pb2.ContainerConfig(labels={TASK_LABEL: "t1"})
+
+    (failed,) = describe_tasks([runtime_pb2.Container(id="t1", config=config, exit_code=3)])
+    (completed,) = describe_tasks([runtime_pb2.Container(id="t1", config=config)])
+    assert (failed.exit_code, failed.error, completed.error) == (3, "task: non-zero exit (3)", "")

@@ -13,7 +13,10 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.host_data import may_hold_data
+from pyswarm.common.rules.tasks.restart_tracker import tracker_of
+from pyswarm.common.rules.tasks.servers import has_served
 from pyswarm.common.rules.tasks.slot_history import age_key
+from pyswarm.common.rules.tasks.task_ends import has_exited
 from pyswarm.common.specs.storage.replica_volumes import can_name, identify_replica_volume
 from pyswarm.common.specs.storage.volume_options import LOCAL
 from pyswarm.common.template.placeholders import has_placeholder
@@ -31,9 +34,10 @@ from pyswarm.manager.features.volumes.inventory.job_runs import follow_reported_
 from pyswarm.manager.features.volumes.inventory.outdated_tasks import OutdatedTasks, stopped_for_restore
 from pyswarm.manager.store.changes import Change, Create, Plan
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.attempts import EarlierAttempts
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Presence, Storage, StorageKind, UseState
 from pyswarm.proto.model.keeps import ReplicaVolume
-from pyswarm.proto.model.objects import Node, Service, Task, TaskStatus
+from pyswarm.proto.model.objects import ContainerStatus, Node, Service, Task, TaskStatus
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1.runtime_pb2 import Volume
@@ -200,7 +204,12 @@ class _Comparison:
             if all(id in addresses for id in network_ids):
                 task = replace(task, identity=newest.identity, addresses=tuple(addresses[id] for id in network_ids))
 
-        self._adopted.append(stopped_for_restore(task) if live else task)
+        had_ended = not live and has_exited(newest)
+        if had_ended and not reported.is_running:
+            task = _as_exited(task, reported, newest)
+        elif had_ended or live:
+            task = stopped_for_restore(task)
+        self._adopted.append(task)
         for other in live:
             self._outdated.stop(other.id)
 
@@ -273,6 +282,19 @@ class _Comparison:
         service, revision = self._snapshot.service(task.service_id), self._snapshot.revision_of(task)
         has_volumes = revision is not None and keeps_data(revision.task_template)
         return task.keeps_files or has_volumes or (service is not None and writes_outside_volumes(service))
+
+
+def _as_exited(task: Task, reported: pb.NodeTask, predecessor: Task) -> Task:
+    """It is still wanted, so that the restart policy decides on it as on any task that has just ended."""
+    status = replace(
+        task.status,
+        state=TaskState.FAILED if reported.error else TaskState.COMPLETE,
+        err=reported.error,
+        container_status=ContainerStatus(reported.id, exit_code=reported.exit_code),
+        has_served=has_served(predecessor),
+    )
+    earlier = EarlierAttempts(tracker=tracker_of(predecessor))
+    return replace(task, status=status, desired_state=TaskState.RUNNING, stop_why="", stop_reason=None, earlier=earlier)
 
 
 def _newest_of_each_slot(tasks: Iterable[pb.NodeTask]) -> list[pb.NodeTask]:

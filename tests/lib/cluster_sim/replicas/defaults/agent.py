@@ -77,6 +77,8 @@ class StorageAgent(DiskAgent):
             volumes={container.volume: True} if container.volume else {},
             written_paths=[container.storage] if container.storage in (LOCAL_FOLDER, NAS_FOLDER) else [],
             stack=held.assigned.revision.task_template.container_spec.labels.get(STACK_LABEL, ""),
+            exit_code=0 if held.container is None else held.container.exit_code,
+            error="failed" if held.status.is_failure else "",
         )
 
     def _create_container(self, held: AgentTask) -> None:
