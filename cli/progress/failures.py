@@ -9,6 +9,7 @@ from pyswarm.cli.progress.slots import is_stopping, slot_name
 from pyswarm.cli.view.table import natural_key
 from pyswarm.common.rules.storage.host_folders import awaited_folder
 from pyswarm.common.rules.tasks.health import Assessment
+from pyswarm.common.rules.tasks.renewal import was_only_renewed
 from pyswarm.common.rules.tasks.served_ports import PortProblem, lost_port_problem
 from pyswarm.common.rules.tasks.servers import NO_SERVER, has_failed_for_good
 from pyswarm.common.rules.tasks.slot_health import CRASH_LOOP_EXITS, PAUSED_UPDATES, SlotHealth, is_ready
@@ -44,6 +45,10 @@ def update_failure(service: Service, observation: Observation, goal: Goal) -> Wa
     reason = _describe_failed_update(update, cause, goal)
     if not reason:
         return None
+    if update is UpdateState.PAUSED and was_only_renewed(service):
+        current = (task for task in observation.tasks if task.spec_version == service.spec_version)
+        if any(has_failed_for_good(service, task) for task in current):
+            reason += f"; {NO_SERVER}"
     return WaitFailure(reason, _update_remedy(service, observation, goal) + _undo_advice(service, goal))
 
 
@@ -91,7 +96,7 @@ def pause_warning(service: Service, goal: Goal) -> str:
 def _pause_remedy(service: Service, goal: Goal) -> str:
     resume = f"Resume it: `pyswarm service update --resume {goal.name}`."
     can_go_back = service.update_status.state is UpdateState.PAUSED and service.previous_spec is not None
-    return f"{resume} {rollback_advice(goal.name)}" if can_go_back else resume
+    return f"{resume} {rollback_advice(goal.name)}" if can_go_back and not was_only_renewed(service) else resume
 
 
 def _describe_failed_update(update: UpdateState, message: str, goal: Goal) -> str:
@@ -109,7 +114,7 @@ def _update_remedy(service: Service, observation: Observation, goal: Goal) -> st
     problem = _lost_port(service, observation, goal)
     if problem is None:
         return logs_remedy(goal.name)
-    if service.update_status.state is not UpdateState.PAUSED:
+    if service.update_status.state is not UpdateState.PAUSED or was_only_renewed(service):
         return problem.remedy
     return f"{problem.remedy} {rollback_advice(goal.name)}"
 

@@ -11,6 +11,7 @@ from pyswarm.cli.progress.convergence_model import Convergence, Goal, Observatio
 from pyswarm.cli.progress.watch import Watch, crash_seconds, is_checked, is_listening, watched_until
 from pyswarm.cli.projects.selection import reachable
 from pyswarm.common.rules.tasks.member_groups import member_groups
+from pyswarm.common.rules.tasks.renewal import was_only_renewed
 from pyswarm.common.rules.tasks.restart_tracker import STABLE_SECONDS, earlier_of, is_periodic, tracker_of
 from pyswarm.common.rules.tasks.served_ports import runs_as_worker
 from pyswarm.common.rules.tasks.slot_health import is_ready, stable_at
@@ -18,7 +19,7 @@ from pyswarm.common.rules.tasks.slot_history import without_history
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.objects import Service, Task, UpdateStatus
-from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
+from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 THOROUGH = Watch(is_thorough=True)
@@ -39,6 +40,8 @@ class ServiceState(Struct, frozen=True):
     is_working: bool
     has_given_up: bool
     has_unfinished_update: bool
+    is_update_completed: bool
+    """The managers have completed its last update, which `up` may still be watching."""
     was_rolled_back: bool
     is_backing_off: bool
     """It is in a crash loop, and all its tasks wait for their restart delay."""
@@ -46,6 +49,13 @@ class ServiceState(Struct, frozen=True):
     @property
     def has_completed(self) -> bool:
         return self.health.reason == HealthReason.EXITED
+
+    def continues_update(self, *, has_new_tasks: bool) -> bool:
+        """Whether a deploy belongs to the service's last update, so that an undo returns to the version before that.
+
+        A completed update stays unless the deploy replaces it: its `up` may have succeeded, and its tasks have files.
+        """
+        return self.has_unfinished_update and (has_new_tasks or not self.is_update_completed)
 
 
 class _TrackRecord(Struct, frozen=True, kw_only=True):
@@ -84,6 +94,8 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
     baseline = UpdateStatus() if is_under_way else update
 
     present_goal = Goal(service.id, service.spec.name, baseline=baseline, watch=watch, must_complete=must_complete)
+    if was_only_renewed(service):
+        present_goal = replace(present_goal, accepts_paused_update=True)  # its old tasks have the same spec
     is_settled = evaluate(present_goal, observation, Timers(), 0.0).progress.outcome is Convergence.CONVERGED
 
     # What has ended so far must not count against the next request.
@@ -96,13 +108,15 @@ def state_of(observation: Observation, *, must_complete: bool = False) -> Servic
 
     is_serving = bool(exempt_ids) and health.serving > 0 and health.reason != HealthReason.PORT_NOT_SERVED
     is_unfinished = not is_settled and (is_under_way or update.state is UpdateState.PAUSED)
+    is_from_deployment = service.previous_spec is not None and not was_only_renewed(service)
     return ServiceState(
         next_goal,
         health,
         is_settled=is_settled,
         is_working=is_settled or is_serving,
         has_given_up=_has_given_up(service, health, tasks),
-        has_unfinished_update=is_unfinished and not _was_only_restarted(service),
+        has_unfinished_update=is_unfinished and is_from_deployment,
+        is_update_completed=update.state is UpdateState.COMPLETED,
         was_rolled_back=update.state in (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_COMPLETED),
         is_backing_off=_is_backing_off(health, tasks),
     )
@@ -115,7 +129,9 @@ def should_undo(failed: ServiceState | None, *, is_changed: bool, is_recorded: b
     it, `has_new_tasks` that its tasks got another spec, and `is_recorded` that the stack got a new deployment.
     """
     # This completes an interrupted `up`. The managers may have rolled the failed service back, but not the others.
-    if failed is not None and (failed.has_unfinished_update or (failed.was_rolled_back and has_new_tasks)):
+    if failed is not None and failed.continues_update(has_new_tasks=has_new_tasks):
+        return True
+    if failed is not None and failed.was_rolled_back and has_new_tasks:
         return True
     # Going back does not help a service that did not work before, and would block a fix of the other services.
     return is_recorded and (failed is None or (failed.is_working and is_changed))
@@ -217,12 +233,3 @@ def _has_worked(service: Service, task: Task, now: float) -> bool:
         return True
     has_exited = task.state in (TaskState.FAILED, TaskState.COMPLETE)
     return not has_exited or task.status.timestamp - task.status.running_at >= STABLE_SECONDS
-
-
-def _was_only_restarted(service: Service) -> bool:
-    """Whether the last update was forced, and so belongs to no deployment."""
-
-    def template(spec: ServiceSpec) -> TaskSpec:
-        return replace(spec.task_template, force_update=0)
-
-    return service.previous_spec is None or template(service.previous_spec) == template(service.spec)

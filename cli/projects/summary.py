@@ -101,6 +101,11 @@ class Summary(Struct, frozen=True):
     def has_changes(self) -> bool:
         return bool(self.others) or any(service.action != "unchanged" for service in self.services)
 
+    @property
+    def with_new_tasks(self) -> set[str]:
+        """The services whose tasks get another spec. A restart or recreation gives them none."""
+        return {service.name for service in self.services if service.action == "update" and service.replaces_tasks}
+
 
 def summarize_services(
     specs: Sequence[ServiceSpec],

@@ -162,7 +162,7 @@ class _DeployPlanner:
         return ProjectPlan(
             summary=summary,
             request=self._request,
-            deploy=replace(deploy, unchanged_since=planned.version),
+            deploy=replace(deploy, unchanged_since=planned.version, amends=self._continues_update(summary)),
             specs=specs,
             builds=self._builds.statuses,
             images=self._images,
@@ -242,10 +242,6 @@ class _DeployPlanner:
         sent = [spec for spec in services if spec.name not in untouched or spec.name in started]
         retained = deployed.specs.keys() - (selection.selected - untouched) - selection.removed
 
-        # The version that an interrupted `up` has left must not become the rollback target.
-        existing = selection.selected & deployed.states.keys()
-        continues_update = any(deployed.states[name].has_unfinished_update for name in existing)
-
         # As under Compose, a changed secret or config file is simply used.
         secret_names = frozenset(secret.name for secret in self._request.secrets)
         deploy = deploy_of(
@@ -263,8 +259,13 @@ class _DeployPlanner:
             restarted_services=frozenset(restarted).difference(recreated),
             is_undoable=True,
             may_open_loopback_ports=True,
-            amends=continues_update,
         )
+
+    def _continues_update(self, summary: Summary) -> bool:
+        """The version that an interrupted `up` has left must not become the rollback target."""
+        states, updated = self._deployed.states, summary.with_new_tasks
+        existing = self._selection.selected & states.keys()
+        return any(states[name].continues_update(has_new_tasks=name in updated) for name in existing)
 
     async def _ask_managers(self, deploy: StackDeploy) -> pb.StackPlan:
         with explaining_refusals(self._request, deploy.policy):

@@ -39,6 +39,8 @@ from pyswarm.cli.records import StackChange, StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.dedicated_task import run_together
+from pyswarm.common.rules.storage.persistence import keeps_of
+from pyswarm.common.rules.tasks.renewal import stale_files_remedy
 from pyswarm.common.specs.storage.image_mounts import merges_of
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError
 from pyswarm.proto.model.health import HealthState
@@ -224,7 +226,7 @@ class Rollout:
         self, changes: Sequence[StackChange], *, first: Mapping[str, ServiceState], current: Mapping[str, ServiceState]
     ) -> None:
         """Note the services to wait for. The states are from before the `first` stage and before the `current` one."""
-        updated = {item.name for item in self._plan.summary.services if item.action == "update" and item.replaces_tasks}
+        updated = self._plan.summary.with_new_tasks
         stack_existed = bool(self._plan.deployed.rows)
         for change in changes:
             name = change.name
@@ -276,7 +278,20 @@ class Rollout:
         before = self._plan.deployed.states.get(failure.goal.name)
         if before is not None and not before.is_working:
             failure = _without_rollback_advice(failure)  # the previous version did not work either
-        return await self._failed(failure, "The services stay as they are now:")
+        return await self._failed(self._with_stale_files_advice(failure), "The services stay as they are now:")
+
+    def _with_stale_files_advice(self, failure: Failure) -> Failure:
+        """Advise a recreation if a service that was crashing has failed again with the same files."""
+        plan, name = self._plan, failure.goal.name
+        before = plan.deployed.states.get(name)
+        was_crashing = before is not None and any(before.goal.previous_exits.values()) and not before.has_given_up
+        if not was_crashing or name in plan.summary.with_new_tasks or name in plan.deploy.recreated_services:
+            return failure
+
+        service = next(service for service in plan.deployed.services if service.spec.name == name)
+        if not keeps_of(service).files:
+            return failure
+        return replace(failure, remedy=f"{failure.remedy}\n{stale_files_remedy(service)}".lstrip())
 
     async def _wait_in_rounds(self, stage: StackDeploy, goals: Sequence[Goal]) -> Failure | None:
         """A service that was already broken must not end the wait for those that may need undoing."""

@@ -13,6 +13,7 @@ from pyswarm.common.rules.deferred_defaults import describe_deferred_defaults
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.health import Assessment
+from pyswarm.common.rules.tasks.renewal import stale_files_remedy, was_only_renewed
 from pyswarm.common.rules.tasks.slot_history import slot_key
 from pyswarm.common.rules.tasks.task_ends import is_node_fault
 from pyswarm.common.rules.tasks.task_waits import is_retrying, wait_reason
@@ -64,7 +65,7 @@ from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
 from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
-from pyswarm.proto.model.objects import PROJECT_LABEL, Node, Revision, Service, Task
+from pyswarm.proto.model.objects import Node, Revision, Service, Task
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 STEPS_MAX = 30
@@ -249,35 +250,28 @@ def _failure_remedies(snapshot: Snapshot, service: Service, health: ServiceHealt
     is_update_retrying = is_retrying(service)
     is_update_paused = service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
     has_unreplaced_failures = bool(failed and health.missing)
+    # A restart resets the count of crashes.
+    has_failed_restart = is_update_paused and was_only_renewed(service) and health.reason != HealthReason.GIVEN_UP
+    keeps_crashing = health.state == HealthState.CRASH_LOOP or has_failed_restart
 
     advice = []
     if is_update_retrying or is_update_paused:
         advice.append(_failed_update_remedy(snapshot, service))
     if has_unreplaced_failures:
         advice += host_path_remedies(snapshot, service, failed)
-    if is_update_retrying or has_unreplaced_failures or health.state == HealthState.CRASH_LOOP:
+    if is_update_retrying or has_unreplaced_failures or keeps_crashing:
         advice.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
-    if health.state == HealthState.CRASH_LOOP and keeps_of(service).files:
-        advice.append(_stale_files_remedy(service))
+    if keeps_crashing and keeps_of(service).files:
+        advice.append(stale_files_remedy(service))
     return advice
-
-
-def _stale_files_remedy(service: Service) -> str:
-    labels, name = service.spec.labels, service.spec.name
-    if PROJECT_LABEL in labels:
-        command = f"up --force-recreate {name.removeprefix(f'{labels[PROJECT_LABEL]}_')}"
-    else:
-        command = f"service update --force {name}"
-    return (
-        "Each restart continues with the container's files. If a stale one, such as a pid file, is the cause, "
-        f"`pyswarm {command}` discards all files outside its volumes."
-    )
 
 
 def _failed_update_remedy(snapshot: Snapshot, service: Service) -> str:
     previous = service.previous_spec
     if previous is None:  # after an automatic rollback
         return "Fix it and update again."
+    if was_only_renewed(service):
+        return "Its last update only replaced its tasks. Fix the cause, then update or restart it again."
 
     working = fallback_revision(snapshot, service)
     was_updated_twice = working is not None and working.spec_version < service.spec_version - 1

@@ -147,6 +147,24 @@ def test_a_failure_is_undone_only_if_the_last_deployment_caused_it(before, is_ch
     assert should_undo(before, is_changed=is_changed, is_recorded=is_recorded, has_new_tasks=is_changed) is undoes
 
 
+@pytest.mark.parametrize("has_new_tasks", [False, True])
+def test_a_crash_soon_after_a_completed_update_is_undone_only_with_a_further_change(has_new_tasks):
+    previous = a_service_spec("web", image="registry.lab/web:0")
+    completed = UpdateStatus(UpdateState.COMPLETED, completed_at=1e9)
+    service = replace(a_service("web"), update_status=completed, previous_spec=previous)
+    task = a_task(state=TaskState.FAILED, desired=TaskState.SHUTDOWN)
+    before = state_of(Observation(service, 1, (task,), assessed_at=1e9))
+    assert should_undo(before, is_changed=True, is_recorded=True, has_new_tasks=has_new_tasks) is has_new_tasks
+
+
+def test_a_service_that_serves_after_a_failed_recreation_needs_no_wait():
+    spec = a_service_spec("web")
+    recreated = replace(spec, task_template=replace(spec.task_template, force_update=1))
+    paused = UpdateStatus(UpdateState.PAUSED)
+    service = replace(a_service("web"), spec=recreated, previous_spec=spec, spec_version=2, update_status=paused)
+    assert state_of(Observation(service, 1, (a_task(state=TaskState.RUNNING),), assessed_at=1e9)).is_settled
+
+
 def test_the_plan_names_builds_that_the_managers_cannot_see_and_hides_values():
     files = Mount(MountType.IMAGE, "shop_files:latest@sha256:00", "/www")
     web = a_service_spec("shop_web", container=ContainerSpec("shop_web:latest@sha256:00", mounts=(files,)))

@@ -85,6 +85,49 @@ def test_only_a_recreation_erases_a_projects_files(cluster: Cluster, developer: 
     assert kept_ids(developer) == []
 
 
+def test_a_crash_loop_keeps_its_version_and_files(cluster: Cluster, developer: Developer) -> None:
+    name = f"{developer.name}_web"
+
+    def write(version: str, other_script: str = "httpd -f") -> None:
+        script = "echo -n $$V >> /rows; echo rows $$(cat /rows); [ -e /crash ] && exit 1; " + WRITER
+        shared = {"image": BUSYBOX, "stop_grace_period": "0s", "restart": "always"}
+        web = {"command": ["sh", "-c", script], "environment": {"V": version}, **shared}
+        web["deploy"] = {"update_config": {"monitor": "3s"}}
+        other = {"command": ["sh", "-c", other_script], **shared}
+        developer.write({"compose.yaml": json.dumps({"services": {"web": web, "other": other}})})
+
+    def assert_kept() -> None:
+        lines = developer.ok("service", "logs", "--raw", name).splitlines()
+        rows = [line.split()[1] for line in lines if line.startswith("rows ")]
+        # Each start has added one row to those of the start before. The oldest tasks have left the history.
+        assert len(rows) > 2
+        assert rows == ["2" * (len(rows[0]) + later) for later in range(len(rows))]
+
+    for version in ("1", "2"):
+        write(version)
+        developer.ok("up")
+    cluster.until(lambda: "update completed" in developer.ok("service", "inspect", name), "the update's end")
+    developer.ok("compose", "exec", "web", "touch", "/crash")
+    cluster.until(lambda: "up --force-recreate web" in developer.run("why", name).stdout, "a crash loop")
+
+    for _ in range(2):
+        error = developer.fails("up", "-y")
+        assert "up --force-recreate web" in error
+        assert "previous version" not in error
+        assert "up --force-recreate web" in developer.run("why", name).stdout
+    assert_kept()
+
+    write("2", other_script="exit 1")
+    assert "run their previous version" in developer.fails("up", "-y")
+    assert_kept()
+
+    write("2")
+    developer.ok("up", "-y", "--force-recreate", "web")
+    wait_for_content(developer, "2", "/rows")
+    developer.ok("stack", "rollback", developer.name)
+    wait_for_content(developer, "1", "/rows")
+
+
 def test_a_failover_sets_an_only_replicas_files_aside(cluster: Cluster, developer: Developer) -> None:
     name = f"{developer.name}_web"
     write_service(developer, WRITER)

@@ -56,6 +56,21 @@ def test_a_failed_import_stays_down_and_a_failed_server_does_not(developer: Deve
     assert "restart: on-failure" in developer.run("why", f"{developer.name}_load").stdout
 
 
+def test_each_up_runs_a_failed_import_once_even_if_it_is_undone(developer: Developer) -> None:
+    load, server = script("echo loading; sleep 2; exit 1"), script("httpd -f")
+    write(developer, load=load, web=server)
+    for runs in (1, 2, 3):
+        assert "`restart:`" in developer.fails("up")
+        assert logs(developer, "load").count("loading") == runs
+
+    write(developer, load=load, web=script("exit 1"))
+    assert "run their previous version" in developer.fails("up")
+    assert logs(developer, "load").count("loading") == 4
+
+    write(developer, load=script("echo loaded"), web=server)
+    developer.ok("up")
+
+
 def test_a_bot_stops_before_its_successor_starts(developer: Developer) -> None:
     for version in ("1", "2"):
         text = f"trap 'sleep 1; echo stop{version} $$(date +%s); exit' TERM; echo start{version} $$(date +%s)"

@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common.rules.tasks.renewal import was_only_renewed
 from pyswarm.common.rules.tasks.served_ports import UNFINISHED_UPDATES
 from pyswarm.common.rules.tasks.slot_health import PAUSED_UPDATES
 from pyswarm.common.rules.tasks.slot_history import SlotKey
@@ -160,12 +161,19 @@ def _has_lost_all_nodes(service: Service, slots: Mapping[SlotKey, Slot]) -> bool
 
 
 def _while_paused(service: Service, slots: Mapping[SlotKey, Slot], now: float) -> UpdateStep:
-    """An update may pause at its last slot, which then recovers. New tasks must not get the old version for ever."""
-    due_at = proven_at(service, slots) if service.fallback_version else None
+    """An update may pause at its last slot, which then recovers. New tasks must not get the old version for ever.
+
+    A restart or recreation is then complete, since it leaves the user nothing to decide.
+    """
+    is_renewal = service.update_status.state is UpdateState.PAUSED and was_only_renewed(service)
+    due_at = proven_at(service, slots) if service.fallback_version or is_renewal else None
     if due_at is None:
         return UpdateStep(service)
     if due_at > now:
         return UpdateStep(service, recheck_times=(due_at,))
+    if is_renewal:
+        completed = ReasonCode.UPDATE_PHASE.of(kind="update", phase="completed")
+        return UpdateStep(_with_status(service, UpdateState.COMPLETED, now, completed), why="every slot has recovered")
     return UpdateStep(replace(service, working_version=service.spec_version), why="every slot runs the new spec")
 
 
@@ -330,7 +338,9 @@ def _on_failure(
     hooks: Sequence[Hooks],
 ) -> UpdateStep:
     rolls_back = service.update_status.state is UpdateState.ROLLBACK_STARTED
-    if config.failure_action is FailureAction.ROLLBACK and not rolls_back and service.previous_spec is not None:
+    # After a restart or recreation, a rollback would only run the same program once more.
+    has_other_version = service.previous_spec is not None and not was_only_renewed(service)
+    if config.failure_action is FailureAction.ROLLBACK and not rolls_back and has_other_version:
         try:
             return start_rollback(snapshot, service, now=now, why=text, hooks=hooks)
         except SwarmError as error:

@@ -190,7 +190,8 @@ def test_a_service_counts_what_waits_and_what_failed_by_reason():
 def test_a_rollback_is_advised_only_if_there_is_a_version_to_return_to(state, has_previous_spec):
     web = cluster().service("web")
     status = replace(web.update_status, state=state)
-    paused = replace(web, update_status=status, previous_spec=web.spec if has_previous_spec else None)
+    previous = a_service_spec("web", image="registry.lab/web:0")
+    paused = replace(web, update_status=status, previous_spec=previous if has_previous_spec else None)
     remedy = explain(Snapshot.of(paused, a_revision(paused), version=1), "web", []).remedies[0]
     assert remedy.startswith("Fix it and update again")
     assert ("pyswarm service rollback web" in remedy) == has_previous_spec
