@@ -117,7 +117,8 @@ def restart(
             before = await read_stack(client, selection.stack)
             for service in group:
                 await _start_again(client, service)
-            await _wait(client, selection, before, [service.spec.name for service in group])
+            awaited = [service.spec.name for service in group if service.is_stopped or not service.spec.schedule]
+            await _wait(client, selection, before, awaited)
         # Others may have exited when they lost their connections.
         after = await read_stack(client, selection.stack)
         working = [name for name, state in stack.states.items() if state.is_settled and name in after.states]
@@ -212,12 +213,19 @@ def _check_may_stop(
 
 async def _start_again(client: ControlClient, service: Service) -> None:
     """A restart is no deployment: the stack's record stays, and the next `up` finds nothing to change."""
+    name = service.spec.name
     if service.is_stopped:
         await client.set_stopped(service, is_stopped=False)
+        click.echo(f"Starting service {name}")
+        return
+
+    written = await update_with_retry(lambda: client.service(service.id), client.restart_service)
+    echo_warnings(default_warnings(stored=service.spec, requested=service.spec, written=written.spec))
+    if written.spec.schedule is None:
+        click.echo(f"Restarting service {name}")
     else:
-        written = await update_with_retry(lambda: client.service(service.id), client.restart_service)
-        echo_warnings(default_warnings(stored=service.spec, requested=service.spec, written=written.spec))
-    click.echo(f"{'Starting' if service.is_stopped else 'Restarting'} service {service.spec.name}")
+        run = written.job_status.iteration
+        click.echo(f"Started run {run} of job {name}. It continues in the background: see `pyswarm why {name}`.")
 
 
 async def _wait(client: ControlClient, selection: Selection, before: DeployedStack, names: Sequence[str]) -> None:

@@ -46,6 +46,16 @@ def test_a_nightly_job_runs_only_on_request_and_never_twice_at_once(developer: D
     assert len(developer.ok("service", "ps", "-q", name).split()) == 1
 
 
+def test_a_restart_of_a_scheduled_job_names_the_run_that_it_starts(developer: Developer, cluster: Cluster) -> None:
+    write(developer, report=script("echo begun", deploy={"mode": "replicated-job", "schedule": {"cron": "0 3 29 2 *"}}))
+    developer.ok("up")
+
+    output = developer.ok("compose", "restart", "report")
+    assert f"Started run 1 of job {developer.name}_report" in output
+    assert "0/0" not in output
+    cluster.until(lambda: "begun" in logs(developer, "report"), "the run to begin")
+
+
 def test_a_failed_import_stays_down_and_a_failed_server_does_not(developer: Developer, cluster: Cluster) -> None:
     server = script("echo serving; httpd -p 8000; sleep 12; exit 1")
     write(developer, load=script("echo loading; sleep 2; exit 1"), web=server)
