@@ -5,10 +5,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.deferred_defaults import BACKUPS
 from pyswarm.common.rules.storage.persistence import decide_keeps
 from pyswarm.common.rules.tasks.servers import has_served
 from pyswarm.common.specs.inferred_settings import RESTART_LABEL, is_inferred
+from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS
 from pyswarm.manager.migrations.default_backups import gains_backups
 from pyswarm.manager.migrations.restart_counters import revisions_with_restarts, service_with_restarts
 from pyswarm.manager.store.changes import Update
@@ -31,7 +31,7 @@ _DEFERRED: Final[Mapping[str, Callable[[Snapshot, Service], bool]]] = {
     "restart-servers-only": _may_lose_restarts,
     BACKUPS: gains_backups,
 }
-"""By the names in common/rules/deferred_defaults.py: whether that default would change something for a service."""
+"""By the names in manager/core/tasks/deferred_defaults.py: whether that default would change something for a service."""
 
 
 def convert_services(snapshot: Snapshot) -> list[Update]:

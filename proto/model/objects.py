@@ -163,7 +163,7 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     keeps: Keeps | None = None
     """Decided with each spec. None until the store has format 8, so read it with `keeps_of`."""
     deferred_defaults: tuple[str, ...] = ()
-    """The new defaults that an upgrade has left to its next deploy (common/rules/deferred_defaults.py)."""
+    """The new defaults that an upgrade has left to its next deploy (manager/core/tasks/deferred_defaults.py)."""
 
     @property
     def stack(self) -> str:

@@ -6,8 +6,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from pyswarm.common.clock import Clock
-from pyswarm.common.rules.deferred_defaults import DESCRIPTIONS, noticeable_defaults
-from pyswarm.common.rules.storage.keeps_text import describe_keeps
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.differences import differences
 from pyswarm.common.specs.newer_fields import check_keeps_inheritance, check_keeps_route_options
@@ -22,6 +20,7 @@ from pyswarm.manager.api.access.scope import check_new_stack
 from pyswarm.manager.api.caller import caller_rights, check_caller_waits, in_callers_thread
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
+from pyswarm.manager.api.explain.keeps_text import describe_keeps
 from pyswarm.manager.api.explain.preview import ServicePreview, changed_specs, forecast
 from pyswarm.manager.api.feature import Feature, StackWrite
 from pyswarm.manager.api.servicer import StoreServicer
@@ -39,6 +38,7 @@ from pyswarm.manager.core.operations.stacks import (
 from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import as_requested
+from pyswarm.manager.core.tasks.deferred_defaults import DESCRIPTIONS, noticeable_defaults
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message

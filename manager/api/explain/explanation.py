@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 
 from msgspec import Struct
 
-from pyswarm.common.rules.deferred_defaults import describe_deferred_defaults
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.health import Assessment
@@ -58,6 +57,7 @@ from pyswarm.manager.core.orchestrator.scaling import decide_scaling
 from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.core.scheduler.affinity import affinity_filter_for
 from pyswarm.manager.core.scheduler.node_table import NodeTable
+from pyswarm.manager.core.tasks.deferred_defaults import describe_deferred_defaults
 from pyswarm.manager.core.tasks.names import service_name_of, task_name
 from pyswarm.manager.core.tasks.placement import is_drained
 from pyswarm.manager.core.tasks.revisions import fallback_revision

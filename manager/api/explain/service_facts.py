@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from pyswarm.common.rules.state_reasons import task_reason
-from pyswarm.common.rules.storage.keeps_text import describe_keeps
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.task_waits import update_wait_reason, wait_reason
 from pyswarm.common.specs.storage.image_mounts import describe_written_files, without_seeds
@@ -15,6 +14,7 @@ from pyswarm.common.values.cron import next_run_time
 from pyswarm.common.values.human import iso_time, plural
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.manager.api.explain.history import enum_text, update_step_text
+from pyswarm.manager.api.explain.keeps_text import describe_keeps
 from pyswarm.manager.api.explain.placement_advice import needs_node
 from pyswarm.manager.api.explain.restarts import EmptySlot
 from pyswarm.manager.core.legacy.tasks import with_working_version

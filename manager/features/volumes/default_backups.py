@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator
 
-from pyswarm.common.rules.deferred_defaults import BACKUPS
 from pyswarm.common.rules.node_support.agent_features import VOLUME_JOBS
 from pyswarm.common.specs.storage.backup_labels import gets_default_backups
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.manager.core.isolation import Isolate
+from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS
 from pyswarm.manager.core.tasks.task_data import data_node, data_node_id, name_in_slot, templates_in_use
 from pyswarm.manager.core.volumes.cluster_users import named_mounts
 from pyswarm.manager.core.volumes.locations import VolumeLocations, location_records, services_needing

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import Subject, new_alert
-from pyswarm.common.rules.deferred_defaults import describe_deferred_defaults, noticeable_defaults
+from pyswarm.manager.core.tasks.deferred_defaults import describe_deferred_defaults, noticeable_defaults
 from pyswarm.manager.features.alerts.predicates.findings import Findings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service

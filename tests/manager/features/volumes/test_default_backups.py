@@ -7,10 +7,10 @@ from lib.worlds.pool_world import PoolWorld, database
 from lib.worlds.volume_world import BIND, LOCAL, NFS, PLUGIN, OperationWorld, mounting
 from msgspec.structs import replace
 
-from pyswarm.common.rules.deferred_defaults import BACKUPS, noticeable_defaults
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.elevation import elevations
 from pyswarm.manager.core.isolation import no_isolation
+from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS, noticeable_defaults
 from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
 from pyswarm.manager.features.backups.targets import remove_target
 from pyswarm.manager.features.volumes import requests
