@@ -31,7 +31,7 @@ _DEFERRED: Final[Mapping[str, Callable[[Snapshot, Service], bool]]] = {
     "restart-servers-only": _may_lose_restarts,
     BACKUPS: gains_backups,
 }
-"""By the names in manager/core/tasks/deferred_defaults.py: whether that default would change something for a service."""
+"""By the names in core/tasks/deferred_defaults.py: whether that default would change something for a service."""
 
 
 def convert_services(snapshot: Snapshot) -> list[Update]:

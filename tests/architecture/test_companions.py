@@ -32,8 +32,11 @@ ALLOWED = {
         manager/core/dispatcher/networks/task_names.py manager/api/access/dns_names.py common/rules/tasks/stop_order.py
         manager/core/orchestrator/updates/connection_draining.py manager/core/orchestrator/reconcile.py""",
     "the check of the main program, which a sidecar's does not replace": "cli/progress/watch.py",
-    "the program that a group's members share, whatever their sidecars": "common/rules/tasks/member_groups.py",
-    "the stack's label, which the main container always has": "cli/commands/stacks/remove.py",
+    "the program that a group's members share, whatever their sidecars": """
+        common/rules/tasks/member_groups.py manager/core/operations/shared_volumes.py""",
+    "the volumes that a step shares with the main container": "cli/projects/volumes/image_volumes.py",
+    "the stack's label, which the main container always has": """
+        cli/commands/stacks/remove.py common/specs/storage/replica_volumes.py""",
     "the user namespace, which all containers of a task share": "common/rules/node_support/rootless.py",
     "Engine nodes, which run no companions": "common/rules/node_support/engine_features.py",
     "keys that earlier releases ignored in the main container": """
