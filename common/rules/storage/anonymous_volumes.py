@@ -22,11 +22,11 @@ _TARGET_LENGTH_MAX: Final = 256
 
 
 def volumes_to_name(
-    template: TaskSpec, container_name: str, declared: Iterable[str], *, service_name: str, slot: int
+    task: TaskSpec, container_name: str, declared: Iterable[str], *, service_name: str, slot: int
 ) -> list[ReplicaVolume]:
     """Return the volumes for one container, whose image has the `VOLUME`s `declared`."""
-    container = named_containers(template)[container_name]
-    companion = "" if container_name == container_names(template)[0] else container_name
+    container = named_containers(task)[container_name]
+    companion = "" if container_name == container_names(task)[0] else container_name
 
     others = [mount for mount in container.mounts if not is_plain_anonymous(mount)]
     paths = (*declared, *(mount.target for mount in container.mounts if is_plain_anonymous(mount)))

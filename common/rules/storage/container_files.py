@@ -35,7 +35,7 @@ def is_discard_requested(task: Task) -> bool:
     return task.desired_state is TaskState.REMOVE and task.slot > 0
 
 
-def leaves_task_volumes(template: TaskSpec) -> bool:
+def leaves_task_volumes(task_spec: TaskSpec) -> bool:
     """Whether a task that ends by itself leaves task volumes for the next, as a pod's outlive its containers."""
-    is_restarted = template.restart_policy.condition is not RestartCondition.NONE
-    return is_restarted and any(mount.type is MountType.TASK for mount in mounts_of(template))
+    is_restarted = task_spec.restart_policy.condition is not RestartCondition.NONE
+    return is_restarted and any(mount.type is MountType.TASK for mount in mounts_of(task_spec))

@@ -91,9 +91,9 @@ def is_plain_anonymous(mount: Mount) -> bool:
     return is_directory and not mount.source and not mount.read_only
 
 
-def can_name(template: TaskSpec, volume: ReplicaVolume) -> bool:
+def can_name(task: TaskSpec, volume: ReplicaVolume) -> bool:
     """Whether the task has the container, and mounts nothing but an anonymous volume at the target."""
-    container = named_containers(template).get(volume.container)
+    container = named_containers(task).get(volume.container)
     return container is not None and all(map(is_plain_anonymous, _mounts_at(container, volume.target)))
 
 
@@ -106,43 +106,43 @@ def with_replica_volume(spec: ServiceSpec, volume: ReplicaVolume) -> ServiceSpec
     return replace(spec, task_template=_with_mount(spec.task_template, volume.container, named))
 
 
-def with_added_volumes(template: TaskSpec, volumes: Iterable[ReplicaVolume]) -> TaskSpec:
-    """Return the template with these volumes too, as far as `can_name` allows. The first for a target counts.
+def with_added_volumes(task: TaskSpec, volumes: Iterable[ReplicaVolume]) -> TaskSpec:
+    """Return the task with these volumes too, as far as `can_name` allows. The first for a target counts.
 
     The mounts have one order, whenever each was added, so that an unchanged spec compares equal.
     """
     added = [
         ReplicaVolume(name, mount.target, mount.source)
-        for name, container in named_containers(template).items()
+        for name, container in named_containers(task).items()
         for mount in filter(_origin, container.mounts)
     ]
-    template = without_added_volumes(template)
+    task = without_added_volumes(task)
     for volume in sorted((*added, *volumes), key=lambda volume: (volume.container, posixpath.normpath(volume.target))):
-        if can_name(template, volume):
-            template = _with_mount(template, volume.container, _added_mount(template, volume))
-    return template
+        if can_name(task, volume):
+            task = _with_mount(task, volume.container, _added_mount(task, volume))
+    return task
 
 
-def without_added_volumes(template: TaskSpec) -> TaskSpec:
-    """Return the template as its client wrote it."""
-    if not any(map(_origin, mounts_of(template))):
-        return template
+def without_added_volumes(task: TaskSpec) -> TaskSpec:
+    """Return the task as its client wrote it."""
+    if not any(map(_origin, mounts_of(task))):
+        return task
 
     def as_written(container: ContainerSpec) -> ContainerSpec:
         written = (mount for mount in container.mounts if _origin(mount) != _FROM_IMAGE)
         return replace(container, mounts=tuple(_anonymous(mount) if _origin(mount) else mount for mount in written))
 
-    return map_containers(template, as_written)
+    return map_containers(task, as_written)
 
 
-def _added_mount(template: TaskSpec, volume: ReplicaVolume) -> Mount:
-    written = _mounts_at(named_containers(template)[volume.container], volume.target)
+def _added_mount(task: TaskSpec, volume: ReplicaVolume) -> Mount:
+    written = _mounts_at(named_containers(task)[volume.container], volume.target)
     mount = written[0] if written else Mount(MountType.VOLUME, target=volume.target)
     options = mount.volume or VolumeSpec()
 
     labels = {**options.labels, _ORIGIN_LABEL: _FROM_MOUNT if written else _FROM_IMAGE}
     labels[_TARGET_LABEL] = f"{volume.container}:{volume.target}"
-    stack = template.container_spec.labels.get(STACK_LABEL)
+    stack = task.container_spec.labels.get(STACK_LABEL)
     if stack and STACK_LABEL not in labels:
         labels[STACK_LABEL] = stack
     return replace(mount, source=volume.source, exclusive=True, volume=replace(options, labels=labels))
@@ -164,9 +164,9 @@ def _mounts_at(container: ContainerSpec, target: str) -> list[Mount]:
     return [mount for mount in container.mounts if posixpath.normpath(mount.target) == posixpath.normpath(target)]
 
 
-def _with_mount(template: TaskSpec, container_name: str, mount: Mount) -> TaskSpec:
+def _with_mount(task: TaskSpec, container_name: str, mount: Mount) -> TaskSpec:
     """Put the mount in place of the container's mount at its target, or else last."""
-    containers = named_containers(template)
+    containers = named_containers(task)
     container = containers[container_name]
     if replaced := _mounts_at(container, mount.target):
         mounts = tuple(mount if other in replaced else other for other in container.mounts)
@@ -175,5 +175,5 @@ def _with_mount(template: TaskSpec, container_name: str, mount: Mount) -> TaskSp
     containers[container_name] = replace(container, mounts=mounts)
 
     main, *others = containers.values()
-    companions = (replace(item, container_spec=other) for item, other in zip(template.companions, others, strict=True))
-    return replace(template, container_spec=main, companions=tuple(companions))
+    companions = (replace(item, container_spec=other) for item, other in zip(task.companions, others, strict=True))
+    return replace(task, container_spec=main, companions=tuple(companions))
