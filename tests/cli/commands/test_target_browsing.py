@@ -12,12 +12,13 @@ from typing import Any
 import pytest
 from lib.managers.user_cluster import UserCluster, user_cluster
 from lib.volumes.backup_node import KEY, weaken_key
+from msgspec.structs import replace
 
 from pyswarm.common.backup.listed_backup import listed_backup
 from pyswarm.common.restic.client import Restic
 from pyswarm.common.restic.commands import BackupPass
 from pyswarm.common.restic.repository import Repository, repository_password
-from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.volumes import Backup, BackupTarget, ClusterVolume, ManagedVolume
 
@@ -70,13 +71,15 @@ async def fill_target(root: Path) -> dict[str, Backup]:
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     root = tmp_path_factory.mktemp("site")
-    backups = asyncio.run(fill_target(root))
     with user_cluster(managers=2) as cluster:
-        records = [
-            ManagedVolume(id, name=name, node_id="n1", node_name="w1", backups=(backups[f"{name}-{id}"],))
-            for name, id in RECORDED.items()
-        ]
-        cluster.write(Create(BackupTarget("nas", url=str(root / "target"), key=KEY)), *map(Create, records))
+        # A backup that is older than its volume's record is of an earlier volume.
+        cluster.write(
+            *(Create(ManagedVolume(id, name=name, node_id="n1", node_name="w1")) for name, id in RECORDED.items())
+        )
+        backups = asyncio.run(fill_target(root))
+        stored = cluster.snapshot.all(ManagedVolume)
+        records = [replace(record, backups=(backups[f"{record.name}-{record.id}"],)) for record in stored]
+        cluster.write(Create(BackupTarget("nas", url=str(root / "target"), key=KEY)), *map(Update, records))
         yield Site(cluster, root / "target", {folder: backup.id for folder, backup in backups.items()})
 
 

@@ -6,6 +6,7 @@ from lib.shapes.parts import NOW, Work, nodes, nodes_for, replicas, shape, snaps
 from lib.specs.builders import a_port, a_revision, a_service, a_service_spec
 from msgspec.structs import replace
 
+from pyswarm.common.rules.storage.persistence import decide_keeps
 from pyswarm.common.specs.differences import differences
 from pyswarm.manager.api.explain.events import user_events
 from pyswarm.manager.api.explain.explanation import explain_node, explain_service, explain_task
@@ -339,5 +340,6 @@ def _(size: int) -> Work:
 @shape(forecast, "many new services")
 def _(size: int) -> Work:
     services = [a_service(f"s{n:06}") for n in range(size)]
+    services = [replace(service, keeps=decide_keeps(service.spec)) for service in services]  # as a deploy stores them
     changes = [change for service in services for change in (Create(service), Create(a_revision(service)))]
     return partial(forecast, snapshot_of(nodes_for(size)), changes, [service.id for service in services], now=NOW)

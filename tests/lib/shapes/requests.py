@@ -418,7 +418,8 @@ IN_SHOP = {STACK_LABEL: "shop"}
 
 def shop_spec(number: int) -> ServiceSpec:
     mounts = (Mount(MountType.VOLUME, f"shop_v{number}", "/data"), Mount(MountType.VOLUME, "shop_shared", "/shared"))
-    return a_service_spec(f"shop_s{number}", labels=IN_SHOP, container=ContainerSpec(mounts=mounts))
+    container = ContainerSpec(args=(f"program-{number}",), mounts=mounts)
+    return a_service_spec(f"shop_s{number}", labels=IN_SHOP, container=container)
 
 
 @shape(authorize, "a deploy of many services with volumes beside as many")

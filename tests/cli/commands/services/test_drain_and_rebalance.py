@@ -101,11 +101,11 @@ def test_a_drain_warns_of_a_service_that_waits_for_its_local_volume(pyswarm: Any
     assert "`pyswarm volume move data --to NODE`" in result.err
 
 
-def test_a_drain_warns_of_a_host_path_that_stays_behind(pyswarm: Any, manager: LiveManager):
+def test_a_drain_warns_that_other_nodes_may_lack_a_host_path(pyswarm: Any, manager: LiveManager):
     manager.upgrade()
     create(pyswarm, manager, 1, "--mount", "type=bind,source=/srv/pg,target=/data")
     (node,) = where(manager)
-    assert "host path /srv/pg stays" in pyswarm.run("node", "update", "--availability", "drain", node).err
+    assert "may lack host path /srv/pg" in pyswarm.run("node", "update", "--availability", "drain", node).err
 
 
 @pytest.mark.usefixtures("short_placement_wait")

@@ -172,7 +172,7 @@ def test_a_rolling_reboot_swaps_the_nodes_of_a_device_and_keeps_the_pair():
     world.until(lambda: sorted(world.rebooted) == ["n1", "n2", "n3"] and world.device.is_in_sync, steps_max=400)
     assert (world.data(), sorted(world.pair), world.resyncs) == ([1], ["n1", "n2"], 1)
     kinds = {operation.kind for operation in world.snapshot.all(VolumeOperation)}
-    assert kinds == {OperationKind.CREATE, OperationKind.MOVE}
+    assert kinds == {OperationKind.CREATE, OperationKind.BACKUP, OperationKind.MOVE}  # its default backup
 
 
 def test_a_standby_is_not_replaced_for_its_reboot():
