@@ -8,10 +8,6 @@ import os
 import sys
 from typing import Final
 
-from pyswarm.proto import legacy_imports
-
-legacy_imports.install()
-
 # TLS 1.3 only. Python gRPC cannot set a minimum version, so its TLS 1.2 cipher list is set to one suite that needs an
 # RSA certificate. Ours are all ECDSA, so no 1.2 handshake finds a shared cipher. gRPC reads this on import.
 _UNUSABLE_TLS_1_2_SUITE: Final = "AES128-GCM-SHA256"

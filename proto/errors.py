@@ -30,8 +30,6 @@ import re
 from enum import StrEnum
 from typing import ClassVar, Final
 
-from pyswarm.proto.legacy_imports import serve_old_names
-
 RESET_MANAGER_REMEDY: Final = "On another manager: `pyswarm node demote` and then `pyswarm node promote` this node."
 """The remedy for a manager with an unusable certificate or state: demotion discards both."""
 
@@ -250,9 +248,6 @@ class WrongDigest(Internal):
 
     code = "wrong-digest"
     remedy = "The registry or the connection to it is faulty: nothing was stored. Try again, or push the image again."
-
-
-serve_old_names(__name__)
 
 
 def without_credentials(text: str) -> str:

@@ -17,7 +17,6 @@ from runpy import run_path
 HERE = Path(__file__).resolve().parent
 _PLAIN_IMPORT = re.compile(r"^import (\w+_pb2)( as \w+)?$", re.MULTILINE)
 _PUBLIC_IMPORT = re.compile(r"^from (?=\w+_pb2 import )", re.MULTILINE)
-_OLD_NAMES = "\nfrom pyswarm.proto.legacy_imports import serve_old_names as _serve\n_serve(__name__)\n"
 
 
 def version() -> str:
@@ -77,7 +76,7 @@ def _run_protoc(sources: list[Path], plugins: dict[str, str], out: Path) -> None
         text = generated.read_text()
         text = _PLAIN_IMPORT.sub(lambda m: f"from pyswarm.proto.v1 import {m[1]}{m[2] or ''}", text)
         text = _PUBLIC_IMPORT.sub("from pyswarm.proto.v1.", text)
-        generated.write_text(text + _OLD_NAMES * generated.name.endswith("_pb2.py"))
+        generated.write_text(text)
 
 
 if __name__ == "__main__":

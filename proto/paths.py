@@ -21,7 +21,6 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.ports import API_PORT as API_PORT
 from pyswarm.proto.ports import BOOTSTRAP_PORT as BOOTSTRAP_PORT
 from pyswarm.proto.ports import LAYERS_PORT as LAYERS_PORT
@@ -239,6 +238,3 @@ class NodePaths:
     @property
     def runtime_socket(self) -> Path:
         return self.run / "runtime.sock"
-
-
-serve_old_names(__name__)

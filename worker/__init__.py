@@ -11,7 +11,3 @@ It never imports `manager` or `agent_runtime`. Its layers, each of which imports
     dns/                                        the containers' DNS server
     supervisor/, kernel/                        pyswarmd; namespaces, netlink and nftables
 """
-
-from pyswarm.proto import legacy_imports
-
-legacy_imports.install()

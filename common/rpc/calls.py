@@ -20,7 +20,6 @@ from pyswarm.common.rpc.limits import CALL_SECONDS
 from pyswarm.common.rpc.tls_reasons import HUNG_UP, tls_reason
 from pyswarm.proto.codec.errors import from_status
 from pyswarm.proto.errors import SwarmError, Unreachable
-from pyswarm.proto.legacy_imports import serve_old_names
 
 _EOF = grpc.aio.EOF  # type: ignore[attr-defined]  # the stubs lack it
 
@@ -303,6 +302,3 @@ class SwarmChannel(grpc.aio.Channel):
 
     async def channel_ready(self) -> None:
         await self._channel.channel_ready()
-
-
-serve_old_names(__name__)

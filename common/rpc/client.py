@@ -14,7 +14,6 @@ from pyswarm.common.pki.roles import MANAGER_NAME
 from pyswarm.common.rpc.calls import ConnectPhase, InFlightCalls, SwarmChannel
 from pyswarm.common.rpc.limits import FLOW_CONTROL_OPTIONS, MESSAGE_MAX_BYTES, NO_LIMIT
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.legacy_imports import serve_old_names
 
 T = TypeVar("T")
 
@@ -170,6 +169,3 @@ class ManagerPool:
 
     async def close(self) -> None:
         await self.reconnect()
-
-
-serve_old_names(__name__)

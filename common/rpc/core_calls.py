@@ -12,7 +12,6 @@ import grpc.aio
 
 from pyswarm.common.concurrency.timeouts import wait_shielded
 from pyswarm.common.log import get_logger
-from pyswarm.proto.legacy_imports import serve_old_names
 
 
 def preserve_status(call: Any) -> None:
@@ -124,6 +123,3 @@ class _EndedCall:
 
     async def send_receive_close(self) -> None:
         """Dropped: the call has ended."""
-
-
-serve_old_names(__name__)

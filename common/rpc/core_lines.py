@@ -13,7 +13,6 @@ from urllib.parse import unquote
 from msgspec import Struct
 
 from pyswarm.common.rpc.tls_reasons import Reason, tls_reason
-from pyswarm.proto.legacy_imports import serve_old_names
 
 TRACER: Final = "handshaker"
 
@@ -107,6 +106,3 @@ def _failure_in(body: str) -> HandshakeFailure | None:
 def _address(uri: str) -> str:
     """Convert `ipv4:10.0.0.1:2377` or `ipv6:%5B::1%5D:2377` to plain HOST:PORT."""
     return unquote(uri.partition(":")[2] or uri)
-
-
-serve_old_names(__name__)

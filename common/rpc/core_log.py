@@ -22,7 +22,6 @@ from typing import TextIO
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.core_lines import TRACER, CoreLogParser, HandshakeFailure
 from pyswarm.common.rpc.tls_reasons import HUNG_UP
-from pyswarm.proto.legacy_imports import serve_old_names
 
 log = get_logger(__name__)
 
@@ -116,6 +115,3 @@ def _read(read_end: int, stderr: TextIO) -> None:
     for rest in parser.finish():
         stderr.write(str(rest))
     os.close(read_end)
-
-
-serve_old_names(__name__)

@@ -18,8 +18,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVarTuple
 
-from pyswarm.proto.legacy_imports import serve_old_names
-
 Ts = TypeVarTuple("Ts")
 
 WAKE_UPS_MAX = 4096
@@ -47,6 +45,3 @@ def draining_reader(fd: Any, callback: Callable[[*Ts], Any]) -> Callable[[*Ts], 
         callback(*args)
 
     return drain_and_read
-
-
-serve_old_names(__name__)

@@ -9,7 +9,6 @@ from itertools import count
 from math import inf
 
 from pyswarm.common.rules.tasks.log_deduplication import with_chunks
-from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1.logs_pb2 import LogMessage
 
 BUFFERED_BYTES_MAX = 32 * 1024 * 1024
@@ -52,6 +51,3 @@ def _timestamp(message: LogMessage) -> float:
 
 def _memory_bytes(message: LogMessage) -> int:
     return message.ByteSize() + _OVERHEAD_BYTES
-
-
-serve_old_names(__name__)

@@ -8,7 +8,6 @@ from pyswarm.common.backoff import Backoff
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.legacy_imports import serve_old_names
 
 T = TypeVar("T")
 
@@ -73,6 +72,3 @@ async def poll_reconnecting(
                 if on_failure is not None:
                     on_failure(error)
                 await retry.wait_or_raise(error)
-
-
-serve_old_names(__name__)

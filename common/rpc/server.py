@@ -54,7 +54,6 @@ from pyswarm.proto.errors import (
     Unavailable,
     removed_caller,
 )
-from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.states import Role
 
 log = get_logger(__name__)
@@ -440,6 +439,3 @@ async def serve_unix(
     if group_from is not None:
         copy_group_access(path, source=group_from)  # pyswarmd applies a change only to the final name
     return server
-
-
-serve_old_names(__name__)

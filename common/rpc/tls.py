@@ -12,7 +12,6 @@ import grpc
 
 from pyswarm.proto import IS_TLS_1_3_ONLY
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.legacy_imports import serve_old_names
 
 CERTIFICATE_READ_ATTEMPTS = 10
 """How many times a reader tries when a concurrent renewal replaces the files."""
@@ -124,6 +123,3 @@ def _reloading_credentials(source: Source, *, require_client: bool) -> grpc.Serv
         fetch,  # type: ignore[arg-type] # the stubs do not know that None keeps what is in use
         require_client_authentication=require_client,
     )
-
-
-serve_old_names(__name__)

@@ -4,7 +4,6 @@ A node computes its routes, firewall rules and DNS records from these alone. An 
 earlier one.
 """
 
-from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.strict import Struct
 
 SLOT_WILDCARD = "*"
@@ -143,6 +142,3 @@ class MeshViewUpdate(Struct, frozen=True, omit_defaults=True, gc=False):
     shares: tuple[Share, ...] = ()
     peers: tuple[Peer, ...] = ()
     gone_peers: tuple[int, ...] = ()
-
-
-serve_old_names(__name__)

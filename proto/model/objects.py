@@ -7,7 +7,6 @@ is set at apply; `created_at` and `updated_at` (seconds since the epoch) are sta
 from collections.abc import Mapping
 from enum import IntEnum
 
-from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.attempts import Booking, EarlierAttempts, NodeFailure
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.confinement import Allowance
@@ -820,6 +819,3 @@ class ClusterImage(Struct, frozen=True, omit_defaults=True, gc=False, tag="image
     """For an image that `up` built: since when neither its stack exists nor a service uses it, or 0."""
     has_no_registry: bool = False
     """It was built or loaded, not pulled by this name. Older managers did not record that."""
-
-
-serve_old_names(__name__)

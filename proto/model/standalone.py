@@ -6,7 +6,6 @@ Field names equal those of `proto/v1/local.proto`. Flags of `pyswarm run` and Do
 from collections.abc import Mapping
 from typing import Final
 
-from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.spec import ContainerSpec, LogDriver
 from pyswarm.proto.model.strict import Struct
@@ -113,6 +112,3 @@ class StandaloneContainer(Struct, frozen=True, omit_defaults=True, gc=False):
     is_removing: bool = False
     restarts_on_success: bool = False
     restarts_on_failure: bool = False
-
-
-serve_old_names(__name__)

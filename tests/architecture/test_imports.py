@@ -122,5 +122,6 @@ def test_every_module_of_common_serves_at_least_two_packages() -> None:
     served = packages_served()
     shared = {module_of(file) for file in product_files() if file.parts[0] == "common" and file.stem != "__init__"}
     shared -= {name for name, _ in imports_of(modules()["pyswarm.common"])}  # these serve every package
+    shared.remove("pyswarm.common.previous_release")  # each release empties it
     unshared = {module: served[module] for module in shared if len(served[module]) < 2}
     assert unshared.keys() == SHARED_FOR_ONE_PACKAGE, f"move each module to the package that uses it: {unshared}"

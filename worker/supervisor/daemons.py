@@ -57,8 +57,6 @@ MODULES = {
     "pyswarm-agent": "pyswarm.worker.docker.main",
 }
 
-_LEGACY_MODULES = {"pyswarm-names": "pyswarm.worker.names.main"}
-"""The modules that an earlier release started. Such a process may survive an upgrade, without a pid file."""
 
 _MALLOC_THRESHOLDS = {"MALLOC_MMAP_THRESHOLD_": str(2 << 20), "MALLOC_TRIM_THRESHOLD_": str(4 << 20)}
 """mallopt(3): retain up to 4 MiB of freed memory. By default the C library returns each large message's memory to the
@@ -292,8 +290,6 @@ class Daemon:
         if recorded is not None:
             return recorded
         alternatives = [self._arguments, [*self._arguments, UNLOCK_KEYS_FLAG]]
-        if legacy_module := _LEGACY_MODULES.get(self.name):
-            alternatives.append(["-m", legacy_module, "--root", str(self._paths.root)])
         unrecorded = Process.with_arguments(*alternatives, exclude=self.unkillable)
         if unrecorded is not None:
             unrecorded.write(self.pid_file)

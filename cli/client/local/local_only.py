@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from pyswarm.cli.settings import Settings
 from pyswarm.common.platforms import require_linux
 from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
-from pyswarm.proto.legacy_imports import serve_old_names
 
 if TYPE_CHECKING:
     from pyswarm.cli.contexts.labs import SelectedHost
@@ -85,6 +84,3 @@ def own_node_record(settings: Settings) -> "NodeRecord | None":
     from pyswarm.common.node.node_record import read_node_record
 
     return read_node_record(settings.paths.node_file, node_file_reader(settings.paths))
-
-
-serve_old_names(__name__)

@@ -7,7 +7,6 @@ from pathlib import Path
 
 from pyswarm.common.platforms import IS_LINUX
 from pyswarm.proto.errors import PermissionDenied
-from pyswarm.proto.legacy_imports import serve_old_names
 
 
 def is_served(socket: Path) -> bool:
@@ -54,6 +53,3 @@ def _admitted_group_name(path: Path) -> str:
         return path.group() if path.is_socket() and path.stat().st_mode & stat.S_IWGRP else ""
     except (OSError, KeyError):  # its directory is closed too, or the group has been deleted
         return ""
-
-
-serve_old_names(__name__)

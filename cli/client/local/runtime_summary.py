@@ -11,7 +11,6 @@ from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.docker_api.info import container_counts, security_options
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 if TYPE_CHECKING:
@@ -36,6 +35,3 @@ async def runtime_summary(settings: Settings) -> dict[str, Any]:
         "ServerVersion": version.version,
         "SecurityOptions": security_options(version),
     }
-
-
-serve_old_names(__name__)

@@ -12,7 +12,6 @@ from pyswarm.cli.client.local.worker import worker_channel
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.errors import Unavailable
-from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1 import local_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 
@@ -106,6 +105,3 @@ async def connect_standalone(settings: Settings) -> AsyncIterator[StandaloneClie
     """Yield a client; the node's daemons are started if they do not run."""
     async with worker_channel(settings) as channel:
         yield StandaloneClient(channel)
-
-
-serve_old_names(__name__)

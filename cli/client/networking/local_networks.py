@@ -16,7 +16,6 @@ from pyswarm.common.docker_api.networks import is_exact_match
 from pyswarm.common.stored_paths import list_matching
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import NotFound, Unavailable
-from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.model.networks import BUILT_IN, NetworkSpec
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.standalone import StandaloneEndpoint
@@ -119,6 +118,3 @@ async def own_id_of(settings: Settings, container: str) -> str:
 
 def without_predefined(found: NetworkList) -> list[Network]:
     return [network for network in found.networks if network.spec.name not in BUILT_IN]
-
-
-serve_old_names(__name__)

@@ -14,7 +14,6 @@ from pyswarm.common.node.addresses import InterfaceAddress, machine_addresses
 from pyswarm.common.node.manager_ports import DEFAULT_PORTS
 from pyswarm.common.values.hosts import is_dns_name
 from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError, Unavailable
-from pyswarm.proto.legacy_imports import serve_old_names
 
 _LAB_INTERFACE = "eth0"
 
@@ -131,6 +130,3 @@ async def _accepts_connection(remote: str) -> bool:
         writer.close()
         return True
     return False
-
-
-serve_old_names(__name__)

@@ -21,7 +21,6 @@ from pyswarm.common.rules.names.reference_resolution import (
 )
 from pyswarm.common.values.container_name import is_standalone_config
 from pyswarm.proto.errors import NotFound, Unavailable
-from pyswarm.proto.legacy_imports import serve_old_names
 from pyswarm.proto.v1 import local_pb2, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -293,6 +292,3 @@ def _container(message: pb.Container, standalone: local_pb2.StandaloneContainer 
         is_standalone=is_standalone_config(config),
         ports=tuple(published_ports(view.standalone)),
     )
-
-
-serve_old_names(__name__)

@@ -19,8 +19,7 @@ from pyswarm.proto.packages import PACKAGES
 REPOSITORY = Path(__file__).resolve().parents[3]
 LAST_RELEASE = "d92dfe31"
 _BUILD_LIBRARIES = ("grpcio", "grpcio-tools", "protobuf", "setuptools")
-_COMMAND_LINE = "from pyswarm.manager.cli.main import main; main()"
-"""As the console script of every version begins."""
+_COMMAND_LINE = "from pyswarm.cli.main import main; main()"
 
 
 def require_commit(commit: str) -> None:
