@@ -69,7 +69,7 @@ $(VENV)/.ready: export INSTALL_PYSWARM = \
 # An ordinary user may have built without a compiler. Root installs one and builds again.
 REBUILD := $(if $(wildcard manager/store/_untrack.*.so),,$(if $(IS_ROOT),FORCE))
 $(VENV)/.ready: $(REBUILD) $(VENV)/pyvenv.cfg pyproject.toml setup.py proto/packages.py requirements.lock agent_runtime/kernel/_executor.c agent_runtime/kernel/_init.c \
-  agent_runtime/kernel/_unlocked.c manager/raft/disk/_disk_writer.c manager/store/_untrack.c
+  agent_runtime/kernel/_unlocked.c manager/store/_untrack.c
 	@deploy/install-prerequisites.sh
 	@$(PY) deploy/package/locked.py grpcio-tools > $(VENV)/node.lock
 	@$(STEP) 'Installing Python packages' bash -c "$$INSTALL_DEPENDENCIES"

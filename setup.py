@@ -62,34 +62,21 @@ class BuildWithProtocol(build_py):
             shutil.copyfile(ROOT / name, folder / name)
 
 
-# Optional: without a compiler, or on an architecture it has no stubs for, containers are started by Python alone.
-EXECUTOR = Extension(
-    "pyswarm.agent_runtime.kernel._executor",
-    sources=["agent_runtime/kernel/_executor.c"],
-    extra_compile_args=["-O2", "-Wall", "-Wextra", "-Werror"],
-    optional=True,
-)
-# Optional as well: without it, the runtime's threads take turns at each system call.
-UNLOCKED = Extension(
-    "pyswarm.agent_runtime.kernel._unlocked",
-    sources=["agent_runtime/kernel/_unlocked.c"],
-    extra_compile_args=["-O2", "-Wall", "-Wextra", "-Werror"],
-    optional=True,
-)
-# Optional as well: without it, a Python thread writes the journal.
-DISK_WRITER = Extension(
-    "pyswarm.manager.raft.disk._disk_writer",
-    sources=["manager/raft/disk/_disk_writer.c"],
-    extra_compile_args=["-O2", "-Wall", "-Wextra", "-Werror"],
-    optional=True,
-)
-# Optional as well: without it, the garbage collector walks through the managers' store.
-UNTRACK = Extension(
-    "pyswarm.manager.store._untrack",
-    sources=["manager/store/_untrack.c"],
-    extra_compile_args=["-O2", "-Wall", "-Wextra", "-Werror"],
-    optional=True,
-)
+def optional_extension(source: str) -> Extension:
+    """Return a module in C, for which slower Python code stands in if it cannot be compiled.
+
+    Never add -Werror: a new compiler's warning would select the fallback unnoticed. A test keeps out warnings instead.
+    """
+    name = "pyswarm." + source.removesuffix(".c").replace("/", ".")
+    return Extension(name, sources=[source], extra_compile_args=["-O2", "-Wall", "-Wextra"], optional=True)
+
+
+# Without it, as on an architecture that it has no stubs for, containers are started by Python alone.
+EXECUTOR = optional_extension("agent_runtime/kernel/_executor.c")
+# Without it, the runtime's threads take turns at each system call.
+UNLOCKED = optional_extension("agent_runtime/kernel/_unlocked.c")
+# Without it, the garbage collector walks through the managers' store.
+UNTRACK = optional_extension("manager/store/_untrack.c")
 
 
 class BuildWithInit(build_ext):
@@ -121,7 +108,7 @@ class BuildWithInit(build_ext):
 
 setup(
     version=GENERATOR["version"](),
-    ext_modules=[] if IS_PURE else [EXECUTOR, UNLOCKED, DISK_WRITER, UNTRACK],
+    ext_modules=[] if IS_PURE else [EXECUTOR, UNLOCKED, UNTRACK],
     packages=list(packages()),
     package_dir=packages(),
     include_package_data=False,

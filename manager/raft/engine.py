@@ -29,7 +29,7 @@ from pyswarm.manager.raft.conf_changes import ConfChanger
 from pyswarm.manager.raft.disk.files import REAL_DISK, Disk
 from pyswarm.manager.raft.disk.snapshots import SnapshotHeader, SnapshotWriter
 from pyswarm.manager.raft.disk.state import DiskState, has_journal, has_state, open_state
-from pyswarm.manager.raft.disk.thread import DiskThread, disk_thread
+from pyswarm.manager.raft.disk.thread import DiskThread
 from pyswarm.manager.raft.group_view import GroupView
 from pyswarm.manager.raft.guard.core import PLACEHOLDER_NODE, Core, RaftNode, core_configuration
 from pyswarm.manager.raft.guard.guard import Guard
@@ -112,7 +112,7 @@ class RaftEngine:
         """
         if disabled := disabled_rules(settings.rules):
             raise InvalidArgument(f"a manager cannot run without the rules {', '.join(disabled)}")
-        disk = disk_thread()
+        disk = DiskThread()
         try:
             loop = asyncio.get_running_loop()
             state = await loop.run_in_executor(

@@ -269,11 +269,8 @@ class EngineStep:
         if not self._is_flushing and self._journal.is_staged:
             self._is_flushing = True
             staged = self._journal.take()
-            # A leader has messages to process meanwhile. A follower has nothing more urgent than its acknowledgement.
-            self._disk.append(
-                self._state.wal, staged.content, staged.mark, partial(self._flushed, staged, self._clock.monotonic()),
-                may_wait=not self._core.is_leader,
-            )  # fmt: skip
+            on_done = partial(self._flushed, staged, self._clock.monotonic())
+            self._disk.append(self._state.wal, staged.content, staged.mark, on_done)
 
     def _flushed(self, staged: Staged, started_at: float, error: BaseException | None) -> None:
         self._is_flushing = False

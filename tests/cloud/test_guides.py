@@ -20,7 +20,7 @@ _VCPU_QUOTA = "L-1216C47A"
 _VCPUS_OF_ONE_MACHINE = 2
 _IMPORT_EXTENSIONS = (
     "/opt/pyswarm/bin/python3 -I -c 'from pyswarm.agent_runtime.kernel import _executor, _unlocked; "
-    "from pyswarm.manager.raft.disk import _disk_writer; from pyswarm.manager.store import _untrack'"
+    "from pyswarm.manager.store import _untrack'"
 )
 """A node would run without them, only more slowly."""
 

@@ -129,10 +129,7 @@ def run_in(cluster: MixedCluster, task: str, script: str) -> str:
 
 def test_the_package_is_for_arm64_and_its_c_extensions_load(cluster: MixedCluster):
     assert cluster.arm.check("dpkg-query", "--show", "--showformat=${Architecture}", "pyswarm") == "arm64"
-    modules = (
-        *("agent_runtime.kernel._executor", "agent_runtime.kernel._unlocked"),
-        *("manager.raft.disk._disk_writer", "manager.store._untrack"),
-    )
+    modules = ("agent_runtime.kernel._executor", "agent_runtime.kernel._unlocked", "manager.store._untrack")
     cluster.arm.check(PYTHON, "-c", "; ".join(f"import pyswarm.{module}" for module in modules))
 
 

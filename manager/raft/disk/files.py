@@ -18,10 +18,6 @@ from pyswarm.common.stored_paths import is_directory
 class Disk(Protocol):
     """The assumed file system semantics. Descriptors are specific to the implementation; `close` releases them."""
 
-    @property
-    def has_real_descriptors(self) -> bool:
-        """Whether descriptors are real file descriptors, on which a caller may write and sync directly."""
-
     def make_directory(self, path: Path) -> None:
         """Make `path` and its parents, mode 0700, where they are missing."""
 
@@ -59,8 +55,6 @@ class Disk(Protocol):
 
 class RealDisk:
     """Implements `Disk` with system calls."""
-
-    has_real_descriptors = True
 
     def make_directory(self, path: Path) -> None:
         missing = []

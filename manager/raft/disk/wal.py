@@ -10,16 +10,13 @@ number. Each frame is synced before the next is written, so only the last can be
 the next segment's header proves that nothing valid is missing; anything else is rejected as corruption. journal.py
 defines the frames' content, and wal_reading.py parses and validates a segment.
 
-With the native disk thread (thread.py), a segment's preallocated space is zero-filled a little ahead of small frames.
-Writing to a never-written extent changes file system metadata, which each sync must also write, doubling its time.
-
 Blocking; call it from one thread at a time.
 """
 
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
 from pyswarm.manager.raft.disk.files import REAL_DISK, Disk
@@ -41,13 +38,6 @@ from pyswarm.manager.sealing.sealer import TAG_BYTES, FileSealer, SealBroken, Se
 __all__ = ["JournalDamaged", "Wal"]
 
 _SUFFIX: Final = ".wal"
-_BLOCK_BYTES: Final = 4096
-
-FILL_BYTES: Final = 256 * 1024
-"""How many bytes are zero-filled at once: about 0.5 ms of disk time."""
-
-FILL_FRAME_BYTES_MAX: Final = 48 * 1024
-"""Zero-fill only after frames up to this size. For larger ones, writing twice costs more than it saves on each sync."""
 
 
 @dataclass
@@ -59,19 +49,6 @@ class _Segment:
     size: int = 0
     """The segment's size in bytes, set once it is complete."""
     salt: bytes = b""
-
-
-class SealedFrame(NamedTuple):
-    """A frame to be written at `offset` of the system's `descriptor`, and synced.
-
-    Afterwards the bytes from `zeros_from` to `zeros_to` may be filled with zeros, as long as the descriptor is open.
-    """
-
-    descriptor: int
-    data: bytes
-    offset: int
-    zeros_from: int = 0
-    zeros_to: int = 0
 
 
 class Wal:
@@ -97,8 +74,6 @@ class Wal:
         self._descriptor: int | None = None
         self._offset = 0
         self._capacity = 0
-        self._filled = 0
-        """The offset up to which the current segment is zero-filled, or will be after the last frame."""
         self._header = b""
         self._keys: FileSealer | None = None
 
@@ -201,39 +176,22 @@ class Wal:
         """
         if not self._has_space_for(content):
             self._roll(_frame_bytes(content))
-        frame = self._seal(content, mark)
-        self._disk.write(frame.descriptor, frame.data, frame.offset)
-        self._disk.sync(frame.descriptor)
-
-    def prepare(self, content: bytes, mark: int) -> SealedFrame | None:
-        """Return the next frame for the caller to write and sync. It counts as appended from then on.
-
-        Returns None if a new segment is needed or the disk has no real descriptors; call `append` then. Does not block.
-        """
-        if not self._disk.has_real_descriptors or not self._has_space_for(content):
-            return None
-        return self._seal(content, mark, *self._zero_fill_range(self._offset + _frame_bytes(content)))
-
-    def _zero_fill_range(self, end: int) -> tuple[int, int]:
-        """Return the range to zero-fill after the frame that ends at `end`."""
-        start = max(self._filled, -(-end // _BLOCK_BYTES) * _BLOCK_BYTES)
-        has_enough_zeros = start - end >= FILL_BYTES // 2
-        if has_enough_zeros or end - self._offset > FILL_FRAME_BYTES_MAX or start >= self._capacity:
-            return start, start
-        self._filled = min(start + FILL_BYTES, self._capacity)
-        return start, self._filled
+        assert self._descriptor is not None
+        offset = self._offset
+        self._disk.write(self._descriptor, self._seal(content, mark), offset)
+        self._disk.sync(self._descriptor)
 
     def _has_space_for(self, content: bytes) -> bool:
         return self._descriptor is not None and self._offset + _frame_bytes(content) <= self._capacity
 
-    def _seal(self, content: bytes, mark: int, zeros_from: int = 0, zeros_to: int = 0) -> SealedFrame:
-        assert self._descriptor is not None
+    def _seal(self, content: bytes, mark: int) -> bytes:
+        """Return the next frame, which counts as appended from then on."""
         assert self._keys is not None
         length = len(content) + TAG_BYTES
         head = FRAME.pack(length, ~length & 0xFFFFFFFF, self._sequence, self._link)
         sealed = self._keys.seal(self._sequence, content, self._header + head)
-        frame = SealedFrame(self._descriptor, head + sealed, self._offset, zeros_from, zeros_to)
-        self._offset += len(frame.data)
+        frame = head + sealed
+        self._offset += len(frame)
         self._sequence += 1
         self._link = sealed[-LINK_BYTES:]
         self._segments[-1].mark = max(self._segments[-1].mark, mark)
@@ -274,7 +232,7 @@ class Wal:
         self._disk.write(self._descriptor, self._header, 0)
         self._disk.sync(self._descriptor)
         self._disk.sync_directory(self._directory)
-        self._offset = self._filled = HEADER_BYTES
+        self._offset = HEADER_BYTES
         self._segments.append(_Segment(number, path, salt=salt))
 
 

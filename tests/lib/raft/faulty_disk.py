@@ -29,11 +29,6 @@ class FaultyDisk(RealDisk):
         """Syncs that were held up so far."""
         self.held_reads = 0
 
-    @property
-    def has_real_descriptors(self) -> bool:  # type: ignore[override]
-        """True only while no fault is set: only this class can delay a sync or fail it."""
-        return self._may_sync.is_set() and not self._errno
-
     def stalled(self) -> AbstractContextManager[None]:
         """No sync returns within; those under way return at the end."""
         return _held(self._may_sync)

@@ -157,8 +157,6 @@ class SimDisk:
 class MountedDisk:
     """Implements `manager.raft.disk.Disk`."""
 
-    has_real_descriptors = False
-
     def __init__(self, disk: SimDisk) -> None:
         self._disk = disk
         self._open: dict[int, _File] = {}
