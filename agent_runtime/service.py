@@ -233,9 +233,6 @@ class RuntimeService(rpc.RuntimeServicer):
     async def ResizeContainer(self, request: pb.ResizeContainerRequest, context: Any) -> pb.Container:
         return self._parts.containers.resize(request.id, request.size)
 
-    async def RunContainer(self, request: pb.RunContainerRequest, context: Any) -> pb.Container:
-        return await self._parts.containers.run(request.id, request.config, remove=request.remove)
-
     async def StopContainer(self, request: pb.StopContainerRequest, context: Any) -> pb.Container:
         grace = None if request.use_default_grace else request.grace_seconds
         return await self._parts.stopping.stop(request.id, grace, request.signal)

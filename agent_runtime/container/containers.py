@@ -111,31 +111,6 @@ class Containers:
             remedy=f"Free disk space, or repair the disk: `df -h {self.preparer.state.root}`.",
         ) from failure
 
-    async def run(self, container_id: str, config: pb.ContainerConfig, *, remove: bool) -> pb.Container:
-        """Create and run a container; return it when it has stopped and, with `remove`, has been removed.
-
-        This is the fastest path: the process never waits to be started, and files are erased in the background. If
-        the caller disconnects, the container is left as it is. Raises the same errors as `create` and `start`.
-        """
-        check_id(container_id)
-        entry = self._existing(container_id, config) or await self._create(container_id, config)
-        entry.remove_on_exit = remove
-        try:
-            return (await self.locks.run_shielded(self._run_to_exit(entry))).to_message()
-        finally:
-            entry.remove_on_exit = False
-
-    async def _run_to_exit(self, entry: Entry) -> ContainerRecord:
-        """Start a container and wait for it to exit; return its final record."""
-        try:
-            await self._start_locked(entry)
-            await entry.ended.wait()
-            return entry.record
-        finally:
-            exists = self.inventory.find(entry.record.id) is entry
-            if entry.remove_on_exit and entry.record.last_run is not None and not entry.record.is_alive and exists:
-                await self._remove_locked(entry, Request.REMOVE, erase_later=True, with_volumes=True)
-
     async def _create(self, container_id: str, config: pb.ContainerConfig) -> Entry:
         self.preparer.check_root(config)
         merged = with_default_log_driver(config, self.default_log_driver)

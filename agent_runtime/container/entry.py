@@ -61,8 +61,6 @@ class Entry:
         self.cleaned = asyncio.Event()
         self.pidfd: int | None = None
         self.held: HeldProcess | None = None
-        self.remove_on_exit = False
-        """The caller of `run` will remove the container when it exits."""
         self.stop_reason = ""
         """The exit reason to report if the container did not exit by itself."""
         self.spec: Spec | None = None

@@ -106,21 +106,19 @@ class ExitHandler:
             oom_killed=entry.record.oom_kills > 0,
             error=_exit_error(status, record) or entry.stop_reason,
         )
-        # The spawner's exit record suffices if the container is about to be removed.
-        self._end(entry, outcome, write=record is None or not entry.remove_on_exit)
+        self._end(entry, outcome)
         await self.launcher.discard_cgroup(container_id)
         await self._release(container_id)
         entry.cleaned.set()
 
     def finish_without_cleanup(self, entry: Entry, outcome: ContainerOutcome) -> None:
         """Record the end of a container that never ran, or that has nothing left to clean up."""
-        self._end(entry, outcome, write=True)
+        self._end(entry, outcome)
         entry.cleaned.set()
 
-    def _end(self, entry: Entry, outcome: ContainerOutcome, *, write: bool) -> None:
+    def _end(self, entry: Entry, outcome: ContainerOutcome) -> None:
         try:
-            if write:
-                self.state.write_outcome(entry.record.id, outcome)
+            self.state.write_outcome(entry.record.id, outcome)
         except OSError as error:
             # The container still counts as stopped; a restarted daemon learns that from the exit record.
             log.error("failed to write the container's exit status", container=entry.record.id, error=error)

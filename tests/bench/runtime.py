@@ -1,9 +1,9 @@
 """Benchmark our container runtime against crun, runc, podman and docker: lifecycle time and cost per container.
 
 A lifecycle is create, start, wait and delete of busybox's `true` with seccomp, its own namespaces and limits: one `run`
-of each. Ours goes through the gRPC service, with an overlay and a log; the CLI runtimes use a plain directory. Rounds
-are interleaved, so that machine load affects all alike; figures are medians, and ratios compare medians of the same
-rounds.
+of each. Ours is four gRPC calls for a container as `run --rm` creates it, with an overlay and a log; the CLI runtimes
+use a plain directory. Rounds are interleaved, so that machine load affects all alike; figures are medians, and ratios
+compare medians of the same rounds.
 
     python tests/bench/runtime.py            # about three minutes; the table, and one line of JSON at the end
     python tests/bench/runtime.py --quick    # half a minute: few rounds, no podman and docker
@@ -103,9 +103,7 @@ class PyswarmRuntime:
         await self.host.remove(name)
 
     async def lifecycle(self, *args: str) -> None:
-        name, config = self.name(), pb.ContainerConfig(image="rootfs", args=args or oci_peers.TRUE, limits=_LIMITS)
-        request = pb.RunContainerRequest(id=name, config=config, remove=True)
-        ended = await self.host.stub.RunContainer(request)
+        ended = await self.host.run_auto_removed(self.name(), *(args or oci_peers.TRUE), limits=_LIMITS)
         assert ended.exit_code == 0, ended
 
     async def fill(self, count: int) -> list[str]:

@@ -1,6 +1,5 @@
-"""A created container is held with everything set up; `RunContainer` takes one through its whole lifecycle."""
+"""A created container is held with everything set up; an auto-removed one is erased in the background."""
 
-import asyncio
 import os
 import signal
 import time
@@ -224,29 +223,11 @@ def _memory_kib(pid: int | None) -> int:
     return next(int(line.split()[1]) for line in lines if line.startswith("Pss_Anon:"))
 
 
-async def run(host: RuntimeHost, name: str, *args: str, remove: bool) -> pb.Container:
-    config = pb.ContainerConfig(image="rootfs", args=args)
-    request = pb.RunContainerRequest(id=name, config=config, remove=remove)
-    return await host.stub.RunContainer(request, timeout=60)
-
-
-async def test_a_run_returns_the_exit_status_and_removes_only_on_request(host: RuntimeHost) -> None:
-    stopped = await run(host, "kept", "sh", "-c", "echo words; exit 7", remove=False)
-    assert (stopped.state, stopped.exit_code) == (pb.STOPPED, 7)
-    assert 0 < stopped.created_at <= stopped.started_at <= stopped.finished_at
-    assert await host.lines("kept") == ["words"]
-    stopped = await run(host, "gone", "sh", "-c", "exit 8", remove=True)
-    assert stopped.exit_code == 8
-    with pytest.raises(NotFound):
-        await host.get("gone")
-    assert await host.clear() == []
-
-
 async def test_a_name_can_be_reused_while_the_old_files_are_being_deleted(host: RuntimeHost) -> None:
     folder = host.paths.runtime / "containers"
     many = "mkdir /many && cd /many && touch $(seq 5000)"
     for _ in range(3):
-        stopped = await run(host, "again", "sh", "-c", many, remove=True)
+        stopped = await host.run_auto_removed("again", "sh", "-c", many)
         assert stopped.exit_code == 0
         assert not (folder / "again").exists(), "it is gone once the call has ended"
     await host.erased()
@@ -255,33 +236,9 @@ async def test_a_name_can_be_reused_while_the_old_files_are_being_deleted(host: 
 
 async def test_the_next_daemon_finishes_an_interrupted_deletion(host: RuntimeHost) -> None:
     folder = host.paths.runtime / "containers"
-    await run(host, "gone", "sh", "-c", "mkdir /many && cd /many && touch $(seq 5000)", remove=True)
+    await host.run_auto_removed("gone", "sh", "-c", "mkdir /many && cd /many && touch $(seq 5000)")
     await host.kill_daemon()
     await host.start_daemon()
     await host.erased()
     assert list(folder.iterdir()) == []
     assert (await host.stub.ListContainers(pb.ListContainersRequest())).containers == []
-
-
-async def test_a_run_that_cannot_start_reports_why_and_is_removed(host: RuntimeHost) -> None:
-    with pytest.raises(FailedPrecondition, match="not found in"):
-        await run(host, "wrong", "nosuch", remove=True)
-    with pytest.raises(NotFound):
-        await host.get("wrong")
-
-
-async def test_a_run_continues_when_its_caller_disconnects(host: RuntimeHost) -> None:
-    config = pb.ContainerConfig(image="rootfs", args=["sleep", "1000"])
-    request = pb.RunContainerRequest(id="box", config=config, remove=True)
-    call = asyncio.ensure_future(host.stub.RunContainer(request, timeout=60))
-    (started,) = [event for event in await host.hear(1.0, "start") if event.action == "start"]
-    assert started.id == "box"
-    first = await host.get("box")
-    call.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        await call
-    # Until the daemon has heard of it: then the end of the container is no longer its caller's.
-    await host.stub.GetVersion(pb.GetVersionRequest())
-    assert ((await host.get("box")).state, (await host.get("box")).pid) == (pb.CONTAINER_RUNNING, first.pid)
-    await host.stop("box", grace_seconds=0)
-    assert (await host.get("box")).state == pb.STOPPED

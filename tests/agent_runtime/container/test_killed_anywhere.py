@@ -59,9 +59,8 @@ async def run_lifecycle(host: RuntimeHost) -> None:
 
 
 async def run(host: RuntimeHost) -> None:
-    """Take a container through its whole lifecycle in one call, which erases its files in the background."""
-    config = pb.ContainerConfig(image="rootfs", args=["true"])
-    await host.stub.RunContainer(pb.RunContainerRequest(id="c", config=config, remove=True), timeout=60)
+    """Run a container as `run --rm` does, which erases its files in the background."""
+    await host.run_auto_removed("c", "true")
 
 
 async def run_twice(host: RuntimeHost, layer_limit_bytes: int = 0) -> None:

@@ -7,7 +7,6 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec.structs import replace
 
 from pyswarm.agent_runtime.container.containers import Containers
 from pyswarm.agent_runtime.container.inventory import Inventory
@@ -113,27 +112,6 @@ async def test_only_an_auto_removed_container_is_erased_after_the_response(
     config.restartable, config.volatile = restartable, volatile
     await runtime.containers.remove("web", force=False)
     assert (runtime.root / "web").exists() == runtime.parts["eraser"].add.called == (restartable and volatile)
-
-
-@pytest.mark.parametrize(
-    ("state", "remove", "is_removed"),
-    [
-        pytest.param(STOPPED, True, True, id="exited"),
-        pytest.param(STOPPED, False, False, id="exited, without --rm"),
-        pytest.param({}, True, False, id="never started"),
-        pytest.param({**RUNNING, "previous_run": Mock()}, True, False, id="started again"),
-    ],
-)
-async def test_run_removes_a_container_only_on_request_and_once_it_has_exited(
-    runtime: Runtime, monkeypatch: pytest.MonkeyPatch, state: dict[str, Any], remove: bool, is_removed: bool
-) -> None:
-    monkeypatch.setattr(Containers, "_start_locked", AsyncMock())
-    entry = runtime.add("web")
-    entry.record, entry.remove_on_exit = replace(entry.record, **state), remove
-    entry.ended.set()
-    entry.cleaned.set()
-    await runtime.containers._run_to_exit(entry)
-    assert (runtime.inventory.find("web") is None) == is_removed
 
 
 async def test_the_eraser_erases_all_it_is_given_also_after_a_pause_and_a_failure(tmp_path: Path) -> None:

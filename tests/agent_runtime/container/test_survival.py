@@ -192,8 +192,7 @@ async def test_files_left_by_a_container_cannot_stop_the_node_from_serving(host:
         await host.start(name, "sh", "-c", script, capability_add=rights)
         assert (await host.wait(name)).exit_code == 0
         await host.remove(name)
-    config = pb.ContainerConfig(image="rootfs", args=["sh", "-c", DEEPER_THAN_ANY_STACK])
-    await host.stub.RunContainer(pb.RunContainerRequest(id="deep", config=config, remove=True), timeout=60)
+    await host.run_auto_removed("deep", "sh", "-c", DEEPER_THAN_ANY_STACK)
     await host.kill_daemon()
     await host.start_daemon()
     assert await host.clear() == []

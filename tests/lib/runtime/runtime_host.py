@@ -210,6 +210,14 @@ class RuntimeHost:
         await self.remove(name)
         return ended.exit_code, lines
 
+    async def run_auto_removed(self, name: str, *args: str, **config: Any) -> pb.Container:
+        """Take a container through the lifecycle of `run --rm`, whose files are erased in the background."""
+        await self.create_standalone(name, *args, volatile=True, **config)
+        await self.start_in(name)
+        ended = await self.wait(name)
+        await self.remove(name)
+        return ended
+
     async def shell(self, script: str, **config: Any) -> tuple[int, list[str]]:
         return await self.run("shell", "sh", "-c", script, **config)
 
