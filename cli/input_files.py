@@ -5,7 +5,8 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 
-from pyswarm.common.values.text_encoding import encoding_of
+import webencodings
+
 from pyswarm.proto.errors import InvalidArgument
 
 TEXT_BYTES_MAX: Final = 4 * 1024**2
@@ -28,17 +29,18 @@ def read_bytes(file: str, *, max_bytes: int) -> bytes:
 def read_text(file: str, *, max_bytes: int = TEXT_BYTES_MAX) -> str:
     """Read a file in UTF-8, or in UTF-16 as Windows PowerShell writes it. Raises InvalidArgument, OSError."""
     content = read_bytes(file, max_bytes=max_bytes)
-    encoding = encoding_of(content)
     try:
-        return content.decode(encoding)
+        text, _ = webencodings.decode(content, "utf-8", errors="strict")
     except UnicodeDecodeError as error:
-        line = content[: error.start].decode(encoding, errors="ignore").count("\n") + 1
+        line = error.object[: error.start].decode(error.encoding, errors="ignore").count("\n") + 1
         raise InvalidArgument(
             f"{'<stdin>' if file == '-' else file}:{line}: the file is not UTF-8 text",
             remedy="Check that it is the right file, and save it as UTF-8.",
         ) from error
+    return text
 
 
 def decode_token(content: bytes) -> str:
     """Decode the token or key in a file's content, replacing bytes that cannot be decoded."""
-    return content.decode(encoding_of(content), errors="replace").strip()
+    text, _ = webencodings.decode(content, "utf-8", errors="replace")
+    return text.strip()

@@ -48,7 +48,7 @@ def format_credentials(credentials: Credentials) -> str:
 
 def parse_credentials(text: str, *, source: str) -> Credentials:
     """Parse a line, ignoring white space and quotes. Raises InvalidArgument, which names `source` and never `text`."""
-    line = "".join(text.split()).lstrip("\ufeff").strip("\"'")
+    line = "".join(text.split()).strip("\"'")
     if not line:
         raise InvalidArgument(f"{source} is empty", remedy=_REMEDY)
     if line.startswith("SWMINV-"):

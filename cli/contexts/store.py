@@ -35,7 +35,6 @@ from pyswarm.cli.settings import (
 )
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.values.firewall_ports import FirewallPorts, FirewallRule
-from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.paths import NodePaths
 
@@ -157,7 +156,7 @@ def load_context(selected: SelectedContext) -> Context:
     if sys.platform != "win32" and mode & 0o077:
         selected.notify(f"Warning: other users may be able to read the key in {file}: run `chmod 600` on it")
     try:
-        config = msgspec.json.decode(content.decode(encoding_of(content)), type=ContextConfig)
+        config = msgspec.json.decode(content.decode("utf-8-sig"), type=ContextConfig)
         check_pem(config.credentials)
         return Context(selected, config)
     except (ValueError, msgspec.DecodeError, InvalidArgument):

@@ -10,9 +10,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+import webencodings
+
 from pyswarm.common.node_config.docker_checks import ExplainedError, log_option_errors
 from pyswarm.common.node_config.schema import KEYS, Key, NodeSettings
-from pyswarm.common.values.text_encoding import encoding_of
 
 _SECTIONS = frozenset(key.info.section for key in KEYS.values()) - {""}
 _LOG_KEYS = ("log-driver", "log-opts")
@@ -117,7 +118,7 @@ def _decoded(content: bytes) -> str:
 
     Windows editors write other line endings, a BOM or UTF-16, and text copied from web pages has no-break spaces.
     """
-    text = content.decode(encoding_of(content))
+    text, _ = webencodings.decode(content, "utf-8", errors="strict")
     return text.replace("\r\n", "\n").replace("\r", "\n").replace("\N{NO-BREAK SPACE}", " ")
 
 

@@ -8,12 +8,12 @@ import re
 from pathlib import Path
 from typing import Final
 
+import webencodings
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
-from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.proto.errors import InvalidArgument
 
 FILE_BYTES_MAX: Final = 64 * 1024
@@ -125,7 +125,8 @@ def key_to_pem(key: PrivateKeyTypes) -> str:
 
 def _blocks(content: bytes) -> list[tuple[str, str]]:
     """Return the label and body of each PEM block."""
-    return _BLOCK.findall(content.decode(encoding_of(content), errors="replace"))
+    text, _ = webencodings.decode(content, "utf-8", errors="replace")
+    return _BLOCK.findall(text)
 
 
 def _decode(body: str) -> bytes:

@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from pyswarm.common.values.text_encoding import encoding_of
+import webencodings
+
 from pyswarm.proto.errors import InvalidArgument
 
 CLUSTER_REPOSITORY: Final = "cluster"
@@ -113,14 +114,14 @@ def _azure_problem(location: str) -> str:
     return 'has white space or "#" in its prefix' if re.search(r"[#\s]", prefix) else ""
 
 
-def parse_credentials(content: bytes | str) -> dict[str, str]:
+def parse_credentials(content: bytes) -> dict[str, str]:
     """Parse KEY=VALUE lines in shell syntax. Raises InvalidArgument, which never quotes the content."""
     try:
-        text = content if isinstance(content, str) else content.decode(encoding_of(content))
+        text, _ = webencodings.decode(content, "utf-8", errors="strict")
     except UnicodeDecodeError:
         raise InvalidArgument("the credentials are not text", remedy="Write KEY=VALUE lines in UTF-8.") from None
     credentials = {}
-    for number, raw_line in enumerate(text.removeprefix("\ufeff").splitlines(), start=1):
+    for number, raw_line in enumerate(text.splitlines(), start=1):
         line = raw_line.strip()
         if not line or line.startswith("#"):
             continue

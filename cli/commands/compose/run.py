@@ -4,7 +4,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import redirect_stdout
 from functools import partial
-from typing import Any, NamedTuple, TextIO
+from typing import Any, NamedTuple
 
 import click
 from msgspec.structs import replace
@@ -30,6 +30,7 @@ from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.reader import did_you_mean
 from pyswarm.cli.compose.trees import services_of
+from pyswarm.cli.input_files import read_text
 from pyswarm.cli.projects.loading import load_project
 from pyswarm.cli.projects.mounts import Upload
 from pyswarm.cli.projects.running.one_off import JobOptions, beside_services, guests_of, job_of, with_overrides
@@ -78,7 +79,8 @@ class _Prerequisites(NamedTuple):
 @click.option(
     "--env-from-file",
     multiple=True,
-    type=click.File(encoding="utf-8-sig", errors="replace"),
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
+    metavar="FILENAME",
     help="Set variables from a file",
 )
 @click.option("-i", "--interactive/--no-interactive", default=True, help="Pass standard input on (default)")
@@ -160,11 +162,11 @@ def _has_terminal(flags: Mapping[str, Any]) -> bool:
     return bool(flags["tty"] or (is_possible and not flags["no_tty"]))
 
 
-def _variables(project: Project, entries: Sequence[str], files: Sequence[TextIO]) -> list[str]:
+def _variables(project: Project, entries: Sequence[str], files: Sequence[str]) -> list[str]:
     """A name without a value that is not set here keeps the service's value."""
     values: dict[str, str] = {}
     for file in files:
-        values |= parse_dot_env_exactly(file.name, file.read(), project.environment, Warnings())
+        values |= parse_dot_env_exactly(file, read_text(file), project.environment, Warnings())
     for name, equals, value in (entry.partition("=") for entry in entries):
         if equals or name in project.environment:
             values[name] = value if equals else project.environment[name]

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+import webencodings
 from msgspec import Struct
 
 from pyswarm.common.dockerfile.patterns import matches
-from pyswarm.common.values.text_encoding import encoding_of
 
 _STAT_BYTES = 40
 _EXTENDED_FLAG = 0x4000
@@ -152,8 +152,8 @@ def _read_rules(directory: Path, name: str, folding: NameFolding) -> tuple[Ignor
     if not (content := _read_optional(directory / name)):
         return ()
     # PowerShell's `>` writes UTF-16. Git finds no rules in that, but the files that it names must not be uploaded.
-    text = content.decode("utf-16", "replace") if encoding_of(content) == "utf-16" else os.fsdecode(content)
-    lines = folding.fold(text).removeprefix("\ufeff").splitlines()
+    text, _ = webencodings.decode(content, "utf-8", errors="replace")
+    lines = folding.fold(text).splitlines()
     base = folding.fold(directory.as_posix()).rstrip("/") + "/"
     return tuple(rule for line in lines if (rule := _parse_rule(base, line)) is not None)
 

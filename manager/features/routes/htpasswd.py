@@ -4,11 +4,12 @@ HAProxy passes hashes to the C library's crypt(), so only those that both glibc 
 No message quotes the file: a malformed line may be a password.
 """
 
-import codecs
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
+
+import webencodings
 
 from pyswarm.proto.errors import InvalidArgument
 
@@ -71,11 +72,11 @@ def parse_htpasswd(data: bytes) -> PasswordFile:
 
 def _decode(data: bytes) -> str:
     """Windows PowerShell redirects output as UTF-16."""
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        return data.decode("utf-16" if is_utf16 else "utf-8-sig")
+        text, _ = webencodings.decode(data, "utf-8", errors="strict")
     except UnicodeDecodeError:
         raise InvalidArgument("it is not text in UTF-8 or UTF-16", remedy=_REMEDY) from None
+    return text
 
 
 def _milliseconds(password_hash: str, line_number: int) -> int:

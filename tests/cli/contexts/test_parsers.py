@@ -15,7 +15,13 @@ from pyswarm.proto.errors import InvalidArgument
 def test_credentials_survive_editors_and_shells(credentials: Credentials) -> None:
     line = format_credentials(credentials)
     wrapped = "\r\n".join(line[start : start + 76] for start in range(0, len(line), 76))
-    for text in (line, f" {line}\r\n", f'"{line}"', f"\ufeff{line}", wrapped, decode_token(line.encode("utf-16"))):
+    for text in (
+        line,
+        f" {line}\r\n",
+        f'"{line}"',
+        wrapped,
+        *(decode_token(line.encode(each)) for each in ("utf-8-sig", "utf-16")),
+    ):
         assert parse_credentials(text, source="it") == credentials
     assert "PRIVATE" not in repr(credentials)
 

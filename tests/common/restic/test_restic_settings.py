@@ -79,9 +79,9 @@ def test_other_credentials_are_refused_without_being_quoted(content: bytes) -> N
 
 
 def test_a_comment_or_a_typographic_quote_does_not_become_part_of_a_value() -> None:
-    assert parse_credentials("AWS_SESSION_TOKEN=  # none") == {"AWS_SESSION_TOKEN": ""}
+    assert parse_credentials(b"AWS_SESSION_TOKEN=  # none") == {"AWS_SESSION_TOKEN": ""}
     with pytest.raises(InvalidArgument, match="typographic quotes"):
-        parse_credentials("AZURE_ACCOUNT_KEY=\u201cabc\u201d")
+        parse_credentials("AZURE_ACCOUNT_KEY=\u201cabc\u201d".encode())
 
 
 def test_restic_gets_no_settings_of_the_daemon_and_no_instance_role() -> None:

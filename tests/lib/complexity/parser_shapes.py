@@ -74,7 +74,6 @@ from pyswarm.common.values.detach_keys import parse_keys
 from pyswarm.common.values.keep_policy import parse_keep
 from pyswarm.common.values.network_address import is_public, is_public_ipv4, is_remote_host_address, unmapped_address
 from pyswarm.common.values.resolv_conf import parse_nameservers
-from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.engine.docker_json import query_filters
 from pyswarm.engine.docker_json.image_progress import platform_from_query
 from pyswarm.engine.docker_json.registry_auth import login_of
@@ -210,7 +209,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/restic/output.py:parse_snapshots": lambda text: restic_output.parse_snapshots(text.encode()),
     "common/restic/output.py:parse_version": lambda text: restic_output.parse_version(text.encode()),
     "common/restic/repository.py:parse_credentials": lambda text: repository.parse_credentials(
-        f"AZURE_ACCOUNT_KEY={text}"
+        f"AZURE_ACCOUNT_KEY={text}".encode()
     ),
     "common/values/keep_policy.py:parse_keep": parse_keep,
     "manager/features/backups/object_stores/requests.py:is_plain_word": store_requests.is_plain_word,
@@ -363,7 +362,6 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/node_config/parse.py:validate_config_values": lambda t: node_settings.validate_config_values(
         {"registry-mirrors": t.split("\n")}
     ),
-    "common/values/text_encoding.py:encoding_of": lambda text: encoding_of(text.encode()),
     "common/values/ports.py:without_address": ports.without_address,
     "common/docker_api/container_body/create.py:parse_create_request": _creation,
     "engine/docker_json/image_progress.py:platform_from_query": platform_from_query,

@@ -7,10 +7,11 @@ import sys
 from pathlib import Path
 from typing import Final
 
+import webencodings
+
 from pyswarm.common.concurrency.timeouts import repair_timeouts
 from pyswarm.common.node.addresses import with_port
 from pyswarm.common.printable import escape_line
-from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.version import VERSION
@@ -92,7 +93,8 @@ def _read_token(file: Path) -> str:
     """Windows PowerShell's `>` writes UTF-16."""
     with file.open("rb") as stream:
         content = stream.read(_TOKEN_BYTES_MAX)
-    if not (token := content.decode(encoding_of(content), errors="replace").strip()):
+    text, _ = webencodings.decode(content, "utf-8", errors="replace")
+    if not (token := text.strip()):
         remedy = "Run `pyswarm join-token -q worker` on a manager to get it."
         raise InvalidArgument(f"{file} contains no token", remedy=remedy)
     return token

@@ -1,12 +1,13 @@
 """Read the user's default subscription and region from the environment and from the files of the Azure CLI."""
 
-import codecs
 import configparser
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+import webencodings
 
 from pyswarm.deploy.azure.provider.errors import at
 from pyswarm.deploy.azure.provider.subscription.restrictions import region_name
@@ -86,5 +87,5 @@ def _read(file: Path, *, remedy: str) -> str:
         return ""
     except OSError as error:
         raise DeployError(f"cannot read {file}: {error.strerror}", remedy=remedy) from error
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace")
+    text, _ = webencodings.decode(content, "utf-8", errors="replace")
+    return text

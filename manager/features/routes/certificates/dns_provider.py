@@ -18,11 +18,11 @@ import dns.inet
 import dns.name
 import dns.tsig
 import requests
+import webencodings
 from lexicon.client import Client
 from lexicon.config import ConfigResolver
 from lexicon.exceptions import AuthenticationError, ProviderNotAvailableError
 
-from pyswarm.common.values.text_encoding import encoding_of
 from pyswarm.manager.features.routes.certificates.dns_lookup import has_value, is_absent
 from pyswarm.manager.features.routes.certificates.jobs import (
     AcmeFailed,
@@ -120,7 +120,7 @@ def _options(credentials: DnsCredentials) -> dict[str, Any]:
     remedy = f"Write OPTION=VALUE lines with the options of {provider}: {', '.join(defaults)}, and optionally ttl."
     remedy += f" Store them with `pyswarm secret rotate {credentials.secret} FILE`."
     options: dict[str, Any] = {}
-    text = credentials.data.decode(encoding_of(credentials.data), errors="replace")
+    text, _ = webencodings.decode(credentials.data, "utf-8", errors="replace")
     for number, line in enumerate(text.splitlines(), start=1):
         name, _, value = (part.strip() for part in line.partition("="))
         if not line.strip() or name.startswith("#"):
