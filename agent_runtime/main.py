@@ -37,7 +37,6 @@ from pyswarm.common.interpreter import unset_daemon_variables
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.node_config.schema import NodeSettings
-from pyswarm.common.rpc import core_log
 from pyswarm.common.rpc.lazy_service import lazy_service
 from pyswarm.common.rpc.server import AddServicer, serve_unix
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
@@ -57,7 +56,6 @@ def main() -> None:
     shutdown_help = "for host shutdown: stop the node's tasks and containers gracefully within SECONDS, then exit"
     options = {"--end-containers": {"metavar": "SECONDS", "type": float, "help": shutdown_help}}
     arguments = read_arguments("pyswarm-runtime", "Images and containers of one node.", options)
-    core_log.capture_if_tracing()
     paths = NodePaths.from_environment(arguments.root)
     failure: BaseException | None = None
     try:

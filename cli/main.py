@@ -11,6 +11,7 @@ from pyswarm.cli.failure import EXIT_INTERRUPTED, explain
 from pyswarm.cli.lazy_group import Heading, Lazy, LazyGroup
 from pyswarm.cli.output import escaped_streams, flush_or_discard_output, prepare
 from pyswarm.cli.settings import select_settings
+from pyswarm.common import set_up_process
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.version import VERSION
 
@@ -216,6 +217,7 @@ def main() -> None:
     # Imports create many objects but no garbage. With this threshold, only long-running commands run the collector.
     gc.set_threshold(100_000)
     cli.owns_process = True
+    set_up_process()
     prepare()
     try:
         cli(prog_name="pyswarm")

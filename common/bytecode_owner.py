@@ -1,7 +1,7 @@
 """Give the bytecode that root writes into a user's folders to that user, who could otherwise not uninstall pyswarm.
 
 Python's own settings do not suffice. They come too late for what it imports at its start, and without the bytecode
-beside the sources, a process compiles its modules again. `python_command` covers the helpers that do not import this.
+beside the sources, a process compiles its modules again. `python_command` covers the helpers that do not use this.
 """
 
 import os

@@ -8,13 +8,13 @@ import os
 import sys
 from typing import Final
 
-from pyswarm.common import IS_ROOT_IN_USERS_INSTALLATION
+from pyswarm.common import CIPHER_SUITES_VARIABLE, IS_ROOT_IN_USERS_INSTALLATION
 
 DAEMON_VARIABLES: Final = {"PYTHONSAFEPATH": "1"}
 """The equivalent of -P, for `daemon_command`."""
 
 SCRIPT_OPTIONS: Final = ("-B",) if IS_ROOT_IN_USERS_INSTALLATION else ()
-"""For a script that may not import `pyswarm.common`: its bytecode would stay root's. See bytecode_owner.py."""
+"""For a script that may not call `set_up_process`: its bytecode would stay root's. See bytecode_owner.py."""
 
 
 def python_command(*arguments: str | os.PathLike[str], needs_pythonpath: bool = False) -> list[str]:
@@ -39,6 +39,8 @@ def daemon_command(*arguments: str) -> list[str]:
 
 
 def unset_daemon_variables() -> None:
-    """Keep them from the operator's programs, such as a credential helper, which may import from their own folder."""
-    for name in DAEMON_VARIABLES:
+    """Keep them from the operator's programs, such as a credential helper, which may import from their own folder, or
+    use gRPC. Call it after gRPC is imported.
+    """
+    for name in (*DAEMON_VARIABLES, CIPHER_SUITES_VARIABLE):
         os.environ.pop(name, None)

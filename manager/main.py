@@ -17,7 +17,7 @@ import signal
 import sys
 import threading
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import uvloop
 
@@ -29,16 +29,13 @@ from pyswarm.common.daemon.loop_heartbeat import start_heartbeat
 from pyswarm.common.interpreter import unset_daemon_variables
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.pki.unlock_key import LOCKED_EXIT_STATUS, parse_unlock_key
-from pyswarm.common.rpc import core_log
 from pyswarm.common.rpc.fast_loop import GrpcUvloop
 from pyswarm.manager.config import load_config
+from pyswarm.manager.daemon import ManagerDaemon
 from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.manager.store.gc_tuning import set_up_collector
 from pyswarm.proto.errors import Locked, SwarmError
 from pyswarm.proto.paths import NodePaths
-
-if TYPE_CHECKING:
-    from pyswarm.manager.daemon import ManagerDaemon
 
 log = logging.get_logger(__name__)
 
@@ -53,10 +50,6 @@ def main() -> None:
     unset_daemon_variables()
     options = {"--unlock-keys-on-stdin": {"action": "store_true", "help": "read unlock keys, one per line, until EOF"}}
     arguments = read_arguments("pyswarm-manager", "the manager daemon; pyswarmd starts it on managers", options)
-    # Unless it was preloaded, gRPC must not be imported before this call.
-    core_log.install()
-    from pyswarm.manager.daemon import ManagerDaemon
-
     paths = NodePaths.from_environment(arguments.root)
     try:
         lock_state(paths)
@@ -107,7 +100,7 @@ def _exit_on_thread_crash(crash: threading.ExceptHookArgs) -> None:
     os._exit(os.EX_SOFTWARE)
 
 
-async def _run_until_signal(daemon: "ManagerDaemon") -> None:
+async def _run_until_signal(daemon: ManagerDaemon) -> None:
     start_heartbeat()
     stop_requested = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -24,7 +24,7 @@ from lib.harness import (
 from lib.harness.declared_programs import declare_quick_tier
 from lib.harness.leaks import census, leaks
 
-import pyswarm.proto  # noqa: F401 - settles gRPC's settings before any test imports gRPC
+import pyswarm.manager  # noqa: F401 - configures gRPC as in a daemon, before any test imports it
 from pyswarm.common.concurrency.timeouts import repair_timeouts
 from pyswarm.deploy.lab.preflight import missing_requirement
 

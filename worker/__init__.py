@@ -11,3 +11,8 @@ It never imports `manager` or `agent_runtime`. Its layers, each of which imports
     dns/                                        the containers' DNS server
     supervisor/, kernel/                        pyswarmd; namespaces, netlink and nftables
 """
+
+from pyswarm.common import limit_grpc_to_tls_1_3, set_up_process
+
+set_up_process()
+limit_grpc_to_tls_1_3()

@@ -26,7 +26,6 @@ from pyswarm.common.interpreter import unset_daemon_variables
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
 from pyswarm.common.node.settings_file import load_startup_settings
 from pyswarm.common.node_config.schema import NodeSettings
-from pyswarm.common.rpc import core_log
 from pyswarm.common.rpc.fast_loop import GrpcUvloop
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
@@ -144,7 +143,6 @@ async def _run(paths: NodePaths, settings: NodeSettings) -> None:
 def main() -> None:
     unset_daemon_variables()
     arguments = read_arguments("pyswarm-worker", "the worker daemon; pyswarmd starts it on every node")
-    core_log.capture_if_tracing()
     paths = NodePaths.from_environment(arguments.root)
     settings = load_startup_settings(paths, component="worker")
     gc.freeze()

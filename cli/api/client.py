@@ -43,7 +43,7 @@ from pyswarm.cli.records import ServiceRow, StackChange
 from pyswarm.cli.settings import Settings, select_settings
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.concurrency.timeouts import repair_timeouts, wait_shielded
+from pyswarm.common.concurrency.timeouts import wait_shielded
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.printable import escape_text
 from pyswarm.common.values.image_reference import parse_reference
@@ -74,7 +74,6 @@ def settings_for(context: str | None) -> Settings:
 
 @asynccontextmanager
 async def open_client(settings: Settings) -> AsyncIterator["Client"]:
-    repair_timeouts()
     async with control.connect(settings) as client:
         channel = _ClosableChannel(client.channel)
         try:

@@ -18,6 +18,7 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
 from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.v1 import relay_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
@@ -116,7 +117,7 @@ class RelayStream:
     async def _first_response(self) -> pb.RelayedTask:
         try:
             with _requiring_relay_support():
-                async with asyncio.timeout(OPEN_SECONDS_MAX):
+                async with time_limit(OPEN_SECONDS_MAX):
                     first = await anext(self._responses, None)
         except TimeoutError:
             first = None

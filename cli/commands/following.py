@@ -17,6 +17,7 @@ from pyswarm.cli.flags.waiting import wait_timeout_seconds
 from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.common.concurrency.timeouts import time_limit_at
 from pyswarm.common.values.units import format_duration
 
 T = TypeVar("T")
@@ -60,7 +61,7 @@ async def wait_limit() -> AsyncIterator[None]:
         meta = click.get_current_context().meta
         deadline = meta.setdefault(_DEADLINE_KEY, asyncio.get_running_loop().time() + seconds)
 
-    limit = asyncio.timeout_at(deadline)
+    limit = time_limit_at(deadline)
     try:
         async with limit:
             yield

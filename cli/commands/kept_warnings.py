@@ -4,7 +4,6 @@ Nodes are asked only about tasks with writable folders or replaced image mounts.
 no clocks are compared.
 """
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
@@ -14,6 +13,7 @@ from pyswarm.cli.client.storage.node_storage import query_nodes
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.projects.mounts import fetch_deployed
 from pyswarm.cli.records import TaskList
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.node_support.agent_features import KEPT_FILES
 from pyswarm.common.rules.storage.kept_files import (
@@ -214,7 +214,7 @@ async def _query(client: ControlClient, node_ids: Collection[str]) -> tuple[list
         return [], []
 
     try:
-        async with asyncio.timeout(_QUERY_SECONDS):
+        async with time_limit(_QUERY_SECONDS):
             reports, failures = await query_nodes(client.channel, list(node_ids), kept_files=True)
     except SwarmError as error:
         return [], _failure_warnings(error.message)

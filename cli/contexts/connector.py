@@ -17,6 +17,7 @@ from pyswarm.cli.contexts.store import Context
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.contexts import format_date
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.rpc.tls import Certificates, channel_credentials
 from pyswarm.common.rpc.tls_reasons import tls_reason
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, PermissionDenied, SwarmError, Unreachable
@@ -96,7 +97,7 @@ class Connector:
         others = [other for other in self.context.addresses if other != address]
         if others and self.context.via is None:
             with suppress(NoManagerAnswered, TimeoutError):
-                async with asyncio.timeout(SWITCH_SECONDS_MAX):
+                async with time_limit(SWITCH_SECONDS_MAX):
                     return await self._first_to_accept(others)
         return None
 

@@ -10,6 +10,7 @@ import grpc.aio
 
 from pyswarm.cli.contexts.addresses import Address, SshDestination
 from pyswarm.cli.contexts.ssh import LOGIN_SECONDS, SshLoginFailed, Tunnel
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.rpc.client import CONNECT_SECONDS, open_channel
 from pyswarm.proto.errors import SwarmError, Unreachable
 
@@ -83,7 +84,7 @@ class Dialer:
         async with AsyncExitStack() as on_failure:
             on_failure.push_async_callback(connection.close)
             try:
-                async with asyncio.timeout(seconds):
+                async with time_limit(seconds):
                     if self._via is not None:
                         connection.tunnel = Tunnel(self._via, address, notify=self._notify)
                         connection.target = await connection.tunnel.open(self._tasks, may_prompt=may_prompt)

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from pyswarm.cli.contexts.addresses import Address, SshDestination
 from pyswarm.cli.settings import CREDENTIALS_VARIABLE
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.proto.errors import FailedPrecondition, Unreachable
 
 LOGIN_SECONDS: Final = 120.0
@@ -128,7 +129,7 @@ async def run_over_ssh(destination: SshDestination, script: str) -> str:
     # The script travels on standard input, because the account's login shell need not be a POSIX shell.
     process = await _start_ssh("-T", *destination.arguments, "sh")
     try:
-        async with asyncio.timeout(LOGIN_SECONDS):
+        async with time_limit(LOGIN_SECONDS):
             stdout, stderr = await process.communicate(script.encode())
     except TimeoutError:
         raise _login_failed(destination, f"no answer within {LOGIN_SECONDS:g} s") from None
@@ -165,7 +166,7 @@ async def _stop(process: asyncio.subprocess.Process) -> None:
             with suppress(OSError):  # it has exited
                 send_signal()
         with suppress(TimeoutError):
-            async with asyncio.timeout(_EXIT_SECONDS):
+            async with time_limit(_EXIT_SECONDS):
                 if process.stdin is not None:
                     process.stdin.close()
                 await process.communicate()

@@ -19,6 +19,7 @@ from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.progress.watch import Watch, is_listening
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.common.rules.node_names import node_references
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
@@ -179,7 +180,7 @@ class _Changes:
         """Return at the next change, or at `deadline` (monotonic seconds). Raises the error that ended the stream."""
         delay = None if deadline is None else max(0.0, deadline - SYSTEM_CLOCK.monotonic())
         with suppress(TimeoutError):
-            async with asyncio.timeout(delay):
+            async with time_limit(delay):
                 await self._changed.wait()
         self._changed.clear()
         if self._error is not None:

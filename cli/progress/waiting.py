@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from msgspec import Struct
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import SwarmError, Unavailable
 
@@ -48,7 +49,7 @@ async def wait_until(
     while True:
         try:
             # A new watch sends an event immediately, so a timeout causes one more check before giving up.
-            async with asyncio.timeout(None) as timeout:
+            async with time_limit(None) as timeout:
                 async for _ in client.watch(kinds=kinds):
                     timeout.reschedule(None)
                     while isinstance(remaining := await check(), WorkInProgress):

@@ -97,10 +97,10 @@ def _task_with_hostname(hostname: str, containers: Sequence[pb.Container]) -> pb
 
 async def _lookup_task(reference: str, find_task: FindTask) -> "TaskMatch | None":
     await ensure_event_loop()
-    import asyncio
+    from pyswarm.common.concurrency.timeouts import time_limit
 
     try:
-        async with asyncio.timeout(MANAGER_TIMEOUT_SECONDS):
+        async with time_limit(MANAGER_TIMEOUT_SECONDS):
             return await find_task(reference)
     except InvalidArgument:
         raise

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.clients.image_offers import ImageOffers, ResolvedImage
 from pyswarm.common.clients.stored_logins import StoredLogins
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.printable import escape_message
 from pyswarm.common.rules.node_support.platforms import (
     Platforms,
@@ -173,7 +174,7 @@ class ImagePinner:
         if not use_registry:
             return ()
         try:
-            async with self._open_runtime() as runtime, asyncio.timeout(RESOLVE_TIMEOUT_SECONDS):
+            async with self._open_runtime() as runtime, time_limit(RESOLVE_TIMEOUT_SECONDS):
                 if runtime is None or self._queries_on_leader:
                     remote = await leader.describe_on_leader(image, self._logins.get(registry), services=services)
                 else:
@@ -235,7 +236,7 @@ class ImagePinner:
 
         try:
             # This timeout expires first, so that the error blames the registry and not the runtime that waits for it.
-            async with asyncio.timeout(RESOLVE_TIMEOUT_SECONDS):
+            async with time_limit(RESOLVE_TIMEOUT_SECONDS):
                 if runtime is None or self._queries_on_leader:
                     digest = await leader.resolve_on_leader(tag, self._logins.get(registry), services=services)
                 else:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import NoReturn, TypeVar, overload
 
 from pyswarm.common.backoff import Backoff
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.entropy import SYSTEM_ENTROPY, Entropy
 
 T = TypeVar("T")
@@ -57,7 +58,7 @@ def skip_repeats(report: Callable[[E], object]) -> Callable[[E], None]:
 async def wait_for_event(event: asyncio.Event, *, seconds: float | None) -> bool:
     """Wait until `event` is set or `seconds` have passed, and return whether it is set."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
+        async with time_limit(seconds):
             await event.wait()
     return event.is_set()
 

@@ -1,10 +1,10 @@
 """Make timeouts and cancellation behave alike on all versions of Python.
 
-`repair_timeouts` patches `asyncio.timeout` to raise TimeoutError on Python 3.11.0 to 3.11.2; Debian 12 ships 3.11.2.
-Those versions raise CancelledError instead in a task that was ever cancelled and continued (python/cpython#102780).
-That affects every loop that outlives a failed `TaskGroup`, which cancels its own task without uncancelling it: an agent
-whose session broke once would exit silently at its next timeout. Libraries use the same class, so the class itself is
-patched.
+On Python 3.11.0 to 3.11.2, `asyncio.timeout` raises CancelledError instead of TimeoutError in a task that was ever
+cancelled and continued (python/cpython#102780); Debian 12 ships 3.11.2. That affects every loop that outlives a failed
+`TaskGroup`, which cancels its own task without uncancelling it: an agent whose session broke once would exit silently
+at its next timeout. pyswarm's programs call `repair_timeouts`, which also covers the libraries that they use. Code that
+can run in a user's program must not patch asyncio, and uses `time_limit` instead.
 """
 
 import asyncio
@@ -23,6 +23,16 @@ def repair_timeouts() -> None:
     if sys.version_info < _FIXED_IN:
         asyncio.Timeout.__aenter__ = _patched_enter  # type: ignore[method-assign]
         asyncio.Timeout.__aexit__ = _patched_exit  # type: ignore[method-assign,assignment]
+
+
+def time_limit(seconds: float | None) -> asyncio.Timeout:
+    """Like `asyncio.timeout`."""
+    return time_limit_at(None if seconds is None else asyncio.get_running_loop().time() + seconds)
+
+
+def time_limit_at(deadline: float | None) -> asyncio.Timeout:
+    """Like `asyncio.timeout_at`."""
+    return _RepairedTimeout(deadline)
 
 
 async def wait_shielded(future: asyncio.Future[T]) -> T:
@@ -47,6 +57,11 @@ async def _patched_exit(self: Any, kind: type[BaseException] | None, error: Base
     if self.expired() and kind is asyncio.CancelledError and _times_cancelled() <= self.cancelled_before:
         # Only the timeout has cancelled the task since it was entered.
         raise TimeoutError from error
+
+
+class _RepairedTimeout(asyncio.Timeout):  # type: ignore[misc] # final only for type checkers
+    __aenter__ = _patched_enter  # type: ignore[assignment]
+    __aexit__ = _patched_exit  # type: ignore[assignment]
 
 
 def _times_cancelled() -> int:

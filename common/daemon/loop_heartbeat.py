@@ -27,7 +27,6 @@ _DESCRIPTORS_SEARCHED: Final = 64
 def start_heartbeat() -> None:
     """Increment the counter from the running event loop for as long as it runs. Call it first in a daemon's loop."""
     loop = asyncio.get_running_loop()
-    # To `sys.stderr`: descriptor 2 may be a pipe whose reader needs the GIL (rpc/core_log.py).
     faulthandler.register(DUMP_STACKS_SIGNAL)
     descriptor = libc.memfd_create(_NAME)
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.log import get_logger
 from pyswarm.proto import errors
 from pyswarm.proto.codec.legacy_reasons import legacy_reason
@@ -117,7 +118,7 @@ async def request_supervisor(
 
     With `on_progress`, each progress message resets the timeout: pyswarmd decides how long an operation may take.
     """
-    async with asyncio.timeout(seconds) as timeout:
+    async with time_limit(seconds) as timeout:
         reader, writer = await asyncio.open_unix_connection(str(socket), limit=REPLY_BYTES_MAX)
         try:
             writer.write(json.dumps(request).encode() + b"\n")

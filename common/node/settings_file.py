@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyswarm.common import set_up_process
 from pyswarm.common.atomic_file import Sync, open_atomic
 from pyswarm.common.daemon.arguments import read_arguments
 from pyswarm.common.log import configure, get_logger
@@ -134,4 +135,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    set_up_process()
     main()

@@ -5,9 +5,3 @@ the authorization rules from the proto files. `forward` forwards calls to the le
 `calls` turns their failures back into `SwarmError`s. `core_calls` works around bugs in gRPC. The servicers themselves
 belong in the components; `lazy_service` loads one at its first call.
 """
-
-import os
-
-# Use the system resolver, like every other program. gRPC's own resolver sends an IPv6 query even for names in
-# /etc/hosts, and makes no connection while the DNS server does not answer.
-os.environ.setdefault("GRPC_DNS_RESOLVER", "native")

@@ -4,6 +4,7 @@ import asyncio
 import ssl
 from typing import Final
 
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.identity import identity_of
 from pyswarm.common.pki.roles import MANAGER_NAME
@@ -23,7 +24,7 @@ async def manager_id_at(api_address: str) -> str:
     address = bootstrap_address(api_address)
     host, port = without_port(address), int(address.rpartition(":")[2])
     try:
-        async with asyncio.timeout(PROBE_SECONDS):
+        async with time_limit(PROBE_SECONDS):
             _, writer = await asyncio.open_connection(
                 host, port, ssl=unverified_tls_context(), server_hostname=MANAGER_NAME
             )

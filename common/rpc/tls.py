@@ -1,6 +1,7 @@
 """TLS credentials of this node, from its certificate directory (`root-ca.crt`, `node.crt`, `node.key`) or memory.
 
 The source is read at every use, so the next connection picks up a renewed certificate without a restart.
+Listeners accept only TLS 1.3, so a client needs no setting for it.
 """
 
 import os
@@ -10,7 +11,7 @@ from typing import NamedTuple
 
 import grpc
 
-from pyswarm.proto import IS_TLS_1_3_ONLY
+from pyswarm.common import limit_grpc_to_tls_1_3
 from pyswarm.proto.errors import FailedPrecondition
 
 CERTIFICATE_READ_ATTEMPTS = 10
@@ -75,20 +76,13 @@ def certificates_of(source: Source) -> Certificates:
 
 def channel_credentials(source: Source) -> grpc.ChannelCredentials:
     """Client credentials that present the node's certificate and trust only the cluster's root."""
-    _require_tls_1_3()
     root, certificate, key = certificates_of(source)
     return grpc.ssl_channel_credentials(root, key, certificate)
 
 
 def pinned_root_credentials(root_pem: bytes) -> grpc.ChannelCredentials:
     """Client credentials for a joining machine, which has no certificate and trusts one root."""
-    _require_tls_1_3()
     return grpc.ssl_channel_credentials(root_pem)
-
-
-def _require_tls_1_3() -> None:
-    if not IS_TLS_1_3_ONLY:
-        raise RuntimeError("gRPC was imported before pyswarm.proto, so it would speak TLS 1.2: import it after")
 
 
 def server_credentials(source: Source) -> grpc.ServerCredentials:
@@ -102,7 +96,8 @@ def bootstrap_credentials(source: Source) -> grpc.ServerCredentials:
 
 
 def _reloading_credentials(source: Source, *, require_client: bool) -> grpc.ServerCredentials:
-    _require_tls_1_3()
+    if not limit_grpc_to_tls_1_3():
+        raise RuntimeError("the listener would accept TLS 1.2: call limit_grpc_to_tls_1_3() before importing gRPC")
     in_use = certificates_of(source)
 
     def configuration() -> grpc.ServerCertificateConfiguration:

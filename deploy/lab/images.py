@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from pyswarm.common import set_up_process
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
 from pyswarm.common.interpreter import python_command
 from pyswarm.common.values.system_packages import install_advice
@@ -260,4 +261,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    set_up_process()
     main()

@@ -16,6 +16,7 @@ import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
+from pyswarm.common import set_up_process
 from pyswarm.deploy.package import xterm
 from pyswarm.deploy.package.bundle import archives, downloads, tree
 from pyswarm.deploy.package.bundle.targets import (
@@ -106,4 +107,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
+    set_up_process()
     main()

@@ -9,6 +9,7 @@ from typing import Final
 import aiohttp
 import msgspec
 
+from pyswarm.common import set_up_process
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.timeouts import repair_timeouts
 from pyswarm.common.node.logins.machine_tokens import RegistryToken, TokenFailure
@@ -59,4 +60,5 @@ async def get_token(host: str, client_id: str, environment: Mapping[str, str]) -
 
 
 if __name__ == "__main__":
+    set_up_process()
     main()

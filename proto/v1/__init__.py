@@ -3,6 +3,8 @@
 import sys
 from importlib.util import LazyLoader, find_spec, module_from_spec
 
+from pyswarm import proto
+
 
 def _import_lazily(name: str) -> None:
     """Register a module that is executed only when one of its attributes is first read."""
@@ -17,4 +19,5 @@ def _import_lazily(name: str) -> None:
 
 # protobuf always imports its pure-Python implementation, but never uses it when it has its C extension. The import
 # takes a tenth of a read-only command's time.
-_import_lazily("google.protobuf.internal.python_message")
+if proto.defers_python_protobuf:
+    _import_lazily("google.protobuf.internal.python_message")

@@ -117,6 +117,8 @@ def test_protobuf_works_without_its_c_extension():
     script = """
 import os
 os.environ["PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION"] = "python"
+from pyswarm.common import set_up_process
+set_up_process()
 from pyswarm.proto.v1.types_pb2 import LogDriver
 assert LogDriver.FromString(LogDriver(name="local").SerializeToString()).name == "local"
 """

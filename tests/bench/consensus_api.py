@@ -20,6 +20,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import pyswarm.manager  # noqa: F401 - configures gRPC as in a daemon
+
+# isort: split
 import grpc.aio
 
 from pyswarm.common.rpc.client import open_channel

@@ -20,6 +20,9 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+import pyswarm.manager  # noqa: F401 - configures gRPC as in a daemon
+
+# isort: split
 import grpc.aio
 from lib.managers.features import FEATURES
 from msgspec.structs import replace

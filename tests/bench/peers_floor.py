@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import pyswarm.manager  # noqa: F401 - configures gRPC as in a daemon
 from pyswarm.common.heartbeat_timing import period_seconds
 from pyswarm.common.rpc.fast_loop import GrpcUvloop
 from pyswarm.common.rpc.limits import FLOW_CONTROL_OPTIONS

@@ -13,8 +13,10 @@ from lib.source_checks.source import ROOT
 pytestmark = [pytest.mark.kernel, pytest.mark.long]
 
 UID, GID = 47110, 47111
+SET_UP = "import pyswarm.common; pyswarm.common.set_up_process()"
 RUN_HELPER = """
 import subprocess, sys
+import pyswarm.common; pyswarm.common.set_up_process()
 from pyswarm.common.interpreter import python_command
 subprocess.run(python_command(*sys.argv[1:]), check=True)
 """
@@ -64,7 +66,7 @@ def test_the_commands_bytecode_is_cached_and_belongs_to_the_user(installation: I
 
 def test_a_daemon_that_is_killed_leaves_nothing_of_roots(installation: Installation) -> None:
     with pytest.raises(subprocess.CalledProcessError, match="SIGKILL"):
-        installation.run_as_root("import os, pyswarm.common.log, library; os.kill(os.getpid(), 9)")
+        installation.run_as_root(f"{SET_UP}; import os, pyswarm.common.log, library; os.kill(os.getpid(), 9)")
     assert (installation.site / "library/__pycache__").exists()
     assert installation.owners() == {(UID, GID)}
 
@@ -75,12 +77,12 @@ def test_a_helper_that_does_not_import_pyswarm_leaves_nothing_of_roots(installat
 
 
 def test_bytecode_in_the_users_cache_prefix_belongs_to_the_user(installation: Installation) -> None:
-    installation.run_as_root("import pyswarm.common, library", PYTHONPYCACHEPREFIX=str(installation.home / "a/b"))
+    installation.run_as_root(f"{SET_UP}; import library", PYTHONPYCACHEPREFIX=str(installation.home / "a/b"))
     assert installation.has_bytecode("startup_hook")
     assert installation.owners() == {(UID, GID)}
 
 
 def test_bytecode_in_roots_own_folders_stays_roots(installation: Installation) -> None:
     os.chown(installation.site / "library", 0, 0)
-    installation.run_as_root("import pyswarm.common, library")
+    installation.run_as_root(f"{SET_UP}; import library")
     assert {path.stat().st_uid for path in installation.site.glob("library/__pycache__/*")} == {0}

@@ -1,6 +1,8 @@
 """A task that was cancelled once and went on can still wait with a deadline, on every Python that we run on."""
 
 import asyncio
+import subprocess
+import sys
 
 import pytest
 
@@ -36,3 +38,22 @@ async def test_a_task_cancelled_while_it_waits_with_a_deadline_is_cancelled():
 
     with pytest.raises(asyncio.CancelledError):
         await asyncio.create_task(wait())
+
+
+@pytest.mark.long
+def test_a_time_limit_needs_no_patch_of_asyncio():
+    script = """
+import asyncio, contextlib
+from pyswarm.common.concurrency.timeouts import time_limit
+
+async def main():
+    asyncio.current_task().cancel()
+    with contextlib.suppress(asyncio.CancelledError):
+        await asyncio.sleep(0)
+    with contextlib.suppress(TimeoutError):
+        async with time_limit(0):
+            await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
+    subprocess.run([sys.executable, "-P", "-c", script], check=True)

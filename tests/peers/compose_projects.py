@@ -23,7 +23,6 @@ from unittest.mock import AsyncMock, patch
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-import pyswarm.proto  # noqa: F401 - settles gRPC's settings before gRPC is imported
 
 # isort: split
 from click.testing import CliRunner

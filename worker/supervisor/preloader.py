@@ -19,7 +19,6 @@ from contextlib import suppress
 from importlib import import_module
 
 from pyswarm.common.interpreter import daemon_command
-from pyswarm.common.rpc import core_log
 from pyswarm.worker.supervisor.prctl import set_command_line
 
 _OF_ALL_DAEMONS = (
@@ -71,7 +70,6 @@ _MESSAGE_BYTES_MAX = 8192
 def main() -> None:
     descriptors = dict(argument.split("=") for argument in sys.argv[1:])
     connections = {name: socket.socket(fileno=int(number)) for name, number in descriptors.items()}
-    core_log.enable_tracing()  # for the manager; gRPC reads this setting when it is imported
     for modules, names in STAGES:
         for module in modules:
             import_module(module)

@@ -17,7 +17,8 @@ def _package(name: str, directory: str) -> None:
 
 
 _package("pyswarm", _AGENT_RUNTIME.rpartition("/")[0])
-# common/__init__.py would import the proto package, which the spawner does not need.
+# These two `__init__.py` would set the process up for gRPC, which the spawner does not use.
+_package("pyswarm.agent_runtime", _AGENT_RUNTIME)
 _package("pyswarm.common", f"{_AGENT_RUNTIME.rpartition('/')[0]}/common")
 
 from pyswarm.agent_runtime.container.spawner import spawner  # noqa: E402

@@ -17,6 +17,7 @@ from pyswarm.cli.client.builds.ssh_agent import Agent, converse
 from pyswarm.cli.client.local.local_socket import is_served
 from pyswarm.cli.client.local.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, runtime_channel
 from pyswarm.cli.settings import Settings
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.dockerfile.patterns import walk
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rules.node_support.runtime_features import check_runtime_features
@@ -195,7 +196,7 @@ async def _lend_network(settings: Settings, network: str, exit_stack: AsyncExitS
     call = stub.LendNetwork(local_pb2.LendNetworkRequest(network=network))
     exit_stack.callback(call.cancel)
     try:
-        async with asyncio.timeout(_NETWORK_TIMEOUT_SECONDS):
+        async with time_limit(_NETWORK_TIMEOUT_SECONDS):
             return await anext(aiter(call))
     except (TimeoutError, StopAsyncIteration) as error:
         raise Unavailable("the worker did not provide a network for the build", remedy=remedy) from error

@@ -21,6 +21,7 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
 from pyswarm.cli.client.relay import MESSAGE_BYTES_MAX, OPEN_METHOD, OPEN_SECONDS_MAX, sending
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import (
     FailedPrecondition,
@@ -257,7 +258,7 @@ class _NodeStream:
 
     async def _first_response(self) -> pb.RelayOutput:
         try:
-            async with asyncio.timeout(OPEN_SECONDS_MAX):
+            async with time_limit(OPEN_SECONDS_MAX):
                 return await anext(self._responses)
         except (TimeoutError, StopAsyncIteration) as error:
             raise Unavailable(

@@ -12,6 +12,7 @@ from pyswarm.cli.client.local.local_only import lab_host, require_local_node
 from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.common.concurrency.retry import poll
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.interpreter import python_command
 from pyswarm.common.node.lock_file import is_locked
 from pyswarm.common.sudo import sudo_remedy
@@ -45,7 +46,7 @@ async def start_and_wait(settings: Settings, is_ready: Callable[[], bool]) -> No
     """Start pyswarmd if needed, and wait until its daemons are ready. Raises Unavailable."""
     await ensure_running(settings)
     try:
-        async with asyncio.timeout(START_TIMEOUT_SECONDS):
+        async with time_limit(START_TIMEOUT_SECONDS):
             # Poll: asyncio cannot wait for a socket file to appear without a file watch.
             await poll(is_ready, interval_seconds=0.05)
     except TimeoutError as error:
@@ -64,7 +65,7 @@ async def _start_unit() -> None:
         "systemctl", "start", UNIT, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE
     )
     try:
-        async with asyncio.timeout(UNIT_TIMEOUT_SECONDS):
+        async with time_limit(UNIT_TIMEOUT_SECONDS):
             _, stderr = await process.communicate()
     except TimeoutError as error:
         process.kill()
@@ -99,7 +100,7 @@ def _start_in_background(settings: Settings) -> "subprocess.Popen[bytes]":
 
 async def _wait_until_responding(settings: Settings, process: "subprocess.Popen[bytes] | None", *, log: str) -> None:
     try:
-        async with asyncio.timeout(START_TIMEOUT_SECONDS):
+        async with time_limit(START_TIMEOUT_SECONDS):
             # Poll: asyncio cannot wait for a socket file to appear without a file watch.
             while not await _is_responding(settings):
                 # It also exits if another pyswarmd, which may not answer yet, was started first.

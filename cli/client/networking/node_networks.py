@@ -15,6 +15,7 @@ from pyswarm.cli.client.local.local_socket import is_served
 from pyswarm.cli.client.local.runtime import CALL_TIMEOUT_SECONDS, runtime_channel
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.containers.container_json import own_address
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.docker_api.container_state import name_of
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import OutcomeUnknown
@@ -64,7 +65,7 @@ def _built_in_of(config: pb.ContainerConfig) -> str:
 async def until_link(container: LiveContainer, address: str, *, is_there: bool) -> None:
     """Wait until the container has the address (or no longer has it), or has exited. Raises OutcomeUnknown."""
     try:
-        async with asyncio.timeout(LINK_TIMEOUT_SECONDS):
+        async with time_limit(LINK_TIMEOUT_SECONDS):
             # Poll: the kernel announces new addresses only inside the container's namespace, which the CLI does not
             # enter.
             while (addresses := addresses_of(container.pid)) is not None and (address in addresses) != is_there:  # noqa: ASYNC110

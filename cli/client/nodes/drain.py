@@ -8,6 +8,7 @@ import grpc.aio
 
 from pyswarm.cli.client.nodes.join import is_unknown_call
 from pyswarm.common.clients.managers import open_manager_pool
+from pyswarm.common.concurrency.timeouts import time_limit_at
 from pyswarm.common.node.instance import is_refused_as_duplicate
 from pyswarm.common.node.node_record import NodeRecord
 from pyswarm.proto.errors import NotLeader, SwarmError, Unavailable
@@ -38,7 +39,7 @@ async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, sa
         return await _request_drain(channel, seconds=None if deadline is None else max(0.0, deadline - now()))
 
     try:
-        async with asyncio.timeout_at(deadline):
+        async with time_limit_at(deadline):
             while now() - last_response_at < NO_RESPONSE_TIMEOUT_SECONDS:
                 try:
                     response = await pool.call(request_drain)

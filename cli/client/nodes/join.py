@@ -10,6 +10,7 @@ from pyswarm.cli.client.local.local_only import lab_host
 from pyswarm.cli.client.local.supervisor import ask
 from pyswarm.cli.settings import Settings
 from pyswarm.common.backoff import Backoff
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.node.addresses import InterfaceAddress, machine_addresses
 from pyswarm.common.node.manager_ports import DEFAULT_PORTS
 from pyswarm.common.values.hosts import is_dns_name
@@ -124,7 +125,7 @@ async def _reachable_managers(remotes: Sequence[str]) -> list[str]:
 async def _accepts_connection(remote: str) -> bool:
     host, _, port = remote.rpartition(":")
     with suppress(OSError, UnicodeError, OverflowError):
-        async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
+        async with time_limit(CONNECT_TIMEOUT_SECONDS):
             # Join requests go to the cluster port plus one.
             _, writer = await asyncio.open_connection(host.strip("[]"), int(port) + 1)
         writer.close()

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.relay import RelayClient
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.rules.node_support.agent_features import KEPT_FILES
 from pyswarm.common.specs.storage.image_mounts import has_writable_image_mount
 from pyswarm.proto.errors import SwarmError
@@ -62,7 +63,7 @@ async def written_files(client: ControlClient, service_id: str) -> tuple[TaskWri
 async def _writes_of(relay: RelayClient, task_id: str, name: str) -> TaskWrites:
     request = relay_pb2.RelayRequest(target=task_id, written_files=True)
     try:
-        async with asyncio.timeout(ANSWER_SECONDS_MAX), relay.open(request) as stream:
+        async with time_limit(ANSWER_SECONDS_MAX), relay.open(request) as stream:
             files = types_pb2.WrittenFiles.FromString(b"".join([output.data async for output in stream.outputs()]))
     except SwarmError as error:
         return TaskWrites(name, error=error.message)

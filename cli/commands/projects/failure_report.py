@@ -1,6 +1,5 @@
 """What `up` shows when a service fails: its last output, and the state of all services."""
 
-import asyncio
 from collections.abc import Iterable
 from typing import Final
 
@@ -8,6 +7,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.projects.plan import DeployedStack
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.progress.convergence_model import Goal
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.tasks.log_deduplication import chunks_of
 from pyswarm.proto.errors import SwarmError
@@ -24,7 +24,7 @@ _LOG_TIMEOUT_SECONDS: Final = 5.0
 async def echo_last_output(client: ControlClient, goal: Goal) -> None:
     """Print the end of the log of the task that best shows the failure. Call it before the task is removed."""
     try:
-        async with asyncio.timeout(_LOG_TIMEOUT_SECONDS):
+        async with time_limit(_LOG_TIMEOUT_SECONDS):
             tasks = (await client.tasks(service_ids=[goal.service_id])).tasks
             task = max(tasks, key=lambda task: _relevance(task, goal), default=None)
             # If the new version never started, the output of the previous one would only mislead.

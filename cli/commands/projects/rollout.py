@@ -4,7 +4,6 @@ Builds change no service, and each deploy is one atomic write, so an interrupted
 conditional on the stack's version, so that two commands at once neither merge their deploys nor undo each other's.
 """
 
-import asyncio
 import math
 import sys
 from collections.abc import Collection, Mapping, Sequence
@@ -39,6 +38,7 @@ from pyswarm.cli.records import StackChange, StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.dedicated_task import run_together
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.renewal import stale_files_remedy
 from pyswarm.common.specs.storage.image_mounts import merges_of
@@ -343,7 +343,7 @@ class Rollout:
             return None
         reporter = _RecordingReporter(is_quiet=self._options.quiet)
         try:
-            async with asyncio.timeout(None if deadline is None else deadline - SYSTEM_CLOCK.monotonic()):
+            async with time_limit(None if deadline is None else deadline - SYSTEM_CLOCK.monotonic()):
                 self._warnings += await follow(self._client, goals, reporter, stack=self._stack)
             return None
         except TimeoutError:

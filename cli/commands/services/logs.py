@@ -1,6 +1,5 @@
 """`pyswarm service logs`: fetch or follow the logs of a service or a task."""
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -17,6 +16,7 @@ from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.logs import LogStyle, log_lines, origin_of, write_chunks
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rpc.log_following import follow_logs
 from pyswarm.common.rpc.log_order import in_timestamp_order
@@ -97,7 +97,7 @@ def run_until_end(print_lines: Callable[[], Awaitable[None]], options: LogOption
 
     async def print_until_end() -> None:
         with suppress(TimeoutError):  # `until` was reached
-            async with asyncio.timeout(seconds if options.follow and options.until else None):
+            async with time_limit(seconds if options.follow and options.until else None):
                 await print_lines()
 
     run(print_until_end())

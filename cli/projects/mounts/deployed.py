@@ -8,6 +8,7 @@ from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.storage.stack_volumes import StackVolume, list_stack_volumes, query_folder
 from pyswarm.cli.projects.mounts.model import DeployedMounts
 from pyswarm.cli.projects.mounts.volume_names import is_data_volume_name
+from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.specs.storage.folder_manifest import AUTHOR_LABEL
 from pyswarm.common.specs.storage.volume_options import is_named_volume
 from pyswarm.proto.errors import SwarmError
@@ -47,7 +48,7 @@ def private_copies_of(specs: Iterable[ServiceSpec]) -> frozenset[tuple[str, str]
 
 async def _status_of(client: ControlClient, stack: str, volume: StackVolume) -> runtime_pb2.FolderStatus | None:
     try:
-        async with asyncio.timeout(_ANSWER_SECONDS_MAX):
+        async with time_limit(_ANSWER_SECONDS_MAX):
             return await query_folder(client, stack, volume)
     except (SwarmError, TimeoutError):
         # The node is down or too old. Unless a deployed mount shows otherwise, its volume is then not overwritten.

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from pyswarm.cli.contexts import store
 from pyswarm.cli.contexts.credentials import parse_credentials
 from pyswarm.cli.settings import current_context
+from pyswarm.common import set_up_process
 from pyswarm.common.interpreter import python_command
 from pyswarm.deploy.lab.uplink.record import Owner
 
@@ -77,4 +78,5 @@ def apply(request: ContextRequest) -> ContextState:
 
 
 if __name__ == "__main__":
+    set_up_process()
     sys.stdout.buffer.write(msgspec.json.encode(apply(msgspec.json.decode(sys.stdin.read(), type=ContextRequest))))

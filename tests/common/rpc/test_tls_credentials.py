@@ -60,7 +60,7 @@ def tls_server(certificates: Path, *, at_most: ssl.TLSVersion) -> Iterator[tuple
     thread.join()
 
 
-async def test_the_client_does_not_speak_tls_1_2(ca: ClusterCA, tmp_path: Path):
+async def test_a_daemon_does_not_call_a_server_of_tls_1_2(ca: ClusterCA, tmp_path: Path):
     server = ca.issue(tmp_path / "m1", "m1", Role.MANAGER)
     client = ca.issue(tmp_path / "w1", "w1")
     with tls_server(server, at_most=ssl.TLSVersion.TLSv1_2) as (address, spoken):
@@ -199,11 +199,47 @@ def test_certificates_and_key_are_for_their_owner_only(ca: ClusterCA, tmp_path: 
 
 
 @pytest.mark.long
-def test_no_credentials_are_made_when_grpc_was_imported_too_early(tmp_path: Path):
-    script = "import grpc; from pyswarm.common.rpc.tls import pinned_root_credentials; pinned_root_credentials(b'')"
+def test_no_listener_is_made_when_grpc_was_imported_too_early():
+    script = "from pyswarm.common.rpc.tls import server_credentials; server_credentials(None)"
     environment = {name: value for name, value in os.environ.items() if name != "GRPC_SSL_CIPHER_SUITES"}
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, env=environment, check=False)
-    assert "imported before pyswarm.proto" in done.stderr
+    assert "the listener would accept TLS 1.2" in done.stderr
+
+
+LISTEN = """
+import os, pathlib, sys
+import pyswarm.{daemon}.main
+from pyswarm.common.interpreter import unset_daemon_variables
+unset_daemon_variables()
+assert "GRPC_SSL_CIPHER_SUITES" not in os.environ, "the daemon's children would inherit it"
+import concurrent.futures, grpc
+from pyswarm.common.rpc.tls import bootstrap_credentials
+server = grpc.server(concurrent.futures.ThreadPoolExecutor())
+port = server.add_secure_port("127.0.0.1:0", bootstrap_credentials(pathlib.Path(sys.argv[1])))
+server.start()
+print(port, flush=True)
+sys.stdin.read()
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("daemon", ["manager", "worker"])
+def test_a_daemons_listener_refuses_tls_1_2_whatever_its_environment(daemon: str, ca: ClusterCA, tmp_path: Path):
+    command = [sys.executable, "-P", "-c", LISTEN.format(daemon=daemon), ca.issue(tmp_path / "m1", "m1", Role.MANAGER)]
+    environment = os.environ | {"GRPC_SSL_CIPHER_SUITES": "ECDHE-ECDSA-AES128-GCM-SHA256"}
+
+    def version_spoken(port: int, *, at_most: ssl.TLSVersion) -> str | None:
+        context = insecure_client_context()
+        context.maximum_version = at_most
+        context.set_alpn_protocols(["h2"])
+        with socket.create_connection(("127.0.0.1", port)) as plain, context.wrap_socket(plain) as stream:
+            return stream.version()
+
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as listener:
+        port = int(listener.stdout.readline())
+        assert version_spoken(port, at_most=ssl.TLSVersion.TLSv1_3) == "TLSv1.3"
+        with pytest.raises(ssl.SSLError):
+            version_spoken(port, at_most=ssl.TLSVersion.TLSv1_2)
 
 
 def test_streams_between_managers_need_both_certificates_and_tls_1_3(ca: ClusterCA, tmp_path: Path):

@@ -29,7 +29,7 @@ REGISTER = (
         "common/concurrency/timeouts.py",
         ("asyncio.Timeout.__aenter__ =", "asyncio.Timeout.__aexit__ ="),
         "Before 3.11.3, a timeout raises CancelledError in a task that was cancelled once, also inside libraries.",
-        "Later Pythons are not patched. The patch calls only public methods, and yields to a backported fix.",
+        "Later Pythons and users' programs are not patched. It uses public methods, and yields to a backported fix.",
         (
             "common/test_timeouts.py::test_a_timeout_raises_timeout_error_after_a_failed_group",
             "common/test_timeouts.py::test_a_task_cancelled_while_it_waits_with_a_deadline_is_cancelled",
@@ -75,16 +75,6 @@ REGISTER = (
         (
             _CLIENT + "test_a_manager_of_another_cluster_is_distinguished_from_one_that_is_down",
             _CLIENT + "test_a_pool_gives_a_busy_manager_more_time_at_each_attempt",
-        ),
-    ),
-    Dependency(
-        "common/rpc/core_lines.py",
-        (),
-        "Only the trace of gRPC's core names the peer of a failed handshake.",
-        "Lines of an unknown form reach the log unchanged.",
-        (
-            "common/rpc/test_handshake_log.py::test_every_refused_handshake_is_logged_with_the_peer_and_the_cause",
-            "common/rpc/test_handshake_log.py::test_records_of_an_unknown_form_pass_unchanged",
         ),
     ),
     Dependency(
