@@ -21,6 +21,7 @@ from pyswarm.cli.projects.volumes.takeover import (
     with_machine_constraint,
     with_project_label,
 )
+from pyswarm.common.specs.storage.backup_labels import without_default_backups
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.model.spec import ServiceSpec
 
@@ -54,6 +55,8 @@ async def select_services(client: ControlClient, inputs: PlanInputs) -> ServiceS
     named = named_services(inputs.project.name, defined, options.services, owners=running_services(translated_project))
     selected = named if options.no_deps else with_dependencies(defined, named)
     specs = [with_project_label(spec, inputs.project.default_name) for spec in defined if spec.name in selected]
+    if options.preview:
+        specs = list(map(without_default_backups, specs))
     if options.no_deps and not options.one_off:
         specs = without_absent_dependencies(specs, deployed)
 

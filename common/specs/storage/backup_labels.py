@@ -3,11 +3,12 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from pyswarm.common.problems import Problem, problems_from
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, is_node_local_volume
 from pyswarm.common.values.cron import check_schedule
 from pyswarm.common.values.keep_policy import parse_keep
-from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import CronSchedule, Mount, ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.volumes import BackupPolicy
 
@@ -50,9 +51,12 @@ def gets_default_backups(spec: ServiceSpec, mount: Mount) -> bool:
     if not can_be_backed_up or TARGET_LABEL in labels or spec.task_template.one_off is not None:
         return False
 
-    stack = spec.labels.get(STACK_LABEL)
-    is_preview = spec.labels.get(PROJECT_LABEL, stack) != stack
-    return labels.get(DEFAULT_LABEL, spec.labels.get(DEFAULT_LABEL, OFF if is_preview else ON)) == ON
+    return labels.get(DEFAULT_LABEL, spec.labels.get(DEFAULT_LABEL, ON)) == ON
+
+
+def without_default_backups(spec: ServiceSpec) -> ServiceSpec:
+    """Opt out, unless the service has the label already."""
+    return replace(spec, labels={DEFAULT_LABEL: OFF, **spec.labels})
 
 
 def default_label_problems(labels: Mapping[str, str]) -> Iterator[Problem]:

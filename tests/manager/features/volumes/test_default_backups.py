@@ -33,7 +33,7 @@ from pyswarm.proto.model.volumes import Backup, BackupStatus, BackupTarget, Mana
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJobResult
 
 OFF = {"com.pyswarm.backup": "off"}
-PREVIEW = {PROJECT_LABEL: "shop", STACK_LABEL: "shop-pr1"}
+RENAMED = {PROJECT_LABEL: "shop", STACK_LABEL: "shop-2"}
 
 
 @pytest.fixture
@@ -88,8 +88,8 @@ def test_the_first_target_covers_later_volumes_of_every_slot(world: OperationWor
         (mounting(labelled({"pyswarm.backup": ""})), False),
         (replace(mounting(LOCAL), labels=OFF), False),
         (replace(mounting(labelled({"com.pyswarm.backup": "on"})), labels=OFF), True),
-        (replace(mounting(LOCAL), labels=PREVIEW), False),
-        (replace(mounting(LOCAL), labels={**PREVIEW, "com.pyswarm.backup": "on"}), True),
+        (replace(mounting(LOCAL), labels=RENAMED), True),
+        (replace(mounting(LOCAL), labels={**RENAMED, **OFF}), False),
         (replace(mounting(LOCAL), labels={PROJECT_LABEL: "shop", STACK_LABEL: "shop"}), True),
         (mounting(NFS), False),
         (mounting(PLUGIN), False),
