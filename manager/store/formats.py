@@ -162,6 +162,9 @@ SINCE: Final[Mapping[str, int]] = {
     "DataUse.awaits_deploy": 8,
     "DataUse.replica_volume": 8,
     "Task.keeps_volumes": 8,
+    "JobStatus.is_restored": 8,
+    "Service.has_previous_ended": 8,
+    "Service.renewed_version": 8,
     "TaskStatus.named_volumes": 8,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum

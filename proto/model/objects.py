@@ -80,6 +80,8 @@ class JobStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     ended_at: float = 0.0
     message: str = ""
     scheduled_at: float = 0.0
+    is_restored: bool = False
+    """The managers were restored during the run, and may not know all its tasks. So it gets no further ones."""
 
     @property
     def is_active(self) -> bool:
@@ -163,6 +165,10 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     """Decided with each spec. None until the store has format 8, so read it with `keeps_of`."""
     deferred_defaults: tuple[str, ...] = ()
     """The new defaults that an upgrade has left to its next deploy (manager/core/tasks/deferred_defaults.py)."""
+    renewed_version: int = 0
+    """The last spec version that only restarted or recreated the tasks of a working one."""
+    has_previous_ended: bool = False
+    """Whether all its tasks had ended for good when its last update began, as those of a one-time import do."""
 
     @property
     def stack(self) -> str:

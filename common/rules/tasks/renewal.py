@@ -3,15 +3,19 @@
 from msgspec.structs import replace
 
 from pyswarm.proto.model.objects import PROJECT_LABEL, Service
+from pyswarm.proto.model.spec import ServiceSpec
 
 
 def was_only_renewed(service: Service) -> bool:
-    """Whether a rollback of the service's last update would start the same containers again."""
-    previous, current = service.previous_spec, service.spec
-    if previous is None or previous.endpoint_spec != current.endpoint_spec:
-        return False
-    old, new = (replace(spec.task_template, force_update=0, restarts=0) for spec in (previous, current))
-    return old == new
+    """Whether the service's last update has started the same containers again."""
+    if service.renewed_version == service.spec_version:
+        return True
+    return service.previous_spec is not None and has_same_containers(service.previous_spec, service.spec)
+
+
+def has_same_containers(old: ServiceSpec, new: ServiceSpec) -> bool:
+    old_template, new_template = (replace(spec.task_template, force_update=0, restarts=0) for spec in (old, new))
+    return old_template == new_template and old.endpoint_spec == new.endpoint_spec
 
 
 def stale_files_remedy(service: Service) -> str:

@@ -23,6 +23,7 @@ from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips, with_retained_virtual_ips
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.defaults import with_defaults
+from pyswarm.manager.core.operations.rollback_target import with_rollback_target
 from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.operations.shared_volumes import with_shared_volumes
 from pyswarm.manager.core.operations.storage_changes import check_storage_changes
@@ -403,6 +404,8 @@ def changed_service(
         runs=() if runs_again else service.runs,
         cron=replace(cron, forced=spec.task_template.force_update),
     )
+    if begins_update and not rollback:
+        changed = with_rollback_target(snapshot, changed, stored=service)
     if runs_now:
         changed = with_manual_run(changed)
     changed = with_keeps(with_retained_virtual_ips(snapshot, changed, stored=service))

@@ -7,6 +7,7 @@ on-failure here). A task whose node is lost or drained is run elsewhere at once,
 run_guard.py has the exceptions, and decides how long a run waits for the tasks of earlier ones.
 A task that is stopped for a move or a restore of its volumes runs again afterwards, whatever the restart policy.
 A run that outlasts its time limit fails, and its tasks are stopped.
+A run during which the managers were restored gets no further tasks, because they may have run already.
 A one-off job never gets a second task, and is removed when its time is up.
 Slots are numbered from 1. Long-running services are handled in reconcile.py.
 """
@@ -273,6 +274,8 @@ def _may_run(service: Service, node: Node) -> bool:
 
 
 def _task_request(service: Service, slot: Slot | None, now: float) -> _TaskRequest:
+    if service.job_status.is_restored:
+        return _TaskRequest(None, "its outcome is unknown, because the managers were restored from an older state")
     if slot is None:
         return _TaskRequest(now, "a task to complete")
     policy = service.spec.task_template.restart_policy
@@ -328,7 +331,9 @@ def _status(service: Service, incomplete: Sequence[_TaskRequest | None], now: fl
     message = abandoned[0].why if abandoned else "job complete"
     if (status.state, status.message) == (state, message):
         return status
-    return replace(status, state=state, started_at=started, ended_at=now, message=message)
+    # A global job that has completed still runs on the nodes that join.
+    is_restored = status.is_restored and state is JobState.FAILED
+    return replace(status, state=state, started_at=started, ended_at=now, message=message, is_restored=is_restored)
 
 
 def _summary(slots: Mapping[SlotKey, Slot], requests: Mapping[SlotKey, _TaskRequest]) -> str:

@@ -53,6 +53,9 @@ def started(service: Service) -> Service:
     if not service.is_stopped:
         return service
     hold = Hold() if service.spec.depends_on else None
-    *runs, latest = (replace(r, started_at=0.0) if r.is_active else r for r in (*service.runs, service.job_status))
+    *runs, latest = (
+        replace(run, started_at=0.0, is_restored=False) if run.is_active else run
+        for run in (*service.runs, service.job_status)
+    )
     cron = CronStatus(forced=service.cron.forced)
     return replace(service, is_stopped=False, hold=hold, cron=cron, job_status=latest, runs=tuple(runs))

@@ -57,3 +57,8 @@ def cannot_have_started(task: Task, node: Node | None) -> bool:
     if node is None or task.state >= TaskState.STARTING or not was_withdrawn(task):
         return False
     return any(condition.severity is Severity.UNRESPONSIVE for condition in node.status.conditions)
+
+
+def may_run(task: Task, node: Node | None) -> bool:
+    """Whether a task was sent to its node, which has not reported its end. A lost node's silence proves nothing."""
+    return TaskState.ASSIGNED <= task.state <= TaskState.RUNNING and not cannot_have_started(task, node)

@@ -1,19 +1,19 @@
 """Keep a job from running twice at once, whether a run is scheduled, late or manual (pure).
 
 A run passes two checks. It begins only if the schedule's concurrency admits it, and it gets tasks only once those of
-the earlier runs have stopped. A node that is down may only be cut off, so a scheduled job also waits for its tasks.
+the earlier runs have stopped. A node that is down may only be cut off, so a job also waits for its tasks.
 """
 
 from collections.abc import Iterable
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.specs.storage.failover import always_fails_over
-from pyswarm.manager.core.tasks.conditions import cannot_have_started
+from pyswarm.manager.core.tasks.conditions import may_run
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import Concurrency, NodeState, TaskState
+from pyswarm.proto.model.states import Concurrency, NodeState
 
 
 def blocking_run(service: Service) -> JobStatus | None:
@@ -33,27 +33,22 @@ def unfinished_earlier_tasks(snapshot: Snapshot, service: Service, tasks: Iterab
 
 
 def may_still_run(snapshot: Snapshot, service: Service, task: Task) -> bool:
-    if not _is_on_node(task):
-        return False
+    """Whether the job must reckon with the task."""
     node = snapshot.node(task.node_id)
-    if is_lost(node):
-        return awaited_node(snapshot, service, task) is not None
-    return not cannot_have_started(task, node)
+    return awaited_node(snapshot, service, task) is not None if is_lost(node) else may_run(task, node)
 
 
 def awaited_node(snapshot: Snapshot, service: Service, task: Task) -> Node | None:
     """Return the task's node if that is down, and the job waits for it rather than run the task elsewhere."""
-    if not _is_on_node(task) or not waits_for_silent_nodes(service.spec):
-        return None
     node = snapshot.node(task.node_id)
     is_silent = node is not None and node.status.state is NodeState.DOWN and not node.status.has_left
-    return node if is_silent else None
+    return node if is_silent and may_run(task, node) and waits_for_silent_nodes(service.spec) else None
 
 
 def waits_for_silent_nodes(spec: ServiceSpec) -> bool:
-    """A global job's task is never run elsewhere, and a job without a schedule fails over as in Swarm."""
-    is_scheduled = spec.schedule is not None and not spec.mode.is_per_node
-    return is_scheduled and not _may_overlap(spec) and not always_fails_over(spec)
+    """The task of a global or a one-off job is never run elsewhere."""
+    is_retried_elsewhere = spec.mode.replicated_job is not None and spec.task_template.one_off is None
+    return is_retried_elsewhere and not _may_overlap(spec) and not always_fails_over(spec)
 
 
 def describe_node_wait(snapshot: Snapshot, service: Service, tasks: Iterable[Task]) -> str:
@@ -70,7 +65,3 @@ def describe_node_wait(snapshot: Snapshot, service: Service, tasks: Iterable[Tas
 
 def _may_overlap(spec: ServiceSpec) -> bool:
     return spec.schedule is not None and spec.schedule.concurrency is Concurrency.ALLOW
-
-
-def _is_on_node(task: Task) -> bool:
-    return TaskState.ASSIGNED <= task.state <= TaskState.RUNNING

@@ -9,11 +9,10 @@ from collections.abc import Iterable
 from pyswarm.common.rules.storage.host_data import is_reachable_from_other_nodes
 from pyswarm.common.rules.storage.mount_claims import Claim, claims_of, slot_values
 from pyswarm.common.rules.storage.persistence import keeps_of
-from pyswarm.manager.core.tasks.conditions import cannot_have_started
+from pyswarm.manager.core.tasks.conditions import may_run
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import mounts_of
-from pyswarm.proto.model.states import TaskState
 
 
 def unconfirmed_writers(snapshot: Snapshot, service: Service, task: Task, others: Iterable[Task]) -> list[Task]:
@@ -22,18 +21,13 @@ def unconfirmed_writers(snapshot: Snapshot, service: Service, task: Task, others
         return []
 
     claims = _reachable_claims(snapshot, task)
-    stopping = (old for old in others if old.slot == task.slot and not old.is_wanted and may_run(snapshot, old))
+    unwanted = (old for old in others if old.slot == task.slot and not old.is_wanted)
+    stopping = (old for old in unwanted if may_run(old, snapshot.node(old.node_id)))
     return [
         old
         for old in stopping
         if any(claim.overlaps(held) for held in _reachable_claims(snapshot, old) for claim in claims)
     ]
-
-
-def may_run(snapshot: Snapshot, task: Task) -> bool:
-    """Whether a task was sent to a node, which has not reported its end. A lost node's silence proves nothing."""
-    is_on_node = TaskState.ASSIGNED <= task.state <= TaskState.RUNNING
-    return is_on_node and not cannot_have_started(task, snapshot.node(task.node_id))
 
 
 def _reachable_claims(snapshot: Snapshot, task: Task) -> list[Claim]:

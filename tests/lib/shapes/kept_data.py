@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask, AssignmentDiff, Assignments, with_final_updates
 from pyswarm.manager.core.orchestrator.named_volumes import add_mounts
 from pyswarm.manager.core.tasks.cluster_restarts import files_awaited_until
-from pyswarm.manager.core.tasks.sole_writers import may_run
+from pyswarm.manager.core.tasks.conditions import may_run
 from pyswarm.proto.model.attempts import EarlierAttempts
 from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.states import NodeState, TaskState
@@ -46,4 +46,4 @@ def _(size: int) -> Work:
     places = nodes_for(size)
     tasks = replicas(a_service(replicas=size), size, places)
     snapshot = snapshot_of(places, tasks)
-    return lambda: [may_run(snapshot, task) for task in tasks]
+    return lambda: [may_run(task, snapshot.node(task.node_id)) for task in tasks]

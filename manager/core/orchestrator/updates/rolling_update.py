@@ -338,9 +338,12 @@ def _on_failure(
     hooks: Sequence[Hooks],
 ) -> UpdateStep:
     rolls_back = service.update_status.state is UpdateState.ROLLBACK_STARTED
-    # After a restart or recreation, a rollback would only run the same program once more.
+    # After a restart or recreation, nobody expects an earlier version.
     has_other_version = service.previous_spec is not None and not was_only_renewed(service)
-    if config.failure_action is FailureAction.ROLLBACK and not rolls_back and has_other_version:
+    should_roll_back = config.failure_action is FailureAction.ROLLBACK and not rolls_back and has_other_version
+    if should_roll_back and service.has_previous_ended:
+        text = f"{text}; it is not rolled back, because the previous version had ended and would run again"
+    elif should_roll_back:
         try:
             return start_rollback(snapshot, service, now=now, why=text, hooks=hooks)
         except SwarmError as error:

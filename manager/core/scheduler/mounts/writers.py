@@ -24,9 +24,8 @@ from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, single_node_volumes
 from pyswarm.manager.core.scheduler.mounts.node_claims import depends_on_hostname, depends_on_node, node_claims
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
-from pyswarm.manager.core.tasks.conditions import cannot_have_started
+from pyswarm.manager.core.tasks.conditions import cannot_have_started, may_run
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.core.tasks.sole_writers import may_run
 from pyswarm.manager.core.tasks.task_data import folders_of_slot, local_volumes
 from pyswarm.manager.core.volumes.cluster_users import is_fenced
 from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
@@ -436,7 +435,7 @@ def _cannot_report(snapshot: Snapshot, holder: Writer) -> bool:
 def _blocks_sole_writer(snapshot: Snapshot, holder: Writer, successor: Task) -> bool:
     """While the holder's node is up, a successor that the orchestrator holds back may get its node already."""
     task = snapshot.task(holder.id)
-    if task is None or not may_run(snapshot, task):
+    if task is None or not may_run(task, snapshot.node(task.node_id)):
         return False
     is_held_back = successor.desired_state is TaskState.READY
     return is_lost(snapshot.node(holder.node_id)) or (holder.is_stopping and not is_held_back)

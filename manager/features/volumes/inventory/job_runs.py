@@ -1,16 +1,15 @@
-"""Keep restored managers from repeating the run of a scheduled job (pure).
+"""Keep restored managers from repeating the run of a job (pure).
 
-A run that the restored state shows as active may have completed since. It goes on only while a node still runs it, and
-otherwise counts as failed, which raises an alert. So does a later run, which is stopped. cron.py does the same for a
-time that was due before the restore.
+A run that the restored state shows as active may have got further since. Its tasks that the nodes still have go on and
+report their results, but it gets no others. So it completes or fails, which raises an alert. A later run is stopped,
+and fails too. cron.py does the same for a time that was due before the restore.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.tasks.slot_history import age_key
 from pyswarm.common.values.object_name import is_object_name
 from pyswarm.manager.features.volumes.inventory.outdated_tasks import stopped_for_restore
 from pyswarm.manager.store.changes import Change, Create, Update
@@ -19,80 +18,65 @@ from pyswarm.proto.model.objects import JobStatus, Service, Task, TaskStatus
 from pyswarm.proto.model.states import Concurrency, JobState, TaskState
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 
-_UNKNOWN_OUTCOME: Final = "its outcome is unknown, because the managers were restored from a state during this run"
 _CUT_SHORT: Final = "it was stopped, because the managers were restored from a state before this run"
 
 
-def end_unplaced_runs(snapshot: Snapshot) -> Iterator[Change]:
-    """At the restore, end the runs that have no task on a node. No inventory could show what has become of them."""
-
-    def is_unplaced(tasks: Sequence[Task]) -> bool:
-        return not any(task.is_live and task.state >= TaskState.ASSIGNED for task in tasks)
-
-    return _end_runs(snapshot, is_unplaced, {})
+def mark_restored_runs(snapshot: Snapshot) -> Iterator[Change]:
+    """At the restore, mark the active runs, and stop their tasks that have no node."""
+    for service in snapshot.services():
+        runs = (*service.runs, service.job_status)
+        if any(run.is_active for run in runs):
+            *earlier, latest = (replace(run, is_restored=True) if run.is_active else run for run in runs)
+            yield Update(replace(service, runs=tuple(earlier), job_status=latest))
+            yield from _stop_unplaced_tasks(snapshot, service)
 
 
 def follow_reported_runs(snapshot: Snapshot, node_id: str, inventory: pb.NodeInventory) -> Iterator[Change]:
-    """End the runs whose tasks the node no longer runs, and have later runs wait for the tasks that only it knows."""
-    running_ids = {task.id for task in inventory.tasks if task.is_running}
+    """Stop the tasks that the node would start afresh, and have later runs wait for those that only it knows."""
+    started_ids = {task.id for task in inventory.tasks if task.started_at}
+    for task in snapshot.tasks_of_node(node_id):
+        if task.is_live and task.id not in started_ids and _is_of_restored_run(snapshot, task):
+            yield Update(stopped_for_restore(task))
 
-    def has_left_node(tasks: Sequence[Task]) -> bool:
-        placed = sorted((task for task in tasks if task.state >= TaskState.ASSIGNED), key=age_key)
-        newest = {(task.slot or task.node_id): task for task in placed}.values()
-        incomplete = (task for task in newest if task.node_id == node_id and task.state is not TaskState.COMPLETE)
-        return any(task.id not in running_ids and _predates_restore(snapshot, task) for task in incomplete)
-
-    unplaced: dict[str, Task] = {}
-    unknown_starts: dict[str, float] = {}
+    interrupted: dict[str, Service] = {}
     for reported in inventory.tasks:
         service = snapshot.service_by_name(reported.service_name)
         is_unknown = reported.is_running and is_object_name(reported.id) and snapshot.task(reported.id) is None
-        if is_unknown and service is not None and service.spec.schedule is not None:
+        if is_unknown and service is not None and service.spec.mode.is_job:
             yield Create(_stopping_task(service, node_id, reported))
-            unknown_starts[service.id] = reported.started_at
-            tasks = snapshot.tasks_of_service(service.id)
-            unplaced |= {task.id: task for task in tasks if task.is_live and task.state < TaskState.ASSIGNED}
+            interrupted[service.id] = _with_interrupted_run(service, reported.started_at)
 
-    yield from _end_runs(snapshot, has_left_node, unknown_starts)
-
-    # A run waits for earlier tasks only before it creates its own.
-    yield from (Update(stopped_for_restore(task)) for task in unplaced.values())
-
-
-def _end_runs(
-    snapshot: Snapshot, has_unknown_outcome: Callable[[Sequence[Task]], bool], unknown_starts: Mapping[str, float]
-) -> Iterator[Change]:
-    """`has_unknown_outcome` gets each active run's tasks. `unknown_starts` are of unknown tasks, by service id."""
-    for service in snapshot.services():
-        if service.spec.schedule is None:
-            continue
-
-        tasks = snapshot.tasks_of_service(service.id)
-        runs: list[JobStatus] = []
-        for run in (*service.runs, service.job_status):
-            ends = run.is_active and has_unknown_outcome([t for t in tasks if t.job_iteration == run.iteration])
-            runs.append(replace(run, state=JobState.FAILED, message=_UNKNOWN_OUTCOME) if ends else run)
-
-        if service.id in unknown_starts:
-            runs = _with_interrupted_run(runs, service.spec.schedule.concurrency, unknown_starts[service.id])
-
-        changed = replace(service, runs=tuple(runs[:-1]), job_status=runs[-1])
-        if changed != service:
-            yield Update(changed)
+    for service in interrupted.values():
+        if service != snapshot.service(service.id):
+            yield Update(service)
+        # A run waits for earlier tasks only before it creates its own.
+        yield from _stop_unplaced_tasks(snapshot, service)
 
 
-def _with_interrupted_run(runs: list[JobStatus], concurrency: Concurrency, started_at: float) -> list[JobStatus]:
-    """Add a failed run for an unknown task, unless one of `runs` accounts for it."""
-    # Where runs cannot overlap, an active one has that task, fails when its own node reports, or makes up for it.
-    is_covered = concurrency is not Concurrency.ALLOW and any(run.is_active for run in runs)
-    if is_covered or runs[-1].message in (_UNKNOWN_OUTCOME, _CUT_SHORT):
-        return runs
-    interrupted = JobStatus(runs[-1].iteration + 1, JobState.FAILED, started_at, message=_CUT_SHORT)
-    return [*(run for run in runs if run.iteration), interrupted]
+def _is_of_restored_run(snapshot: Snapshot, task: Task) -> bool:
+    service = snapshot.service(task.service_id)
+    runs = () if service is None else (*service.runs, service.job_status)
+    return any(run.is_restored and run.iteration == task.job_iteration for run in runs)
 
 
-def _predates_restore(snapshot: Snapshot, task: Task) -> bool:
-    return snapshot.cluster is not None and task.created_at <= snapshot.cluster.restored_at
+def _stop_unplaced_tasks(snapshot: Snapshot, service: Service) -> Iterator[Change]:
+    for task in snapshot.tasks_of_service(service.id):
+        if task.is_live and task.state < TaskState.ASSIGNED:
+            yield Update(stopped_for_restore(task))
+
+
+def _with_interrupted_run(service: Service, started_at: float) -> Service:
+    """Add a failed run for an unknown task, unless the latest run accounts for it."""
+    schedule, latest = service.spec.schedule, service.job_status
+    may_overlap = schedule is not None and schedule.concurrency is Concurrency.ALLOW
+    is_made_up_for = latest.is_active and not latest.is_restored and not may_overlap
+    has_failed_already = latest.is_restored and latest.state is JobState.FAILED
+    if is_made_up_for or has_failed_already:
+        return service
+
+    earlier = [run for run in (*service.runs, latest) if run.iteration and schedule is not None]
+    interrupted = JobStatus(latest.iteration + 1, JobState.FAILED, started_at, message=_CUT_SHORT, is_restored=True)
+    return replace(service, runs=tuple(earlier), job_status=interrupted)
 
 
 def _stopping_task(service: Service, node_id: str, reported: pb.NodeTask) -> Task:

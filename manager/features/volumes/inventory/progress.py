@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.features.volumes.inventory.job_runs import end_unplaced_runs
+from pyswarm.manager.features.volumes.inventory.job_runs import mark_restored_runs
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
@@ -23,7 +23,7 @@ def expect_inventories(snapshot: Snapshot) -> Plan:
     for location in snapshot.all(DataLocation):
         if location.storage.kind is StorageKind.VOLUME:
             changes.append(Update(replace(location, presence=Presence.UNCONFIRMED)))
-    return Plan((*changes, *end_unplaced_runs(snapshot)))
+    return Plan((*changes, *mark_restored_runs(snapshot)))
 
 
 def nodes_to_ask(snapshot: Snapshot) -> list[Node]:

@@ -7,6 +7,7 @@ from lib.specs.builders import GIB, a_node, a_service_spec, with_overlay
 from lib.worlds.world import World
 from msgspec.structs import replace
 
+from pyswarm.common.specs.storage.failover import ALWAYS, FAILOVER_LABEL
 from pyswarm.manager.api.explain.node_loss import predict_loss
 from pyswarm.manager.core.operations.renewals import recreated
 from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
@@ -147,6 +148,7 @@ def test_a_service_must_fit_wherever_the_one_that_it_follows_may_go(spares_gib: 
 
 def test_a_job_is_not_expected_to_make_room():
     job = sized("job", 4, job=ReplicatedJob(max_concurrent=1, total_completions=1))
+    job = replace(job, labels={FAILOVER_LABEL: ALWAYS})
     assert outcomes(on_n1(job)) == {"job": Outcome.RESTARTS}
     assert outcomes(on_n1(job, sized("web", 4), spares_gib=(4,)))["web"] == Outcome.UNCERTAIN
 

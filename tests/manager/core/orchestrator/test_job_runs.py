@@ -97,8 +97,9 @@ def test_a_run_that_replaces_another_waits_until_that_has_stopped(schedule):
     assert all(run.ended_at for run in service.runs)
 
 
-def test_a_run_whose_node_is_silent_has_one_copy_and_completes_there():
-    world, task = running_job()
+@pytest.mark.parametrize("schedule", [NIGHTLY, None])
+def test_a_run_whose_node_is_silent_has_one_copy_and_completes_there(schedule):
+    world, task = running_job(schedule)
     world.kill(task.node_id)
     world.run_for(15)
     assert [each.id for each in world.tasks("report")] == [task.id]
@@ -134,7 +135,12 @@ def test_the_next_run_waits_for_a_timed_out_run_on_a_silent_node():
 
 
 @pytest.mark.parametrize(
-    "changes", [{"labels": {FAILOVER_LABEL: ALWAYS}}, {"schedule": replace(NIGHTLY, concurrency=Concurrency.ALLOW)}]
+    "changes",
+    [
+        {"labels": {FAILOVER_LABEL: ALWAYS}},
+        {"labels": {FAILOVER_LABEL: ALWAYS}, "schedule": None},
+        {"schedule": replace(NIGHTLY, concurrency=Concurrency.ALLOW)},
+    ],
 )
 def test_a_job_that_may_overlap_leaves_a_silent_node_at_once(changes):
     world, task = running_job(**changes)

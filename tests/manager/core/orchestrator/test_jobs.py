@@ -10,6 +10,7 @@ from lib.specs.builders import a_service_spec
 from lib.worlds.world import WORK_SECONDS, World
 from msgspec.structs import replace
 
+from pyswarm.common.specs.storage.failover import ALWAYS, FAILOVER_LABEL
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.proto.model.objects import Task
@@ -125,8 +126,9 @@ def test_a_condition_of_any_does_not_run_a_completed_task_again():
     assert len(world.tasks("sums")) == 1
 
 
-def test_a_task_of_a_lost_node_is_run_elsewhere_at_once_and_that_is_no_attempt():  # swarm-pitfalls.md, 29
-    world = start(sums(2, 2, restart=RestartPolicy(delay_seconds=60, max_attempts=1)))
+def test_a_task_that_fails_over_is_run_elsewhere_at_once_and_that_is_no_attempt():  # swarm-pitfalls.md, 29
+    spec = sums(2, 2, restart=RestartPolicy(delay_seconds=60, max_attempts=1))
+    world = start(replace(spec, labels={FAILOVER_LABEL: ALWAYS}))
     lost = world.running("sums")[0]
     before = world.clock.now()
     world.kill(lost.node_id)

@@ -18,6 +18,7 @@ from lib.worlds.volume_world import (
 )
 from msgspec.structs import replace
 
+from pyswarm.common.specs.storage.failover import ALWAYS, FAILOVER_LABEL
 from pyswarm.manager.core.operations.network_removal import remove_network
 from pyswarm.manager.core.orchestrator import reinstatement
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
@@ -240,7 +241,7 @@ def test_a_task_whose_network_was_removed_stops() -> None:
 
 def test_a_job_finishes_in_its_first_task() -> None:
     world = VolumeWorld(1)
-    task = silenced(world, mounting(job=ReplicatedJob(1, 1)))
+    task = silenced(world, replace(mounting(job=ReplicatedJob(1, 1)), labels={FAILOVER_LABEL: ALWAYS}))
     world.reconnect("n1")
     world.settle()
     assert [(each.id, each.state) for each in world.tasks("db")] == [(task.id, TaskState.COMPLETE)]
@@ -248,7 +249,7 @@ def test_a_job_finishes_in_its_first_task() -> None:
 
 def test_a_job_that_was_reported_as_failed_stays_failed() -> None:
     world = VolumeWorld(1)
-    task = silenced(world, mounting(job=ReplicatedJob(1, 1), restart=NEVER))
+    task = silenced(world, replace(mounting(job=ReplicatedJob(1, 1), restart=NEVER), labels={FAILOVER_LABEL: ALWAYS}))
     assert world.service("db").job_status.state is JobState.FAILED
     assert not on_return(world, task)
 
