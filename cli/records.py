@@ -68,15 +68,11 @@ class TaskList(Struct, frozen=True):
 
 
 class NetworkList(Struct, frozen=True):
-    """Networks. `used_ids` are those in use; `views` list what is attached, if that was requested.
-
-    `awaits_upgrade` is true if networks cannot be created because some managers do not support them yet.
-    """
+    """Networks. `used_ids` are those in use; `views` list what is attached, if that was requested."""
 
     networks: tuple[Network, ...] = ()
     used_ids: frozenset[str] = frozenset()
     views: tuple[NetworkViewUpdate, ...] = ()
-    awaits_upgrade: bool = False
 
 
 class StackChange(Struct, frozen=True):

@@ -1,8 +1,8 @@
 """What a rolling upgrade from the previous release, 0.7.0, needs of this one (pure). The next release empties it.
 
 Each name states one fact about that release's daemons or clients. Code that exists only because of the fact refers to
-the name, as in `if previous_release.MANAGERS_LACK_RESTARTS and ...`, so that deleting the name makes the type checker
-list that code. Stored data is a different matter: it must open for ever, and manager/migrations converts it.
+the name, as in `if previous_release.AGENTS_LACK_X and ...`, so that deleting the name makes the type checker list that
+code. Stored data is a different matter: it must open for ever, and manager/migrations converts it.
 
 Every command imports this module, so it imports nothing of pyswarm.
 """
@@ -11,9 +11,16 @@ from typing import Final
 
 # Its managers, as this release's clients and agents meet them.
 
-MANAGERS_LACK_RESTARTS: Final = True
-"""They refuse `UpdateServiceRequest.restart` and `ApplyStackRequest.restarted_services` as unknown fields."""
+MANAGERS_NEED_CLIENT_FLAGS: Final = True
+"""They take a request without `removes_newer_fields`, `removes_route_options` or `reads_copy_id` for that of a client
+which does not know those features. This release's managers ignore the flags.
+"""
 
 # Its agents and runtimes, as this release's managers and clients meet them.
 
 # Its clients, as this release's daemons meet them.
+
+CLIENTS_NEED_SUPPORT_FLAGS: Final = True
+"""They take a response without `can_store`, `is_retainable` or `keeps_all` for that of a daemon which lacks the
+feature. This release's clients ignore the flags.
+"""

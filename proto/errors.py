@@ -67,7 +67,6 @@ class Reason(StrEnum):
     NODE_REMOVED = "node-removed"
     NO_MATCHING_PLATFORM = "no-matching-platform"
     OTHER_CLUSTER = "other-cluster"
-    REMOVES_ROUTE_OPTIONS = "removes-route-options"
     ROOT_RETIRED = "root-retired"
     SECRET_CHANGED = "secret-changed"
     UNKNOWN_FIELD = "unknown-field"
@@ -97,6 +96,8 @@ class SwarmError(Exception):
     def __str__(self) -> str:
         return f"{self.message}\n{self.remedy}" if self.remedy else self.message
 
+
+UPGRADE_REMEDY: Final = "`pyswarm node ls` shows which nodes run an older version than others: upgrade them first."
 
 LINE_CHARACTERS_MAX: Final = 400
 LINES_MAX: Final = 40
@@ -185,7 +186,7 @@ class NodeRemoved(FailedPrecondition):
 
 
 def not_a_member(node_id: str) -> NotFound:
-    """Return the error for an agent whose node no longer exists. Released agents know it only as a NotFound."""
+    """Return the error for an agent whose node no longer exists."""
     message = f"node {node_id} is not part of this cluster"
     return NotFound(message, remedy=NodeRemoved.remedy, reason=Reason.NODE_REMOVED)
 

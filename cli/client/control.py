@@ -6,26 +6,21 @@ the managers of a context (`cli/contexts`), or else to the local manager over it
 What only one or two methods need is imported there: every command that calls a manager loads this module.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pyswarm.cli.client.local.local_manager import check_local_manager
-from pyswarm.cli.client.older_managers import (
-    explaining_unknown_fields,
-    explaining_unknown_stack_fields,
-    requiring_upgraded_managers,
-    send_services,
-)
 from pyswarm.cli.records import ServiceRow, StackChange, StackDeploy, StackResult, TaskList, row_with_status
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.channel import open_local_channel
 from pyswarm.cli.transport.stubs import service_stub
+from pyswarm.common import previous_release
 from pyswarm.common.backup.metadata import BackupMetadata
 from pyswarm.common.concurrency.deferred_loop import ensure_event_loop
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.proto.codec.messages import R, check_understood, from_message, to_message
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Reason
+from pyswarm.proto.errors import InvalidArgument, NotFound
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Cluster, Config, JoinTokens, Node, Revision, Secret, Service, Task
@@ -159,26 +154,22 @@ class ControlClient:
     async def create_service(self, spec: ServiceSpec, *, logins: Mapping[str, Login] | None = None) -> Service:
         """Create a service. `logins` are keyed by registry; the service stores the login for pulling its image."""
         request = pb.CreateServiceRequest(spec=to_message(spec, types_pb2.ServiceSpec), logins=_login_messages(logins))
-        with explaining_unknown_fields(f"service {spec.name}"):
-            return from_message(await self._stub.CreateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
+        return from_message(await self._stub.CreateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
     async def update_service(
         self, service: Service, spec: ServiceSpec, *, rollback: bool = False, logins: Mapping[str, Login] | None = None
     ) -> Service:
         """Write `spec`, unless the service changed since `service` was read (OutOfSequence)."""
-        from pyswarm.common.specs.newer_fields import removes_newer_fields, removes_route_options
-
         request = pb.UpdateServiceRequest(
             id=service.id,
             version=service.version,
             spec=to_message(spec, types_pb2.ServiceSpec),
             rollback=rollback,
             logins=_login_messages(logins),
-            removes_newer_fields=removes_newer_fields(service.spec, spec),
-            removes_route_options=removes_route_options(service.spec, spec),
+            removes_newer_fields=previous_release.MANAGERS_NEED_CLIENT_FLAGS,
+            removes_route_options=previous_release.MANAGERS_NEED_CLIENT_FLAGS,
         )
-        with explaining_unknown_fields(f"service {spec.name}"):
-            return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
+        return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
     async def hold_update(
         self, service: Service, *, resume: bool, logins: Mapping[str, Login] | None = None
@@ -194,20 +185,17 @@ class ControlClient:
         """Replace its tasks, and keep the files of persistent replicas. A job is run now instead."""
         spec = to_message(service.spec, types_pb2.ServiceSpec)
         request = pb.UpdateServiceRequest(id=service.id, version=service.version, spec=spec, restart=True)
-        with requiring_upgraded_managers("a service cannot be restarted until all managers are upgraded"):
-            return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
+        return from_message(await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
     async def set_stopped(self, service: Service, *, is_stopped: bool) -> None:
         """Stop the service's tasks or start them again, without changing its spec."""
         request = pb.UpdateServiceRequest(id=service.id, is_stopped=is_stopped)
-        with explaining_unknown_fields(f"stopping service {service.spec.name}"):
-            await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS)
+        await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS)
 
     async def record_pulled_images(self, service: Service, images: Sequence[str]) -> None:
         """Leave newer digests of the service's images for the next `pyswarm up`."""
         request = pb.UpdateServiceRequest(id=service.id, pulled_images=images)
-        with explaining_unknown_fields("`compose pull`, unlike `up --pull always`,"):
-            await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS)
+        await self._stub.UpdateService(request, timeout=CALL_TIMEOUT_SECONDS)
 
     async def remove_service(self, service_id: str) -> None:
         await self._stub.RemoveService(pb.RemoveServiceRequest(id=service_id), timeout=CALL_TIMEOUT_SECONDS)
@@ -269,20 +257,17 @@ class ControlClient:
     async def set_registry_login(self, registry: str, login: Login) -> bool:
         """Store a cluster-wide login for a registry, and return whether the registry verified it."""
         request = pb.SetRegistryLoginRequest(registry=registry, login=to_message(login, registry_pb2.RegistryLogin))
-        with _requiring_login_support():
-            return (await self._stub.SetRegistryLogin(request, timeout=CALL_TIMEOUT_SECONDS)).is_verified
+        return (await self._stub.SetRegistryLogin(request, timeout=CALL_TIMEOUT_SECONDS)).is_verified
 
     async def remove_registry_login(self, registry: str) -> None:
         """Raises NotFound if the cluster has no login for the registry."""
         request = pb.RemoveRegistryLoginRequest(registry=registry)
-        with _requiring_login_support():
-            await self._stub.RemoveRegistryLogin(request, timeout=CALL_TIMEOUT_SECONDS)
+        await self._stub.RemoveRegistryLogin(request, timeout=CALL_TIMEOUT_SECONDS)
 
     async def registry_logins(self) -> list[pb.RegistryLoginSummary]:
         """Return the logins of the cluster and of its services, without their passwords."""
         request = pb.ListRegistryLoginsRequest(with_services=True)
-        with _requiring_login_support():
-            return list((await self._stub.ListRegistryLogins(request, timeout=CALL_TIMEOUT_SECONDS)).logins)
+        return list((await self._stub.ListRegistryLogins(request, timeout=CALL_TIMEOUT_SECONDS)).logins)
 
     # -- stacks
 
@@ -306,7 +291,7 @@ class ControlClient:
 
     async def deploy_stack(self, deploy: StackDeploy) -> StackResult:
         """Like `apply_stack`, with all options and the full result."""
-        response = await _send_deploy(self._stub.ApplyStack, deploy)
+        response = await self._stub.ApplyStack(_apply_request(deploy), timeout=CALL_TIMEOUT_SECONDS)
         changes = tuple(StackChange(c.id, c.name, c.action, c.kind) for c in response.changes)
         return StackResult(changes, tuple(response.warnings), response.version, response.is_recorded)
 
@@ -328,7 +313,7 @@ class ControlClient:
 
     async def plan_deploy(self, deploy: StackDeploy) -> pb.StackPlan:
         """Return what `deploy_stack` would do."""
-        return await _send_deploy(self._stub.PlanStack, deploy)
+        return await self._stub.PlanStack(_apply_request(deploy), timeout=CALL_TIMEOUT_SECONDS)
 
     async def rollback_stack(
         self,
@@ -417,26 +402,6 @@ def _login_messages(logins: Mapping[str, Login] | None) -> dict[str, registry_pb
     return {registry: to_message(login, registry_pb2.RegistryLogin) for registry, login in (logins or {}).items()}
 
 
-def _requiring_login_support() -> AbstractContextManager[None]:
-    return requiring_upgraded_managers("the cluster cannot store registry logins until all managers are upgraded")
-
-
-async def _send_deploy(call: Callable[..., Awaitable[T]], deploy: StackDeploy) -> T:
-    request = _apply_request(deploy)
-    with explaining_unknown_stack_fields(deploy.name):
-        while True:
-            try:
-                return await send_services(call, request, timeout=CALL_TIMEOUT_SECONDS)
-            except (FailedPrecondition, InvalidArgument) as error:
-                if error.reason == Reason.UNKNOWN_FIELD and request.joined_names:
-                    request.ClearField("joined_names")  # older managers do not check them
-                elif error.reason == Reason.REMOVES_ROUTE_OPTIONS and not request.removes_route_options:
-                    # This client knows route options. It says so only when asked: older managers refuse the field.
-                    request.removes_route_options = True
-                else:
-                    raise
-
-
 def _apply_request(deploy: StackDeploy) -> pb.ApplyStackRequest:
     return pb.ApplyStackRequest(
         name=deploy.name,
@@ -445,6 +410,7 @@ def _apply_request(deploy: StackDeploy) -> pb.ApplyStackRequest:
         configs=[to_message(spec, types_pb2.ConfigSpec) for spec in deploy.configs],
         networks=[to_message(spec, types_pb2.NetworkSpec) for spec in deploy.networks],
         leaves_networks=deploy.leaves_networks,
+        removes_route_options=previous_release.MANAGERS_NEED_CLIENT_FLAGS,
         kept_secrets=sorted(deploy.policy.kept_secrets),
         rotated_secrets=sorted(deploy.policy.rotated_secrets),
         rotates_configs=deploy.policy.rotates_configs and bool(deploy.configs),

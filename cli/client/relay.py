@@ -10,12 +10,11 @@ This module prints nothing and touches no terminal. task_files.py builds on it f
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Any, Final
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.concurrency.timeouts import time_limit
@@ -116,9 +115,8 @@ class RelayStream:
 
     async def _first_response(self) -> pb.RelayedTask:
         try:
-            with _requiring_relay_support():
-                async with time_limit(OPEN_SECONDS_MAX):
-                    first = await anext(self._responses, None)
+            async with time_limit(OPEN_SECONDS_MAX):
+                first = await anext(self._responses, None)
         except TimeoutError:
             first = None
         if first is None:
@@ -171,10 +169,9 @@ class RelayClient:
 
     async def top(self, target: str) -> pb.TopTaskResponse:
         stub = service_stub(self.channel, pb, "Relay")
-        with _requiring_relay_support():
-            response: pb.TopTaskResponse = await stub.ListProcesses(
-                pb.TopTaskRequest(target=target, container=self._container), timeout=CALL_TIMEOUT_SECONDS
-            )
+        response: pb.TopTaskResponse = await stub.ListProcesses(
+            pb.TopTaskRequest(target=target, container=self._container), timeout=CALL_TIMEOUT_SECONDS
+        )
         return response
 
 
@@ -223,10 +220,3 @@ def combine_data(inputs: list[runtime_pb2.ExecInput]) -> Iterator[runtime_pb2.Ex
             yield message
     if pending:
         yield runtime_pb2.ExecInput(data=pending)
-
-
-def _requiring_relay_support() -> AbstractContextManager[None]:
-    return requiring_upgraded_managers(
-        "a manager runs an older version, which cannot reach tasks on other nodes",
-        alternative="run the command on the task's node",
-    )

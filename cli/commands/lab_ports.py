@@ -27,7 +27,8 @@ async def check_lab_ports(settings: Settings, client: ControlClient, service_ids
 
 async def check_lab_route_ports(settings: Settings, client: ControlClient) -> None:
     """Like `check_lab_ports`, for the proxy."""
-    if settings.is_lab_host and (overview := await RoutesClient(client.channel).routes_if_supported()):
+    if settings.is_lab_host:
+        overview = await RoutesClient(client.channel).routes()
         await wait_for_lab_ports(settings.paths.root.parents[1], (), overview.routes)
 
 

@@ -15,7 +15,7 @@ from pyswarm.cli.client.monitoring.overview import get_restriction, list_cluster
 from pyswarm.cli.client.monitoring.usage import get_usage_history, watch_usage
 from pyswarm.cli.client.networking.networks import NetworksClient
 from pyswarm.cli.client.networking.routes import RoutesClient
-from pyswarm.cli.client.nodes.node_loss import single_points_if_supported
+from pyswarm.cli.client.nodes.node_loss import single_points
 from pyswarm.cli.client.security.audit import list_audit_records
 from pyswarm.cli.client.storage.backup_overview import read_backup_overview
 from pyswarm.cli.client.storage.node_storage import query_nodes
@@ -61,7 +61,7 @@ def follow(query: records.Query[Any], client: ControlClient, mirror: Mirror) -> 
             fetch = partial(_restriction, client, mirror, query.service_id)
             return _after_each_change(mirror, fetch, min_seconds=_WHY_SECONDS)
         case records.SinglePointsQuery():
-            return _periodically(_SINGLE_POINTS_SECONDS, partial(single_points_if_supported, client))
+            return _periodically(_SINGLE_POINTS_SECONDS, partial(single_points, client))
         case records.RaftQuery():
             return _periodically(_RAFT_SECONDS, partial(_raft, client))
         case records.AlertsQuery():
@@ -72,7 +72,7 @@ def follow(query: records.Query[Any], client: ControlClient, mirror: Mirror) -> 
             )
         case records.RoutesQuery():
             return _periodically(
-                _LIST_SECONDS, lambda: RoutesClient(client.channel).routes_if_supported(with_traffic=query.with_traffic)
+                _LIST_SECONDS, lambda: RoutesClient(client.channel).routes(with_traffic=query.with_traffic)
             )
         case records.SecretsQuery():
             return _periodically(_LIST_SECONDS, client.secrets)

@@ -15,8 +15,7 @@ from pyswarm.cli.client.monitoring.alerts import list_alerts
 from pyswarm.cli.client.monitoring.notifications import NotificationsClient
 from pyswarm.cli.client.networking.networks import NetworksClient
 from pyswarm.cli.client.networking.routes import RoutesClient
-from pyswarm.cli.client.nodes.join import is_unknown_call
-from pyswarm.cli.client.nodes.node_loss import single_points_if_supported
+from pyswarm.cli.client.nodes.node_loss import single_points
 from pyswarm.cli.client.storage.backup_overview import read_backup_overview
 from pyswarm.cli.doctor.conditions import list_nodes, other_nodes_conditions, probe_node
 from pyswarm.cli.doctor.facts import (
@@ -59,16 +58,8 @@ from pyswarm.proto.paths import API_PORT, LAYERS_PORT, RAFT_PORT, NodePaths
 from pyswarm.proto.v1 import dispatcher_pb2, dispatcher_pb2_grpc, volume_jobs_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1.alerts_pb2 import ListAlertsResponse
-from pyswarm.proto.version import VERSION
 
 T = TypeVar("T")
-
-_EARLIER_SUPERVISOR = {
-    "message": f"the daemons run an earlier release, but {VERSION} is installed",
-    "remedy": "Run `systemctl restart pyswarmd`, in a clone after `make build`; containers keep running. "
-    "Restart managers one at a time. An autolocked manager then needs `pyswarm unlock`.",
-}
-"""Until 0.4.0, pyswarmd does not report whether a restart is required."""
 
 
 async def gather_facts(
@@ -180,7 +171,7 @@ async def _with_cluster_facts(settings: Settings, facts: Facts, cluster_nodes: S
     """Ask the local manager about the cluster."""
     alerts, alerts_error = await _alerts(settings)
     backups = await _read(settings, lambda client: read_backup_overview(client, with_targets=True))
-    overview = await _read(settings, lambda client: RoutesClient(client.channel).routes_if_supported())
+    overview = await _read(settings, lambda client: RoutesClient(client.channel).routes())
     hidden_ranges = await _read(settings, lambda client: _hidden_ranges(client, cluster_nodes))
     facts = replace(
         facts,
@@ -194,8 +185,7 @@ async def _with_cluster_facts(settings: Settings, facts: Facts, cluster_nodes: S
         return facts  # `alerts_error` reports why, so no further request is tried
 
     destinations = await _read(settings, lambda client: NotificationsClient(client.channel).destinations())
-    single_points = await _single_points(settings)
-    return replace(facts, destinations=destinations, single_points=single_points)
+    return replace(facts, destinations=destinations, single_points=await _single_points(settings))
 
 
 async def _with_runtime_facts(settings: Settings, facts: Facts) -> Facts:
@@ -238,10 +228,10 @@ async def _alerts(settings: Settings) -> tuple[ListAlertsResponse | None, Proble
         return None, _problem(error)
 
 
-async def _single_points(settings: Settings) -> NodeLossReport | Problem | None:
+async def _single_points(settings: Settings) -> NodeLossReport | Problem:
     try:
         async with connect(settings) as client:
-            return await single_points_if_supported(client)
+            return await single_points(client)
     except SwarmError as error:
         return _problem(error)
 
@@ -286,7 +276,7 @@ async def _with_daemons(settings: Settings, node: Node) -> Node:
     if trouble.get("message"):
         daemon_problems.append(Problem(trouble["message"], trouble["remedy"]))
 
-    restart = status.get("restart", _EARLIER_SUPERVISOR)
+    restart = status.get("restart")
     return replace(
         node,
         conditions=(NodeCondition(RESTART_REQUIRED, restart["message"], restart["remedy"]),) if restart else (),
@@ -311,7 +301,7 @@ def _daemon_problems(paths: NodePaths, daemons: Sequence[Mapping[str, Any]]) -> 
 
 
 async def _stored_status(paths: NodePaths, manager: str) -> StoredNodeStatus | Problem | None:
-    """Return None if the manager is unreachable (its probe reports that) or too old to support the call."""
+    """Return None if the manager is unreachable, which its probe reports."""
     try:
         credentials = channel_credentials(paths.certificates)
     except FailedPrecondition as error:
@@ -322,7 +312,7 @@ async def _stored_status(paths: NodePaths, manager: str) -> StoredNodeStatus | P
                 dispatcher_pb2.GetOwnNodeRequest(), timeout=RESPONSE_TIMEOUT_SECONDS
             )
     except (NoLeader, NotFound, PermissionDenied) as error:
-        return None if is_unknown_call(error) else _problem(error)
+        return _problem(error)
     except SwarmError:
         return None
     return StoredNodeStatus(
@@ -354,9 +344,6 @@ async def probe_apparmor(settings: Settings, host: HostAppArmor) -> AppArmorFact
         # The machine is not a node yet, or the check of its daemons reports why the runtime does not answer.
         obstacle = find_obstacle(loaded=loaded, has_parser=host.parser() is not None, daemon_profile="")
         return AppArmorFacts(None if obstacle is None else Problem(*obstacle), has_host_profiles)
-    if not version.HasField("apparmor"):
-        problem = Problem("the runtime is of an earlier release", "Restart pyswarmd to complete the upgrade.")
-        return AppArmorFacts(problem, has_host_profiles)
     if not version.apparmor.default_profile:
         return AppArmorFacts(Problem(version.apparmor.reason, version.apparmor.remedy), has_host_profiles)
     names = (item.config.name or item.id for item in listing.containers if _lacks_profile(item, host))

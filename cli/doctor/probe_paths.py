@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from pyswarm.cli.client.nodes.join import is_unknown_call
 from pyswarm.cli.doctor.facts import PathFacts
 from pyswarm.common.node.addresses import machine_addresses
 from pyswarm.common.rpc.client import open_channel
@@ -16,7 +15,7 @@ CHECK_TIMEOUT_SECONDS = 10.0
 
 
 async def probe_paths(paths: NodePaths, managers: Sequence[str]) -> PathFacts | None:
-    """Call the first of `managers` that is reachable. Return None if it is too old. Needs root, for the node's key."""
+    """Call the first of `managers` that is reachable. Needs root, for the node's key."""
     facts = None
     for manager in managers:
         try:
@@ -26,7 +25,7 @@ async def probe_paths(paths: NodePaths, managers: Sequence[str]) -> PathFacts | 
         except Unreachable as error:
             facts = _failed(error)
         except SwarmError as error:
-            return None if is_unknown_call(error) else _failed(error)
+            return _failed(error)
         else:
             return PathFacts(response, frozenset(entry.address for entry in machine_addresses()))
     return facts

@@ -8,7 +8,6 @@ from typing import Final, TypeVar
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.monitoring.usage import get_usage
 from pyswarm.cli.client.networking.routes import RoutesClient
-from pyswarm.cli.client.older_managers import none_if_unknown, requiring_upgraded_managers
 from pyswarm.cli.client.storage.backup_overview import read_backup_overview
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.services.routes import RouteOverview
@@ -58,7 +57,7 @@ async def read_metrics(client: ControlClient, *, per_task: bool) -> Readings:
     (raft, managers, cluster, usage, external_cas), backups, routes = await asyncio.gather(
         first_group,
         _result_of(_read_backups(client)),
-        _result_of(RoutesClient(client.channel).routes_if_supported(with_traffic=True)),
+        _result_of(RoutesClient(client.channel).routes(with_traffic=True)),
     )
     results = raft, managers, cluster, usage, external_cas, backups, routes
     return Readings(
@@ -77,16 +76,15 @@ async def read_metrics(client: ControlClient, *, per_task: bool) -> Readings:
 async def _read_backups(client: ControlClient) -> BackupOverview:
     """Skip the targets for a user who is limited to stacks, because each refusal would be in the audit log."""
     users = service_stub(client.channel, users_pb2, "Users")
-    identity = await none_if_unknown(users.WhoAmI(users_pb2.WhoAmIRequest()))
-    return await read_backup_overview(client, with_targets=identity is None or not identity.user.spec.stacks)
+    identity = await users.WhoAmI(users_pb2.WhoAmIRequest())
+    return await read_backup_overview(client, with_targets=not identity.user.spec.stacks)
 
 
 async def _result_of(call: Awaitable[T]) -> T | SwarmError:
     try:
         # Do not use the call's own timeout, which restarts whenever a context fails over to another manager.
         async with asyncio.timeout(TIMEOUT_SECONDS):
-            with requiring_upgraded_managers("a manager runs an older version, which has no metrics"):
-                return await call
+            return await call
     except TimeoutError:
         return Unavailable(
             f"the managers did not return their metrics within {TIMEOUT_SECONDS:g} s",

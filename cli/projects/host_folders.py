@@ -27,7 +27,7 @@ from pyswarm.common.rules.storage.host_folders import (
     protected_folders,
 )
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import PermissionDenied, Reason, SwarmError
+from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.objects import HostFolder
 from pyswarm.proto.model.spec import Mount, ServiceSpec, map_mounts, mounts_of
 from pyswarm.proto.model.states import FolderState, MountType
@@ -57,10 +57,8 @@ async def find_folders(client: ControlClient, specs: Sequence[ServiceSpec]) -> S
     request = needs_pb2.ListHostFoldersRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in asked])
     try:
         return (await stub.ListHostFolders(request, timeout=_TIMEOUT_SECONDS)).folders
-    except SwarmError as error:
-        if isinstance(error, PermissionDenied) or error.reason == Reason.UNKNOWN_METHOD:
-            return ()  # the plan refuses an operator's mounts, and an older manager warns of a missing path
-        raise
+    except PermissionDenied:
+        return ()  # the plan refuses an operator's mounts
 
 
 def plan_folders(

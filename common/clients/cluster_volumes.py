@@ -7,7 +7,7 @@ from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
 from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.storage.cluster_volumes import cluster_option_problems
 from pyswarm.proto.codec.messages import from_message
-from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Reason, SwarmError
+from pyswarm.proto.errors import InvalidArgument, SwarmError
 from pyswarm.proto.model.volumes import ManagedVolume
 from pyswarm.proto.v1 import volumes_pb2 as pb
 
@@ -56,12 +56,7 @@ class ClusterVolumesClient:
 
     async def _list(self, name: str = "", *, timeout_seconds: float = _CALL_SECONDS) -> list[ClusterVolumeInfo]:
         request = pb.ListManagedVolumesRequest(name=name)
-        try:
-            response = await self._stub.ListManagedVolumes(request, timeout=timeout_seconds)
-        except PermissionDenied as error:
-            if error.reason != Reason.UNKNOWN_METHOD:
-                raise
-            return []  # older managers have no cluster volumes
+        response = await self._stub.ListManagedVolumes(request, timeout=timeout_seconds)
         return [
             ClusterVolumeInfo(from_message(message, ManagedVolume), response.cluster_status[index])
             for index, message in enumerate(response.volumes)

@@ -29,7 +29,7 @@ from pyswarm.common.rules.node_support.platforms import (
     without_stale_platforms,
 )
 from pyswarm.common.values.image_reference import is_pinned_from, parse_reference, pinned, without_digest
-from pyswarm.proto.errors import NotFound, PermissionDenied, Reason, SwarmError, Unavailable
+from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.model.resources import LINUX
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, container_images_of, image_of_mount
 from pyswarm.proto.model.states import MountType
@@ -150,7 +150,7 @@ class ImagePinner:
         for (image, names), platforms in zip(services.items(), await asyncio.gather(*lookups), strict=True):
             if not isinstance(platforms, SwarmError):
                 by_image[image] = platforms
-            elif platforms.reason != Reason.UNKNOWN_METHOD:  # the first release does not support this call
+            else:
                 warnings.append(
                     f"failed to look up the platforms of {without_digest(image)}, so {', '.join(names)} may be placed "
                     f"on nodes that cannot run it: {escape_message(platforms.message)}"

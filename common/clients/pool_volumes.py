@@ -5,7 +5,7 @@ from typing import Final
 
 from pyswarm.common.node.data_root import has_pool_files
 from pyswarm.common.rpc.client import open_unix_channel
-from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import volume_jobs_pb2 as pb
 from pyswarm.proto.v1 import volume_jobs_pb2_grpc
@@ -14,14 +14,13 @@ _CALL_SECONDS: Final = 5.0
 
 
 async def active_pool_volumes(paths: NodePaths) -> list[str]:
-    """Return the volumes that are writable here (none on an older runtime). Raises FailedPrecondition if unknown."""
+    """Return the volumes that are writable here. Raises FailedPrecondition if unknown."""
     try:
         async with open_unix_channel(paths.runtime_socket) as channel:
             stub = volume_jobs_pb2_grpc.VolumeDataStub(channel)
             report = await stub.InspectPool(pb.InspectPoolRequest(), timeout=_CALL_SECONDS)
     except SwarmError as error:
-        has_no_pool = isinstance(error, Unavailable) and not has_pool_files(paths.runtime)
-        if has_no_pool or error.reason == Reason.UNKNOWN_METHOD:
+        if isinstance(error, Unavailable) and not has_pool_files(paths.runtime):
             return []
         report = pb.PoolReport(error=error.message)
     if report.error:

@@ -3,15 +3,9 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
-from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, Reason, Unreachable
+from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, Unreachable
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.proto.v1 import control_pb2_grpc, runtime_pb2
-
-LOGIN_NOT_STORED: Final = (
-    "the registry login was not stored, because not all managers are upgraded: upgrade them and repeat the command, "
-    "or run `pyswarm login` on each node"
-)
-"""This is only a warning, because deploys with `--with-registry-auth` must keep working during an upgrade."""
 
 _TIMEOUT_SECONDS: Final = 30.0
 
@@ -21,16 +15,6 @@ class StoredLogins:
 
     def __init__(self, manager: Any) -> None:
         self._control: control_pb2_grpc.ControlAsyncStub = control_pb2_grpc.ControlStub(manager)
-
-    async def can_store(self) -> bool:
-        """Return whether all managers support logins. Raises SwarmError."""
-        try:
-            response = await self._control.ListRegistryLogins(pb.ListRegistryLoginsRequest(), timeout=_TIMEOUT_SECONDS)
-        except PermissionDenied as error:
-            if error.reason != Reason.UNKNOWN_METHOD:
-                raise
-            return False
-        return response.can_store
 
     async def resolve_digest(
         self, reference: str, resolve_locally: Callable[[], Awaitable[str]], *, services: Sequence[str] = ()
@@ -81,10 +65,6 @@ class StoredLogins:
             response = await self._control.GetRemoteImage(request, timeout=_TIMEOUT_SECONDS)
         except (FailedPrecondition, Unreachable):
             raise refusal from None  # no manager is available
-        except PermissionDenied as error:
-            if error.reason != Reason.UNKNOWN_METHOD:
-                raise
-            raise refusal from None  # the manager predates logins
         if not response.HasField("image"):
             raise refusal
         return response.image

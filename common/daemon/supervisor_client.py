@@ -14,7 +14,6 @@ from typing import Any
 from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.log import get_logger
 from pyswarm.proto import errors
-from pyswarm.proto.codec.legacy_reasons import legacy_reason
 from pyswarm.proto.errors import Internal, SwarmError, Unavailable
 from pyswarm.proto.paths import NodePaths
 
@@ -72,7 +71,7 @@ def _error_from_reply(reply: Mapping[str, Any]) -> SwarmError:
     classes = {cls.code: cls for cls in vars(errors).values() if isinstance(cls, type) and issubclass(cls, SwarmError)}
     cls = classes.get(reply.get("code", ""), Internal)
     error = cls(str(reply.get("message", "pyswarmd refused")), remedy=reply.get("remedy"))
-    error.reason = reply.get("reason") or legacy_reason(error)
+    error.reason = reply.get("reason", "")
     return error
 
 

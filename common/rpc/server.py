@@ -292,7 +292,6 @@ class AuthInterceptor(grpc.aio.ServerInterceptor):  # type: ignore[type-arg]
 
 
 def _access_denied(caller: Caller | None, method: str, rule: Rule) -> PermissionDenied:
-    # Clients of earlier releases detect an unknown method by the words "it is open to nobody".
     return PermissionDenied(
         f"{method} cannot be called by {_describe_caller(caller)}: it is open to {rule}",
         remedy="Run the command on a manager." if caller and caller.role is Role.WORKER else "",

@@ -11,8 +11,10 @@ from msgspec.structs import replace
 
 from pyswarm.common.validation.route_options import options_problems
 from pyswarm.common.values.route_options import PROTECTION_KEYS, lost_protection
-from pyswarm.common.values.routes import ANY_HOST, enclosing_paths, format_address, wildcard_of
+from pyswarm.common.values.routes import ANY_HOST, enclosing_paths, format_address, route_key, wildcard_of
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.routes import NO_INHERITANCE, Route
+from pyswarm.proto.model.spec import ServiceSpec
 
 NOBODY: Final = ("0.0.0.0/32",)
 """An allow list that no client matches."""
@@ -32,6 +34,17 @@ def with_inherited_options(routes: Sequence[Route]) -> list[Route]:
         if not route.is_exact_path:
             prefixes[route.host, route.path] = results[index]
     return results
+
+
+def check_keeps_inheritance(stored: ServiceSpec, updated: ServiceSpec) -> None:
+    """Raise FailedPrecondition if a route would stop inheriting without saying so."""
+    inheriting = {route_key(route) for route in stored.endpoint_spec.routes if route.options.inherits}
+    for route in updated.endpoint_spec.routes if inheriting else ():
+        if not route.options.inherit and route_key(route) in inheriting:
+            raise FailedPrecondition(
+                f"this update would remove `inherit` from route {format_address(route)}, which could open it",
+                remedy="Keep it, or write `inherit: false` if the path is to have only its own options.",
+            )
 
 
 def inheritance_warnings(routes: Sequence[Route]) -> dict[Route, str]:

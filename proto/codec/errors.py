@@ -11,8 +11,8 @@ from functools import cache
 from itertools import accumulate, takewhile
 from typing import Final
 
-from pyswarm.proto.codec.legacy_reasons import legacy_reason, legacy_subject
 from pyswarm.proto.errors import (
+    UPGRADE_REMEDY,
     AlreadyExists,
     FailedPrecondition,
     Internal,
@@ -22,6 +22,7 @@ from pyswarm.proto.errors import (
     OutcomeUnknown,
     OutOfSequence,
     PermissionDenied,
+    Reason,
     ResourceExhausted,
     SwarmError,
     Unavailable,
@@ -98,8 +99,10 @@ def from_status(code: int, details: str, metadata: Mapping[str, str | bytes]) ->
     if issubclass(cls, NotLeader):
         return cls(message, leader=_text(metadata.get(LEADER_KEY, "")), remedy=remedy)
     error = cls(message, remedy=remedy)
-    error.reason = _text(metadata.get(REASON_KEY, "")) or legacy_reason(error)
-    error.subject = _text(metadata.get(SUBJECT_KEY, "")) or legacy_subject(error)
+    error.reason = _text(metadata.get(REASON_KEY, ""))
+    error.subject = _text(metadata.get(SUBJECT_KEY, ""))
+    if error.reason == Reason.UNKNOWN_METHOD and not error.remedy:
+        error.remedy = UPGRADE_REMEDY  # the peer cannot know that the method exists in a later version
     if NODE_CONDITION_KEY in metadata:
         error.node_condition = _text(metadata[NODE_CONDITION_KEY])
     return error

@@ -27,7 +27,7 @@ from google.protobuf.message import Message
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import FieldInfo
 
-from pyswarm.proto.errors import InvalidArgument, Reason
+from pyswarm.proto.errors import UPGRADE_REMEDY, InvalidArgument, Reason
 from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.routes import NO_OPTIONS, RouteOptions
 from pyswarm.proto.model.spec import Mount, PortConfig, UpdateConfig, split_bound_protocol
@@ -86,8 +86,6 @@ FLAGGED_VALUES: Final[Mapping[type[Struct], tuple[FlaggedValue, ...]]] = {
 }
 """Values that the model's enums gained after a release. `sent_as` must be harmless to a reader that misses the flag."""
 
-NOT_UNDERSTOOD: Final = "asks for something that this version does not know"
-"""Must not change: every release uses this exact text."""
 
 _Encoder = Callable[[Any], Any]
 _Decoder = Callable[[Any], Any]
@@ -129,8 +127,8 @@ def check_understood(request: Message) -> None:
     request.DiscardUnknownFields()
     if request.ByteSize() != size:
         raise InvalidArgument(
-            f"{request.DESCRIPTOR.name} {NOT_UNDERSTOOD}",
-            remedy="`pyswarm node ls` shows which nodes run an older version than others: upgrade them first.",
+            f"{request.DESCRIPTOR.name} asks for something that this version does not know",
+            remedy=UPGRADE_REMEDY,
             reason=Reason.UNKNOWN_FIELD,
         )
 

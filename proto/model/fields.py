@@ -35,12 +35,6 @@ class SpecField(NamedTuple):
     """The feature that a node must announce to get a task that sets the field. Native agents announce all of them."""
     runtime: str = ""
     """The field of `ContainerConfig`, or of its mounts, that carries the setting and that an older runtime ignores."""
-    guarded: bool = True
-    """For fields added in format 3 or later: whether to refuse an update from an older client that would drop the field
-    (common/specs/newer_fields.py). Released managers accept the removal of some fields, and programs may rely on that.
-    """
-    label: str = ""
-    """The field's name in that error message, if it differs from the Python name."""
     switch: str = ""
     """For a boolean of `ContainerSpec` that Docker lacks: its heading in `service inspect --pretty`.
 

@@ -93,33 +93,23 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     """A directory or file of the volume or image to mount instead of its root."""
     tmpfs_options: Annotated[tuple[str, ...], SpecField(BY_VALUE, since=2)] = ()
     """In the syntax of mount(8): "mode=1777", "exec"."""
-    exclusive: Annotated[bool, SpecField(OPERATOR, since=3, guarded=False)] = False
+    exclusive: Annotated[bool, SpecField(OPERATOR, since=3)] = False
     """At most one task at a time has the source mounted for writing, whatever the update order."""
     create_subpath: Annotated[bool, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="create_subpath")] = (
         False
     )
     """Create `subpath` if the volume lacks it."""
-    in_memory: Annotated[bool, SpecField(OPERATOR, since=3, guarded=False)] = False
+    in_memory: Annotated[bool, SpecField(OPERATOR, since=3)] = False
     """Make a task volume a tmpfs, limited to `tmpfs_size_bytes` if that is set."""
-    writable: Annotated[
-        bool, SpecField(OPERATOR, since=4, agent="image-mounts", runtime="writable", label="writable image mounts")
-    ] = False
+    writable: Annotated[bool, SpecField(OPERATOR, since=4, agent="image-mounts", runtime="writable")] = False
     """Give an image mount a copy-on-write layer, which is removed with the container."""
-    seed_image: Annotated[
-        str, SpecField(OPERATOR, since=4, agent="volume-seeds", runtime="seed_image", guarded=False)
-    ] = ""
+    seed_image: Annotated[str, SpecField(OPERATOR, since=4, agent="volume-seeds", runtime="seed_image")] = ""
     """The image whose files a `local` volume gets if it is created for this mount. Changing it restarts no task."""
-    single_node: Annotated[
-        bool, SpecField(OPERATOR, since=4, agent="single-node-volumes", label="single-node volumes")
-    ] = False
+    single_node: Annotated[bool, SpecField(OPERATOR, since=4, agent="single-node-volumes")] = False
     """The `local` volume has one copy in the cluster: all tasks with such a mount of it run on the same node."""
-    merge_image: Annotated[
-        str, SpecField(OPERATOR, since=5, agent="merged-folders", runtime="merge_image", label="merged folders")
-    ] = ""
+    merge_image: Annotated[str, SpecField(OPERATOR, since=5, agent="merged-folders", runtime="merge_image")] = ""
     """The pinned image whose files the node merges into the `local` volume, at `subpath`, before a task starts."""
-    merge_path: Annotated[
-        str, SpecField(OPERATOR, since=5, agent="merged-folders", runtime="merge_path", guarded=False)
-    ] = ""
+    merge_path: Annotated[str, SpecField(OPERATOR, since=5, agent="merged-folders", runtime="merge_path")] = ""
     """The absolute path of the files in a `merge_image` without a manifest: that of a former writable image mount.
 
     The volume also gets what the replica's last task has written in that mount.
@@ -161,9 +151,7 @@ class SecretReference(Struct, frozen=True, omit_defaults=True, gc=False):
     file: Ordinary[FileTarget] = FileTarget()
     variable: Annotated[
         str,
-        SpecField(
-            OPERATOR, since=3, agent="container-variables", runtime="secret_variables", label="secrets in variables"
-        ),
+        SpecField(OPERATOR, since=3, agent="container-variables", runtime="secret_variables"),
     ] = ""
 
     @property
@@ -199,9 +187,7 @@ class HealthConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     retries: Ordinary[int] = 0
     start_period_seconds: Ordinary[float] = 0.0
     start_interval_seconds: Ordinary[float] = 0.0
-    headers: Annotated[
-        tuple[str, ...], SpecField(OPERATOR, since=3, agent="extended-probes", label="probe headers")
-    ] = ()
+    headers: Annotated[tuple[str, ...], SpecField(OPERATOR, since=3, agent="extended-probes")] = ()
 
 
 def without_unused_headers(probe: HealthConfig) -> HealthConfig:
@@ -410,16 +396,14 @@ class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     log_driver: Ordinary[LogDriver] = LogDriver()
     networks: Annotated[tuple[NetworkReference, ...], SpecField(OPERATOR, since=2)] = ()
     """Sorted by name: the first is the container's eth0."""
-    companions: Annotated[
-        tuple[Companion, ...], SpecField(OPERATOR, since=3, agent="companions", label="sidecars or init containers")
-    ] = ()
+    companions: Annotated[tuple[Companion, ...], SpecField(OPERATOR, since=3, agent="companions")] = ()
     """In the order in which they start, all before the main container. `resources` is the main container's alone."""
     main_container: Annotated[str, SpecField(OPERATOR, since=3, agent="companions")] = ""
     """A name for the main container among its companions."""
     fs_group: Annotated[str, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="fs_group")] = ""
     """The id of a group that all containers join and that may write the volumes. A string, to tell 0 from unset."""
     one_off: Annotated[OneOff | None, SpecField(OPERATOR, since=5, agent="one-off-tasks")] = None
-    restarts: Annotated[int, SpecField(OPERATOR, since=8, guarded=False)] = 0
+    restarts: Annotated[int, SpecField(OPERATOR, since=8)] = 0
     """Counts restarts, as `force_update` counts recreations. Only the managers see it."""
 
 
@@ -658,7 +642,7 @@ class PortConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     target_port: Ordinary[int] = 0
     published_port: ByValue[int] = 0
     publish_mode: Ordinary[PublishMode] = PublishMode.INGRESS
-    host_ip: Annotated[str, SpecField(OPERATOR, since=4, guarded=False)] = ""
+    host_ip: Annotated[str, SpecField(OPERATOR, since=4)] = ""
     """It needs no guard: an older client keeps it, as a part of `bound_protocol`."""
 
     @property
@@ -706,12 +690,12 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     schedule: Ordinary[CronSchedule | None] = None
     volume_policy: Annotated[VolumePolicy, SpecField(OPERATOR, since=2)] = VolumePolicy.UNSET
     depends_on: Annotated[tuple[Dependency, ...], SpecField(OPERATOR, since=2)] = ()
-    autoscale: Annotated[Autoscale | None, SpecField(OPERATOR, since=3, guarded=False)] = None
+    autoscale: Annotated[Autoscale | None, SpecField(OPERATOR, since=3)] = None
     """If set, the mode's `replicas` is only the initial count."""
     stable_slots: Annotated[StableSlots, SpecField(OPERATOR, since=3)] = StableSlots.UNSET
-    time_limit_seconds: Annotated[float, SpecField(OPERATOR, since=5, label="time_limit")] = 0.0
+    time_limit_seconds: Annotated[float, SpecField(OPERATOR, since=5)] = 0.0
     """How long one run of a job may last, including its waits and retries; 0 for no limit."""
-    persistence: Annotated[Persistence, SpecField(OPERATOR, since=7, label="persistent")] = Persistence.UNSET
+    persistence: Annotated[Persistence, SpecField(OPERATOR, since=7)] = Persistence.UNSET
     member_group: Annotated[str, SpecField(OPERATOR, since=7)] = ""
     """Names the services of a stack that form one clustered program. Empty leaves that to a guess; "none" opts out."""
 
@@ -724,11 +708,9 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 _NEWER_VALUES: Final = {
-    "FailureAction.RETRY": SpecField(OPERATOR, since=3, label="failure action retry"),
-    "MountType.TASK": SpecField(
-        OPERATOR, since=3, agent="task-volumes", runtime="task_directory", label="task volumes"
-    ),
-    "MountType.IMAGE": SpecField(OPERATOR, since=4, agent="image-mounts", runtime="is_image", label="image mounts"),
+    "FailureAction.RETRY": SpecField(OPERATOR, since=3),
+    "MountType.TASK": SpecField(OPERATOR, since=3, agent="task-volumes", runtime="task_directory"),
+    "MountType.IMAGE": SpecField(OPERATOR, since=4, agent="image-mounts", runtime="is_image"),
 }
 """Enum values that are newer than their field. The field's own declaration decides who may set them."""
 

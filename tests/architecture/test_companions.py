@@ -22,7 +22,7 @@ ALLOWED = {
     "flags and Docker's API, which address the main container and keep the others": """
         cli/flags/privileges.py cli/flags/removal.py cli/flags/service_spec.py engine/routes/cluster/logs.py
         engine/routes/cluster/services.py engine/docker_json/docker_form.py
-        engine/docker_json/merge_update.py common/specs/newer_fields.py""",
+        engine/docker_json/merge_update.py""",
     "the one image that a list shows": """
         cli/dashboard/pages/services.py cli/records.py cli/view/services/service_rows.py manager/api/public.py
         manager/api/explain/events.py manager/api/explain/service_facts.py""",

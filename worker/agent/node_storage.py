@@ -13,14 +13,14 @@ import msgspec
 
 from pyswarm.common.docker_api.container_state import ContainerView
 from pyswarm.common.rules.storage.disk_totals import cache_totals, container_totals, image_totals, volume_totals
-from pyswarm.common.rules.storage.folder_volumes import OLDER_MANAGERS, OLDER_MANAGERS_REMEDY, is_folder_volume
+from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
 from pyswarm.common.rules.storage.kept_files import TOTALS_KIND
 from pyswarm.common.specs.storage.image_volumes import declared_volumes
 from pyswarm.common.specs.storage.task_directory import task_volume_path
 from pyswarm.common.specs.storage.untracked_files import untracked_files
 from pyswarm.common.specs.storage.volume_options import LOCAL
 from pyswarm.common.values.container_name import TASK_LABEL, TASK_NAME_LABEL, task_id_of
-from pyswarm.proto.errors import FailedPrecondition, NotFound, Reason, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc, types_pb2, volume_jobs_pb2_grpc
 from pyswarm.proto.v1 import node_storage_pb2 as pb
@@ -123,12 +123,7 @@ def _task_volumes(config: runtime_pb2.ContainerConfig) -> list[str]:
 
 
 async def _kept_files(stub: "runtime_pb2_grpc.RuntimeAsyncStub") -> KeptFileSets:
-    try:
-        return await stub.ListKeptFiles(runtime_pb2.ListKeptFilesRequest())
-    except SwarmError as error:
-        if error.reason != Reason.UNKNOWN_METHOD:
-            raise
-        return KeptFileSets()  # the runtime has not been restarted since the upgrade
+    return await stub.ListKeptFiles(runtime_pb2.ListKeptFilesRequest())
 
 
 async def _remove_volume(
@@ -168,8 +163,6 @@ async def _retire_volume(
     query: pb.NodeStorageQuery,
     volume: runtime_pb2.Volume,
 ) -> pb.NodeStorageAnswer:
-    if not query.retire_volume:
-        raise FailedPrecondition(OLDER_MANAGERS, remedy=OLDER_MANAGERS_REMEDY)
     if not query.copy_id:
         return pb.NodeStorageAnswer(volume_created_at=volume.created_at)
     job = VolumeJob(id=query.copy_id, action=VolumeJob.RETIRE)

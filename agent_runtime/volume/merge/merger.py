@@ -30,6 +30,7 @@ from pyswarm.agent_runtime.volume.merge.folder import Folder, Keeper
 from pyswarm.agent_runtime.volume.merge.plan import Conflict, Deploy, MergeState, is_superseded, is_within, with_spared
 from pyswarm.agent_runtime.volume.merge.undo import expecting_first_merge, undone_files, with_undo_request
 from pyswarm.agent_runtime.volume.ownership import author_on_node
+from pyswarm.common import previous_release
 from pyswarm.common.log import get_logger
 from pyswarm.common.specs.storage.folder_manifest import AUTHOR_LABEL, decode_manifest
 from pyswarm.common.stored_paths import is_directory, path_exists
@@ -160,7 +161,6 @@ class FolderMerger:
 
         status = pb.FolderStatus(is_mergeable=is_from_folder)
         status.images.update({os.fsdecode(top): deploy.image for top, deploy in state.deploys.items() if deploy.image})
-        # Older managers know none of these fields, but require the right to write for any query with a manifest.
         if query.manifest and query.first_merge:
             status.awaits_undo = self._record_first_merge(query, state)
             return status
@@ -180,7 +180,8 @@ class FolderMerger:
             conflicts, deleted, replaced = folder.preview(top, manifest, state)
             status.is_rollback = bool(undone_files(state, top, manifest, Deploy(query.image, float("inf"))))
             status.conflicts.extend(pb.FolderConflict(path=path, winner=_WINNERS[c]) for path, c in conflicts.items())
-            status.deleted[:], status.replaced[:], status.keeps_all = deleted, replaced, True
+            status.deleted[:], status.replaced[:] = deleted, replaced
+            status.keeps_all = previous_release.CLIENTS_NEED_SUPPORT_FLAGS
         return status
 
     def _record_first_merge(self, query: pb.FolderQuery, state: MergeState) -> bool:

@@ -25,8 +25,6 @@ from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import (
     FailedPrecondition,
-    InvalidArgument,
-    PermissionDenied,
     Reason,
     ResourceExhausted,
     Unavailable,
@@ -263,13 +261,6 @@ class _NodeStream:
         except (TimeoutError, StopAsyncIteration) as error:
             raise Unavailable(
                 "the manager did not open a stream to a node", remedy="Check `pyswarm raft status`, and try again."
-            ) from error
-        except (PermissionDenied, InvalidArgument) as error:
-            if error.reason not in (Reason.UNKNOWN_METHOD, Reason.UNKNOWN_FIELD):
-                raise
-            raise FailedPrecondition(
-                "a manager runs an older version, which cannot build or load images for a client",
-                remedy="Upgrade all managers (`pyswarm node ls` shows versions), or use an image from a registry.",
             ) from error
 
     async def _requests(self) -> AsyncIterator[pb.RelayInput]:

@@ -166,12 +166,6 @@ async def connect_runtime(settings: Settings, *, starts: bool = False) -> AsyncI
         yield RuntimeClient(channel)
 
 
-class OlderRuntime(FailedPrecondition):
-    """The package was upgraded, but the daemons still run the old version."""
-
-    remedy = "Run `systemctl restart pyswarmd` to start the new version; containers keep running."
-
-
 @asynccontextmanager
 async def runtime_channel(settings: Settings, *, starts: bool = False) -> AsyncIterator[Any]:
     """Yield a channel to this node's runtime. Raises Unavailable if it is down, FailedPrecondition with --host.
@@ -196,8 +190,9 @@ async def runtime_channel(settings: Settings, *, starts: bool = False) -> AsyncI
             yield channel
         except PermissionDenied as error:
             if error.reason == Reason.UNKNOWN_METHOD:
-                raise OlderRuntime(
-                    "this node's runtime is an older version that does not support this operation"
+                raise FailedPrecondition(
+                    "this node's runtime is an older version that does not support this operation",
+                    remedy="Run `systemctl restart pyswarmd` to start the new version; containers keep running.",
                 ) from error
             raise
 
@@ -213,9 +208,9 @@ async def runtime_version(settings: Settings) -> str:
 
 
 async def report_event(settings: Settings, event: pb.ContainerEvent) -> None:
-    """Record an event on this node, if its runtime is up and recent enough to store events."""
+    """Record an event on this node, if its runtime is up."""
     if reaches_node(settings):
-        with suppress(Unavailable, OlderRuntime):
+        with suppress(Unavailable):
             async with connect_runtime(settings) as runtime:
                 await runtime.add_event(event)
 

@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.v1 import notifications_pb2 as pb
@@ -50,5 +49,4 @@ async def connect_notifications(settings: Settings) -> AsyncIterator[Notificatio
 
 
 async def _call(method: Callable[..., Awaitable[T]], request: Any, timeout_seconds: float = CALL_TIMEOUT_SECONDS) -> T:
-    with requiring_upgraded_managers("notifications are not available until all managers are upgraded"):
-        return await method(request, timeout=timeout_seconds)
+    return await method(request, timeout=timeout_seconds)

@@ -3,7 +3,6 @@
 from typing import Any
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, decode_task_list
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.v1 import layers_pb2
@@ -11,7 +10,6 @@ from pyswarm.proto.v1 import overview_pb2 as pb
 
 
 async def get_overview(channel: Any, *, after_version: int = 0, all_counts: bool = False) -> pb.GetOverviewResponse:
-    """Raises FailedPrecondition if a manager is too old."""
     request = pb.GetOverviewRequest(after_version=after_version, all_counts=all_counts)
     response: pb.GetOverviewResponse = await _call(channel, "GetOverview", request)
     return response
@@ -30,10 +28,8 @@ async def get_restriction(channel: Any, service_id: str) -> str:
 
 async def list_cluster_images(channel: Any) -> tuple[layers_pb2.ClusterImageStatus, ...]:
     stub, request = service_stub(channel, layers_pb2, "ClusterImages"), layers_pb2.ListClusterImagesRequest()
-    with requiring_upgraded_managers("a manager runs an older version, which cannot list the cluster's images"):
-        return tuple((await stub.ListClusterImages(request, timeout=CALL_TIMEOUT_SECONDS)).images)
+    return tuple((await stub.ListClusterImages(request, timeout=CALL_TIMEOUT_SECONDS)).images)
 
 
 async def _call(channel: Any, method: str, request: Any) -> Any:
-    with requiring_upgraded_managers("a manager runs an older version, which cannot serve the dashboard"):
-        return await getattr(service_stub(channel, pb, "Overview"), method)(request, timeout=CALL_TIMEOUT_SECONDS)
+    return await getattr(service_stub(channel, pb, "Overview"), method)(request, timeout=CALL_TIMEOUT_SECONDS)

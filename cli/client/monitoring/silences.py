@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.v1 import notifications_pb2 as pb
@@ -34,5 +33,4 @@ class SilencesClient:
 @asynccontextmanager
 async def connect_silences(settings: Settings) -> AsyncIterator[SilencesClient]:
     async with connect(settings) as client:
-        with requiring_upgraded_managers("notifications are not available until all managers are upgraded"):
-            yield SilencesClient(client.channel)
+        yield SilencesClient(client.channel)

@@ -1,11 +1,9 @@
 """Client for the Usage service. `channel` is `ControlClient.channel`."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractContextManager
 from typing import Any, Final
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import usage_pb2 as pb
@@ -15,10 +13,9 @@ _MIN_POLL_SECONDS: Final = 0.1
 
 
 async def get_usage(channel: Any, request: pb.GetUsageRequest) -> pb.GetUsageResponse:
-    """Return the latest figures. Raises FailedPrecondition if a manager is too old, NotFound for an unknown name."""
-    with _requiring_usage_support():
-        stub = service_stub(channel, pb, "Usage")
-        response: pb.GetUsageResponse = await stub.GetUsage(request, timeout=CALL_TIMEOUT_SECONDS)
+    """Return the latest figures. Raises NotFound for an unknown name."""
+    stub = service_stub(channel, pb, "Usage")
+    response: pb.GetUsageResponse = await stub.GetUsage(request, timeout=CALL_TIMEOUT_SECONDS)
     return response
 
 
@@ -44,11 +41,6 @@ async def get_usage_history(
 ) -> pb.GetUsageHistoryResponse:
     """Return up to an hour of figures for at most 200 services and nodes. Missing values are NaN."""
     request = pb.GetUsageHistoryRequest(services=services, nodes=nodes, max_points=max_points)
-    with _requiring_usage_support():
-        stub = service_stub(channel, pb, "Usage")
-        response: pb.GetUsageHistoryResponse = await stub.GetUsageHistory(request, timeout=CALL_TIMEOUT_SECONDS)
+    stub = service_stub(channel, pb, "Usage")
+    response: pb.GetUsageHistoryResponse = await stub.GetUsageHistory(request, timeout=CALL_TIMEOUT_SECONDS)
     return response
-
-
-def _requiring_usage_support() -> AbstractContextManager[None]:
-    return requiring_upgraded_managers("a manager runs an older version, which collects no usage statistics")

@@ -9,7 +9,6 @@ from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, conn
 from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.local.local_socket import access_denied, is_closed_to_user, is_served
 from pyswarm.cli.client.local.worker import worker_channel
-from pyswarm.cli.client.older_managers import none_if_unknown
 from pyswarm.cli.records import NetworkList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
@@ -48,14 +47,11 @@ class NetworksClient:
     async def networks(self, names: Sequence[str] = (), *, with_views: bool = False) -> NetworkList:
         """Return the networks with these ids, names or unique id prefixes, or all networks if `names` is empty."""
         request = pb.ListNetworksRequest(ids=names, with_views=with_views)
-        response = await none_if_unknown(self._call("ListNetworks", request))
-        if response is None:
-            return NetworkList(awaits_upgrade=True)
+        response = await self._call("ListNetworks", request)
         return NetworkList(
             tuple(from_message(message, Network) for message in response.networks),
             frozenset(response.used_ids),
             tuple(from_message(message, NetworkViewUpdate) for message in response.views),
-            response.awaits_upgrade,
         )
 
     async def network(self, name: str, *, with_view: bool = False) -> tuple[Network, NetworkViewUpdate]:
@@ -158,10 +154,7 @@ def _is_worker_without_key(settings: Settings) -> bool:
 
 async def _call_through_worker(settings: Settings, rpc: Callable[[Any], Awaitable[Any]]) -> Any:
     async with worker_channel(settings) as channel:
-        response = await none_if_unknown(rpc(channel))
-    if response is None:  # a worker of an earlier release
-        raise access_denied(settings.paths.certificates)
-    return response
+        return await rpc(channel)
 
 
 def _has_direct_manager(settings: Settings) -> bool:

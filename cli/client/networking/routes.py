@@ -1,10 +1,9 @@
 """Client for routes and their proxy."""
 
 from collections.abc import AsyncIterator, Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS
-from pyswarm.cli.client.older_managers import none_if_unknown, requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
 from pyswarm.proto.codec.messages import from_message, to_message
@@ -15,8 +14,6 @@ from pyswarm.proto.v1 import routes_pb2 as pb
 if TYPE_CHECKING:
     from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
     from pyswarm.proto.v1.routes_pb2_grpc import RoutesAsyncStub
-
-_NOT_UPGRADED: Final = "routes are not available until all managers are upgraded"
 
 
 class ProxyInfo(NamedTuple):
@@ -40,35 +37,6 @@ class RoutesClient:
         request = pb.ListRoutesRequest(
             with_tasks=with_tasks, with_traffic=with_traffic, with_generation=with_generation
         )
-        with requiring_upgraded_managers(_NOT_UPGRADED):
-            return await self._list(request)
-
-    async def routes_if_supported(self, *, with_traffic: bool = False) -> RouteOverview:
-        """For callers that also show other things: managers that are too old for routes are treated as having none."""
-        return await none_if_unknown(self._list(pb.ListRoutesRequest(with_traffic=with_traffic))) or RouteOverview()
-
-    async def logs(self, selector: str, options: "LogOptions") -> AsyncIterator["LogMessage"]:
-        with requiring_upgraded_managers("`route logs` is not available until all managers are upgraded"):
-            request = pb.SubscribeRouteLogsRequest(selector=selector, options=options)
-            async for message in self._stub.SubscribeRouteLogs(request):
-                yield message
-
-    async def proxy(self) -> ProxyInfo:
-        with requiring_upgraded_managers(_NOT_UPGRADED):
-            return _proxy_info(await self._stub.GetProxy(pb.GetProxyRequest(), timeout=CALL_TIMEOUT_SECONDS))
-
-    async def proxy_spec_if_supported(self) -> ProxySpec:
-        """Managers that are too old for routes are treated as having the default settings."""
-        info = await none_if_unknown(self._stub.GetProxy(pb.GetProxyRequest(), timeout=CALL_TIMEOUT_SECONDS))
-        return ProxySpec() if info is None else from_message(info.spec, ProxySpec)
-
-    async def update_proxy(self, changes: Mapping[str, Any]) -> ProxyInfo:
-        """Set these fields of the `ProxySpec`, and keep the others."""
-        request = pb.UpdateProxyRequest(spec=to_message(ProxySpec(**changes), pb.ProxySpec), fields=list(changes))
-        with requiring_upgraded_managers(_NOT_UPGRADED):
-            return _proxy_info(await self._stub.UpdateProxy(request, timeout=CALL_TIMEOUT_SECONDS))
-
-    async def _list(self, request: pb.ListRoutesRequest) -> RouteOverview:
         response = await self._stub.ListRoutes(request, timeout=CALL_TIMEOUT_SECONDS)
         reports = tuple(map(_report, response.routes))
         return RouteOverview(
@@ -79,6 +47,19 @@ class RoutesClient:
             generation=response.generation,
             warnings=tuple(response.warnings),
         )
+
+    async def logs(self, selector: str, options: "LogOptions") -> AsyncIterator["LogMessage"]:
+        request = pb.SubscribeRouteLogsRequest(selector=selector, options=options)
+        async for message in self._stub.SubscribeRouteLogs(request):
+            yield message
+
+    async def proxy(self) -> ProxyInfo:
+        return _proxy_info(await self._stub.GetProxy(pb.GetProxyRequest(), timeout=CALL_TIMEOUT_SECONDS))
+
+    async def update_proxy(self, changes: Mapping[str, Any]) -> ProxyInfo:
+        """Set these fields of the `ProxySpec`, and keep the others."""
+        request = pb.UpdateProxyRequest(spec=to_message(ProxySpec(**changes), pb.ProxySpec), fields=list(changes))
+        return _proxy_info(await self._stub.UpdateProxy(request, timeout=CALL_TIMEOUT_SECONDS))
 
 
 def _proxy_info(info: pb.ProxyInfo) -> ProxyInfo:

@@ -6,7 +6,6 @@ from functools import partial
 
 import grpc.aio
 
-from pyswarm.cli.client.nodes.join import is_unknown_call
 from pyswarm.common.clients.managers import open_manager_pool
 from pyswarm.common.concurrency.timeouts import time_limit_at
 from pyswarm.common.node.instance import is_refused_as_duplicate
@@ -58,9 +57,7 @@ async def drain(paths: NodePaths, node: NodeRecord, *, seconds: float | None, sa
     except TimeoutError:
         return problem
     except SwarmError as error:
-        return (
-            "the managers are too old to drain a node at its own request" if is_unknown_call(error) else error.message
-        )
+        return error.message
     finally:
         await pool.close()
     return problem

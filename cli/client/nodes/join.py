@@ -12,14 +12,13 @@ from pyswarm.cli.settings import Settings
 from pyswarm.common.backoff import Backoff
 from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.node.addresses import InterfaceAddress, machine_addresses
-from pyswarm.common.node.manager_ports import DEFAULT_PORTS
 from pyswarm.common.values.hosts import is_dns_name
-from pyswarm.proto.errors import FailedPrecondition, Reason, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, Reason, Unavailable
 
 _LAB_INTERFACE = "eth0"
 
 REPLY_TIMEOUT_SECONDS = 300.0
-"""Idle timeout for pyswarmd's reply. An older pyswarmd (release 7de8cba) can be silent for up to three minutes."""
+"""Idle timeout for pyswarmd's reply."""
 
 CONNECT_TIMEOUT_SECONDS = 3.0
 """Timeout for probing a manager's port. It allows for a retransmitted SYN, which TCP sends after one second."""
@@ -30,28 +29,6 @@ RETRY_BACKOFF = Backoff(first_seconds=0.5, cap_seconds=5.0)
 def is_node_already(error: FailedPrecondition) -> bool:
     """Whether pyswarmd refused `init` or `join` because this machine is already a node of a cluster."""
     return error.reason == Reason.ALREADY_IN_CLUSTER
-
-
-def is_unknown_call(error: SwarmError) -> bool:
-    """Whether a manager rejected a call because its version does not have that method."""
-    return error.reason == Reason.UNKNOWN_METHOD
-
-
-async def require_recent_supervisor(settings: Settings, *, status_field: str = "labels") -> None:
-    """Raise FailedPrecondition if pyswarmd's status lacks `status_field`, which shows that it is too old."""
-    if status_field not in await ask(settings, "status", timeout_seconds=REPLY_TIMEOUT_SECONDS):
-        raise FailedPrecondition(
-            "the running pyswarmd is older than this command, and does not support all of its flags",
-            remedy="Restart it: `systemctl restart pyswarmd`.",
-        )
-
-
-async def require_port_support(settings: Settings, options: Mapping[str, Any]) -> None:
-    """Raise FailedPrecondition if the options have a DNS name or non-default ports, and pyswarmd would ignore them."""
-    if "advertise_name" in options:
-        await require_recent_supervisor(settings, status_field="advertise_name")
-    if any(options.get(name, default) != default for name, default in DEFAULT_PORTS.items()):
-        await require_recent_supervisor(settings, status_field="ports")
 
 
 def node_addresses(settings: Settings, advertise_addr: str) -> list[InterfaceAddress]:

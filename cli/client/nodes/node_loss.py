@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from typing import Final
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
-from pyswarm.cli.client.older_managers import none_if_unknown, requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import SwarmError
@@ -18,24 +17,20 @@ _ADVICE_SECONDS: Final = 10.0
 
 
 async def predict_loss(client: ControlClient, request: pb.ExplainNodeLossRequest) -> NodeLossReport:
-    """Raises FailedPrecondition if a manager is too old."""
-    with requiring_upgraded_managers("a manager runs an older version, which cannot predict the loss of a node"):
-        return await _predict(client, request, CALL_TIMEOUT_SECONDS)
+    return await _predict(client, request, CALL_TIMEOUT_SECONDS)
 
 
-async def single_points_if_supported(client: ControlClient) -> NodeLossReport | None:
-    return await none_if_unknown(_predict(client, pb.ExplainNodeLossRequest(each=True), _ADVICE_SECONDS))
+async def single_points(client: ControlClient) -> NodeLossReport:
+    return await _predict(client, pb.ExplainNodeLossRequest(each=True), _ADVICE_SECONDS)
 
 
 async def predict_cost(client: ControlClient, request: pb.ExplainNodeLossRequest) -> NodeLossReport:
     """Like `predict_loss`, but a failure becomes a warning in the report, because it must not prevent a repair."""
-    warnings: tuple[str, ...] = ()
     try:
-        if report := await none_if_unknown(_predict(client, request, _ADVICE_SECONDS)):
-            return report
+        return await _predict(client, request, _ADVICE_SECONDS)
     except SwarmError as error:
         warnings = (f"the effect on services and data is unknown: {error.message}",)
-    return NodeLossReport((NodeLoss((), (), warnings=warnings),))
+        return NodeLossReport((NodeLoss((), (), warnings=warnings),))
 
 
 def change_request(specs: Mapping[str, NodeSpec]) -> pb.ExplainNodeLossRequest:

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from typing import cast
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.older_managers import send_services
 from pyswarm.common.specs.log_settings import log_driver_warnings
 from pyswarm.common.specs.privileges import task_privileges
 from pyswarm.proto.codec.messages import to_message
@@ -26,10 +25,7 @@ async def unmet_needs(
 
 
 async def _ask_managers(control: ControlClient, specs: Sequence[ServiceSpec], *, only_volumes: bool) -> Sequence[str]:
-    """Return warnings, or none if the call fails.
-
-    An older manager does not have this method. Any other failure also affects the caller's next call, which reports it.
-    """
+    """Return warnings, or none if the call fails: that also affects the caller's next call, which reports it."""
     relevant = [spec for spec in specs if _has_requirements(spec)]
     if not relevant:
         return ()
@@ -38,7 +34,7 @@ async def _ask_managers(control: ControlClient, specs: Sequence[ServiceSpec], *,
         services=[to_message(spec, types_pb2.ServiceSpec) for spec in relevant], only_volumes=only_volumes
     )
     try:
-        return (await send_services(stub.ListUnmetNeeds, request, timeout=TIMEOUT_SECONDS)).warnings
+        return (await stub.ListUnmetNeeds(request, timeout=TIMEOUT_SECONDS)).warnings
     except SwarmError:
         return ()
 
@@ -49,7 +45,7 @@ async def passed_over(
     """Return the Compose keys that the cluster will ignore, by service, and their warnings. Raises SwarmError."""
     stub = cast("needs_pb2_grpc.NeedsAsyncStub", needs_pb2_grpc.NeedsStub(control.channel))
     request = needs_pb2.ListPassedOverRequest(services=[to_message(spec, types_pb2.ServiceSpec) for spec in specs])
-    services = (await send_services(stub.ListPassedOver, request, timeout=_CHECK_TIMEOUT_SECONDS)).services
+    services = (await stub.ListPassedOver(request, timeout=_CHECK_TIMEOUT_SECONDS)).services
     return {item.service: tuple(item.keys) for item in services}, [item.warning for item in services]
 
 

@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator
 from typing import Any
 
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import Unavailable
@@ -18,11 +17,10 @@ async def list_audit_records(
     request = pb.ListAuditRecordsRequest(filter=wanted, follow=follow)
     while True:
         try:
-            with requiring_upgraded_managers("the manager runs an older version, which has no audit log"):
-                async for response in stub.ListRecords(request):
-                    retry.reset()
-                    request = pb.ListAuditRecordsRequest(filter=wanted, follow=follow, cursor=response.cursor)
-                    yield response
+            async for response in stub.ListRecords(request):
+                retry.reset()
+                request = pb.ListAuditRecordsRequest(filter=wanted, follow=follow, cursor=response.cursor)
+                yield response
             return
         except Unavailable as error:
             if not follow:

@@ -4,7 +4,6 @@ from collections.abc import Awaitable
 from typing import TYPE_CHECKING
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.clients.root_rotation import ROTATE_TIMEOUT_SECONDS
 from pyswarm.proto.v1 import root_rotation_pb2 as pb
@@ -34,8 +33,7 @@ class RootRotationClient:
         return await self._status_of(self._stub.GetRootRotation(request, timeout=CALL_TIMEOUT_SECONDS))
 
     async def _status_of(self, call: Awaitable[pb.RootRotationStatus]) -> pb.RootRotationStatus:
-        with requiring_upgraded_managers("the root CA cannot be changed until all managers are upgraded"):
-            status = await call
+        status = await call
         # A context must learn the new root now: the rotation may be over before it connects again.
         self._control.trust_roots(status.bundle_pem)
         return status

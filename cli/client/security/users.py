@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
-from pyswarm.cli.client.older_managers import explaining_unknown_fields, requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import check_understood, from_message, to_message
@@ -41,7 +40,7 @@ class UsersClient:
         return (await self.user_with_usage(user))[0]
 
     async def user_with_usage(self, user: str) -> tuple[User, Quota | None]:
-        """The usage is None for a user without a scope, and with older managers."""
+        """The usage is None for a user without a scope."""
         response = await _call(self._stub.ListUsers, pb.ListUsersRequest(users=[user]))
         (message,) = response.users
         # The caller may write the spec back, which would drop any restriction that this version does not know.
@@ -67,8 +66,4 @@ async def connect_users(settings: Settings) -> AsyncIterator[UsersClient]:
 
 
 async def _call(method: Callable[..., Awaitable[T]], request: Any) -> T:
-    with (
-        requiring_upgraded_managers("users are not available until all managers are upgraded"),
-        explaining_unknown_fields("the user"),
-    ):
-        return await method(request, timeout=CALL_TIMEOUT_SECONDS)
+    return await method(request, timeout=CALL_TIMEOUT_SECONDS)

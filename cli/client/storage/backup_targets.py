@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.proto.codec.messages import from_message
@@ -71,9 +70,8 @@ class TargetBackupsClient:
 
 @asynccontextmanager
 async def connect_target_backups(settings: Settings) -> AsyncIterator[TargetBackupsClient]:
-    with requiring_upgraded_managers("this command is not available until all managers are upgraded"):
-        async with connect(settings) as client:
-            yield TargetBackupsClient(client.channel)
+    async with connect(settings) as client:
+        yield TargetBackupsClient(client.channel)
 
 
 @asynccontextmanager
@@ -83,5 +81,4 @@ async def connect_backup_targets(settings: Settings) -> AsyncIterator[BackupTarg
 
 
 async def _call(method: Callable[..., Awaitable[T]], request: Any, timeout_seconds: float = CALL_TIMEOUT_SECONDS) -> T:
-    with requiring_upgraded_managers("backup targets are not available until all managers are upgraded"):
-        return await method(request, timeout=timeout_seconds)
+    return await method(request, timeout=timeout_seconds)

@@ -4,7 +4,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common.concurrency.dedicated_task import run_together
 from pyswarm.proto.errors import NoLeader, PermissionDenied, SwarmError, Unreachable
@@ -34,7 +33,7 @@ async def query_nodes(
     """Query each node. Errors that are not specific to a node, such as a refusal or a lost quorum, are raised."""
     request = partial(pb.GetNodeStorageRequest, totals=totals, volume_sizes=volume_sizes, kept_files=kept_files)
     method = service_stub(channel, pb, "NodeStorage").GetNodeStorage
-    return StorageReports(*await _call_for_each(node_ids, method, request, "query the storage of"))
+    return StorageReports(*await _call_for_each(node_ids, method, request))
 
 
 async def prune_nodes(
@@ -42,11 +41,11 @@ async def prune_nodes(
 ) -> tuple[dict[str, CollectGarbageResponse], dict[str, SwarmError]]:
     """Return what each node has freed and the failures, by node id. Raises as `query_nodes` does."""
     method = service_stub(channel, pb, "NodeStorage").PruneNode
-    return await _call_for_each(node_ids, method, pb.PruneNodeRequest, "prune")
+    return await _call_for_each(node_ids, method, pb.PruneNodeRequest)
 
 
 async def _call_for_each(
-    node_ids: Sequence[str], method: Callable[..., Awaitable[Answer]], request: Callable[..., object], action: str
+    node_ids: Sequence[str], method: Callable[..., Awaitable[Answer]], request: Callable[..., object]
 ) -> tuple[dict[str, Answer], dict[str, SwarmError]]:
     answers: dict[str, Answer] = {}
     failures: dict[str, SwarmError] = {}
@@ -61,9 +60,5 @@ async def _call_for_each(
                 failures[node_id] = error
 
     pending = iter(node_ids)
-    with requiring_upgraded_managers(
-        f"a manager runs an older version, which cannot {action} other nodes",
-        alternative="run the command on each node",
-    ):
-        await run_together(*(partial(query_each, pending) for _ in range(CONCURRENT_QUERIES)))
+    await run_together(*(partial(query_each, pending) for _ in range(CONCURRENT_QUERIES)))
     return answers, failures

@@ -7,10 +7,9 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import asdict
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.client.storage.node_storage import QUERY_TIMEOUT_SECONDS
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.common.rules.storage.folder_volumes import OLDER_MANAGERS, OLDER_MANAGERS_REMEDY, is_folder_volume
+from pyswarm.common import previous_release
 from pyswarm.proto.errors import NoLeader, SwarmError, Unreachable
 from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.v1 import node_storage_pb2 as pb
@@ -20,20 +19,15 @@ STOP_TIMEOUT_SECONDS: Final = 120.0
 """How long a removal waits, for all volumes together, until the tasks that used them are gone."""
 
 _POLL_SECONDS: Final = 0.5
-_OLDER_MANAGER: Final = "`pyswarm up` and `pyswarm down` need all managers upgraded, but one runs an older version"
 
 
 class StackVolume(NamedTuple):
-    """A volume on one node. `is_node_lost` means that the node is down or was removed.
-
-    `is_retainable` means that it holds a project's folder, of which the managers would retain a copy.
-    """
+    """A volume on one node. `is_node_lost` means that the node is down or was removed."""
 
     name: str
     node_id: str
     node_name: str
     is_node_lost: bool = False
-    is_retainable: bool = False
 
 
 class VolumeRemoval(NamedTuple):
@@ -54,13 +48,9 @@ async def list_stack_volumes(client: ControlClient, stack: str) -> list[StackVol
 
     The volumes of global services are known only while the stack exists.
     """
-    with requiring_upgraded_managers(_OLDER_MANAGER):
-        request = pb.ListStackVolumesRequest(stack=stack)
-        response = await _stub(client).ListStackVolumes(request, timeout=CALL_TIMEOUT_SECONDS)
-    return [
-        StackVolume(item.name, item.node_id, item.node_name, item.is_node_lost, item.is_retainable)
-        for item in response.volumes
-    ]
+    request = pb.ListStackVolumesRequest(stack=stack)
+    response = await _stub(client).ListStackVolumes(request, timeout=CALL_TIMEOUT_SECONDS)
+    return [StackVolume(item.name, item.node_id, item.node_name, item.is_node_lost) for item in response.volumes]
 
 
 async def remove_stack_volumes(
@@ -78,11 +68,8 @@ async def remove_stack_volumes(
             name=volume.name,
             node_id=volume.node_id,
             is_declared=volume.name in declared,
-            reads_copy_id=volume.is_retainable,  # an older manager refuses unknown fields
+            reads_copy_id=previous_release.MANAGERS_NEED_CLIENT_FLAGS,
         )
-        if is_folder_volume(volume.name, stack=stack) and not (request.is_declared or volume.is_retainable):
-            removals.append(VolumeRemoval(volume, f"{OLDER_MANAGERS}. {OLDER_MANAGERS_REMEDY}"))
-            continue
         try:
             removals.append(await _remove(client, request, volume, deadline))
         except (NoLeader, Unreachable):
@@ -96,8 +83,7 @@ async def _remove(
     client: ControlClient, request: pb.RemoveStackVolumeRequest, volume: StackVolume, deadline: float
 ) -> VolumeRemoval:
     while True:
-        with requiring_upgraded_managers(_OLDER_MANAGER):
-            response = await _stub(client).RemoveStackVolume(request, timeout=QUERY_TIMEOUT_SECONDS)
+        response = await _stub(client).RemoveStackVolume(request, timeout=QUERY_TIMEOUT_SECONDS)
         if not response.is_stopping:
             return VolumeRemoval(volume, note=response.note, is_spared=response.is_spared, copy_id=response.copy_id)
         if asyncio.get_running_loop().time() >= deadline:
@@ -112,24 +98,21 @@ async def query_folder(
     """Ask a volume's node about its merges. `query` has the other fields of `FolderQuery`. Raises SwarmError."""
     folder = runtime_pb2.FolderQuery(volume=volume.name, **query)
     request = pb.QueryFolderRequest(stack=stack, node_id=volume.node_id, query=folder)
-    with requiring_upgraded_managers(_OLDER_MANAGER):
-        status: runtime_pb2.FolderStatus = await _stub(client).QueryFolder(request, timeout=QUERY_TIMEOUT_SECONDS)
+    status: runtime_pb2.FolderStatus = await _stub(client).QueryFolder(request, timeout=QUERY_TIMEOUT_SECONDS)
     return status
 
 
 async def image_volumes_on_nodes(client: ControlClient, image: str, services: Sequence[str]) -> list[str] | None:
     """Return the paths of an image's `VOLUME`s, or None if neither the cluster nor these services have the image."""
     request = pb.GetImageVolumesRequest(reference=image, services=services)
-    with requiring_upgraded_managers(_OLDER_MANAGER):
-        response = await _stub(client).GetImageVolumes(request, timeout=CALL_TIMEOUT_SECONDS)
+    response = await _stub(client).GetImageVolumes(request, timeout=CALL_TIMEOUT_SECONDS)
     return list(response.volumes.paths) if response.HasField("volumes") else None
 
 
 async def adopt_volume(client: ControlClient, service_id: str, volume: ReplicaVolume) -> bool:
     """Give an anonymous volume of each replica a name, and return whether any has one. Raises SwarmError."""
     request = pb.AdoptStackVolumeRequest(service=service_id, **asdict(volume))
-    with requiring_upgraded_managers("a manager runs an older version"):
-        return bool((await _stub(client).AdoptStackVolume(request, timeout=QUERY_TIMEOUT_SECONDS)).is_adopted)
+    return bool((await _stub(client).AdoptStackVolume(request, timeout=QUERY_TIMEOUT_SECONDS)).is_adopted)
 
 
 def _stub(client: ControlClient) -> Any:

@@ -5,7 +5,6 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient, connect
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.volumes.managed_volumes import RestorePlan, VolumeReport
@@ -137,5 +136,4 @@ def volume_reports(response: pb.ListManagedVolumesResponse) -> list[VolumeReport
 
 
 async def _call(method: Callable[..., Awaitable[T]], request: Any) -> T:
-    with requiring_upgraded_managers("volume backups and moves are not available until all managers are upgraded"):
-        return await method(request, timeout=CALL_TIMEOUT_SECONDS)
+    return await method(request, timeout=CALL_TIMEOUT_SECONDS)

@@ -156,7 +156,7 @@ async def _resolve(
         for n, (name, tag) in enumerate(pairs)
     ]
     resolved: dict[str, ResolvedImage] = {}
-    logins = await available_logins(settings, client, {tag for _, tag in pairs})
+    logins = await available_logins(settings, {tag for _, tag in pairs})
     await pin_images(settings, client, specs, logins=logins, echo=lambda *_, **__: None, on_resolved=resolved.update)
     errors = {tag: result.image for tag, result in resolved.items() if isinstance(result.image, SwarmError)}
     problems = [f"failed to pull {tag}: {error.message}" for tag, error in errors.items()]

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import click
 
 from pyswarm.cli.client.builds.build import builder_of
-from pyswarm.cli.client.local.runtime import OlderRuntime, runtime_channel
+from pyswarm.cli.client.local.runtime import runtime_channel
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import CommandGroup
 from pyswarm.cli.commands.confirmation import InScript, confirm, force_or_yes_option
@@ -78,20 +78,14 @@ def prune(settings: Settings, everything: bool, filters: Sequence[str], yes: boo
 
 async def cache_records(settings: Settings) -> Sequence[pb.BuildCacheRecord]:
     """List the build cache. There is no deadline: the runtime walks every file of the contexts and cache mounts."""
-    try:
-        async with runtime_channel(settings) as channel:
-            return (await builder_of(channel).ListBuildCache(pb.ListBuildCacheRequest())).records
-    except OlderRuntime:
-        return ()  # a runtime that old has no build cache
+    async with runtime_channel(settings) as channel:
+        return (await builder_of(channel).ListBuildCache(pb.ListBuildCacheRequest())).records
 
 
 async def prune_cache(settings: Settings, request: pb.PruneBuildCacheRequest) -> int:
     """Prune the cache, print the removed records, and return the bytes reclaimed."""
-    try:
-        async with runtime_channel(settings) as channel:
-            removed = (await builder_of(channel).PruneBuildCache(request)).records
-    except OlderRuntime:
-        return 0  # a runtime that old has no build cache
+    async with runtime_channel(settings) as channel:
+        removed = (await builder_of(channel).PruneBuildCache(request)).records
     if removed:
         click.echo("\n".join(["Deleted build cache objects:", *(record.id for record in removed), ""]))
     return unshared_bytes(removed)

@@ -6,7 +6,6 @@ from typing import Any
 import click
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, connect
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.client.run import run_with
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_list, echo_warnings, format_option
@@ -41,13 +40,12 @@ def cancel(settings: Settings, ids: Sequence[str]) -> None:
 
 
 def _call(settings: Settings, method: str, request: object) -> Any:
-    with requiring_upgraded_managers("this manager cannot list or cancel builds"):
-        return run_with(
-            connect(settings),
-            lambda client: getattr(service_stub(client.channel, pb, "Relay"), method)(
-                request, timeout=CALL_TIMEOUT_SECONDS
-            ),
-        )
+    return run_with(
+        connect(settings),
+        lambda client: getattr(service_stub(client.channel, pb, "Relay"), method)(
+            request, timeout=CALL_TIMEOUT_SECONDS
+        ),
+    )
 
 
 def _row(build: pb.OpenBuild, now: float) -> Row:

@@ -17,7 +17,6 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.daemon import ensure_running
 from pyswarm.cli.client.local.local_only import require_inside_node, require_local_node
 from pyswarm.cli.client.local.supervisor import ask
-from pyswarm.cli.client.nodes.join import require_port_support
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import address_options, echo_stderr, echo_warnings
@@ -244,7 +243,6 @@ def _age(backup: ResticSnapshot) -> str:
 
 async def _restore(settings: Settings, path: Path, key: str, options: Mapping[str, Any]) -> None:
     await ensure_running(settings)
-    await require_port_support(settings, options)
     reply = await ask(
         settings,
         "restore",

@@ -14,8 +14,6 @@ from pyswarm.cli.client.nodes.join import (
     REPLY_TIMEOUT_SECONDS,
     is_node_already,
     node_addresses,
-    require_port_support,
-    require_recent_supervisor,
 )
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import OTHER_OPTIONS, Command, option_group
@@ -191,9 +189,6 @@ def init(
 
 async def _init(settings: Settings, *, if_needed: bool, is_quiet: bool, **options: Any) -> None:
     await ensure_running(settings)
-    if options.keys() & {"node_labels", "remove_down_nodes_after_seconds", "ca"}:
-        await require_recent_supervisor(settings)
-    await require_port_support(settings, options)
     try:
         reply = await ask(settings, "init", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=echo_stderr, **options)
     except FailedPrecondition as error:
@@ -273,7 +268,6 @@ async def _force_new_cluster(
     """Recover from quorum loss. `changes` to the cluster's spec are validated first, and written after recovery."""
     validate_cluster_spec(ClusterSpec(**changes))
     await ensure_running(settings)
-    await require_port_support(settings, addresses)
     await _check_quorum_is_lost(settings)
     reply = await ask(
         settings, "force-new-cluster", timeout_seconds=REPLY_TIMEOUT_SECONDS, say=echo_stderr, **addresses

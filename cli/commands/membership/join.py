@@ -17,8 +17,6 @@ from pyswarm.cli.client.nodes.join import (
     is_node_already,
     join_any,
     node_addresses,
-    require_port_support,
-    require_recent_supervisor,
 )
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
@@ -203,11 +201,6 @@ async def _join(
     settings: Settings, managers: Sequence[str], options: dict[str, Any], *, wait_seconds: float, if_needed: bool
 ) -> str:
     await ensure_running(settings)
-    if "engine_address" in options:
-        await require_recent_supervisor(settings, status_field="engine_address")
-    elif "node_labels" in options:
-        await require_recent_supervisor(settings)
-    await require_port_support(settings, options)
     try:
         return joined(await join_any(settings, managers, options, wait_seconds=wait_seconds, say=echo_stderr))
     except FailedPrecondition as error:

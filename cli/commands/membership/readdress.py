@@ -16,7 +16,6 @@ from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.local.daemon import ensure_running
 from pyswarm.cli.client.local.local_only import own_node_record
 from pyswarm.cli.client.local.supervisor import ask
-from pyswarm.cli.client.nodes.join import require_recent_supervisor
 from pyswarm.cli.commands.membership.join import path_warnings
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.doctor.moved_managers import probe_moved_managers
@@ -92,12 +91,7 @@ async def readdress(settings: Settings, name: str, change: AddressChange) -> Non
     hints = _manager_hints(change.managers, status) if change.managers else []
     await _refuse_placeholders(hints)
 
-    if change.managers or change.advertised.keys() & {"advertise_name", "data_path_addr"}:
-        await require_recent_supervisor(settings, status_field="advertise_name")
     before_new_ports = _record_if_ports_change(settings, change)
-    if before_new_ports is not None:
-        await require_recent_supervisor(settings, status_field="ports")
-
     if not is_manager and change.host in map(without_port, hints):
         raise InvalidArgument(
             f"this node is a worker, so {change.host} cannot be both its address and a manager's",

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.networking.floating_address import set_floating_address
-from pyswarm.cli.client.older_managers import explaining_unknown_fields
 from pyswarm.cli.client.run import run
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import echo_warnings
@@ -146,8 +145,7 @@ def _constraints(texts: Sequence[str]) -> tuple[str, ...]:
 async def _update_default_userns(settings: Settings, value: str) -> None:
     async with connect(settings) as client:
         cluster, nodes = await client.cluster(with_tokens=False), await client.nodes() if value else ()
-        with explaining_unknown_fields("--default-userns"):
-            await client.update_cluster(cluster, cluster.spec, default_user_namespace=value)
+        await client.update_cluster(cluster, cluster.spec, default_user_namespace=value)
     feature = spec_fields()["ContainerSpec.user_namespace"].agent
     linux_nodes = (node for node in nodes if node.description.platform.os != WINDOWS)
     if names := [node_name(node) for node in linux_nodes if feature not in node.description.features]:

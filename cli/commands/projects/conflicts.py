@@ -12,7 +12,6 @@ import click
 from msgspec import Struct
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.older_managers import explaining_unknown_stack_fields
 from pyswarm.cli.client.storage.stack_volumes import StackVolume, query_folder
 from pyswarm.cli.commands.confirmation import has_terminal
 from pyswarm.cli.commands.shared import echo_stderr
@@ -21,8 +20,8 @@ from pyswarm.cli.projects.images import ImageStatus
 from pyswarm.cli.projects.mounts import DeployedMounts, MountPlan
 from pyswarm.cli.projects.summary import FileChanges
 from pyswarm.common.printable import escape_line
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Reason, SwarmError
-from pyswarm.proto.v1.runtime_pb2 import FolderConflict, FolderStatus
+from pyswarm.proto.errors import FailedPrecondition, SwarmError
+from pyswarm.proto.v1.runtime_pb2 import FolderConflict
 
 _NAMED_MAX: Final = 10
 _NOTES: Final = {
@@ -91,19 +90,15 @@ async def find_conflicts(
 
     async def check(volume: StackVolume, subpath: str, source: str, image: ImageStatus, manifest: bytes) -> None:
         try:
-            status = await _preview(client, stack, volume, subpath=subpath, manifest=manifest, image=image.reference)
+            status = await query_folder(
+                client, stack, volume, subpath=subpath, manifest=manifest, image=image.reference
+            )
         except SwarmError as error:
             problems.append(
                 f"failed to check {source} for files that a program has changed too: {error.message}. "
                 "If there are any, yours are deployed, and the node keeps the program's."
             )
             return
-
-        if not status.keeps_all and status.images and not image.reference:
-            problems.append(
-                f"node {volume.node_name} runs an older version, which neither names nor keeps all files that a "
-                f"deploy deletes or replaces in {source}. Upgrade it."
-            )
 
         spared = still_present(image.build, subpath, status.deleted)
         changes.add(describe_changes(source, subpath, status, spared))
@@ -128,17 +123,6 @@ async def find_conflicts(
 
     named = sorted(each for each in changes if each != FileChanges(each.source))
     return Conflicts(sorted(set(files)), problems, tuple(named), preparations)
-
-
-async def _preview(
-    client: ControlClient, stack: str, volume: StackVolume, *, subpath: str, manifest: bytes, image: str
-) -> FolderStatus:
-    try:
-        return await query_folder(client, stack, volume, subpath=subpath, manifest=manifest, image=image)
-    except InvalidArgument as error:
-        if error.reason != Reason.UNKNOWN_FIELD:  # an older manager refuses `image`
-            raise
-    return await query_folder(client, stack, volume, subpath=subpath, manifest=manifest)
 
 
 def ask_about(conflicts: Sequence[Conflict]) -> dict[str, bool]:
@@ -175,8 +159,7 @@ async def record_choices(
 async def prepare_merges(client: ControlClient, stack: str, conflicts: Conflicts) -> None:
     """Raises SwarmError."""
     for preparation in conflicts.preparations:
-        with explaining_unknown_stack_fields(stack):
-            await query_folder(client, stack, **preparation._asdict())
+        await query_folder(client, stack, **preparation._asdict())
 
 
 def _names(conflicts: Sequence[Conflict]) -> str:

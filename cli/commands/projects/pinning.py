@@ -145,7 +145,7 @@ class ProjectImages:
     async def logins(self, specs: Sequence[ServiceSpec]) -> dict[str, Login]:
         """Return the user's logins for the registries of the images that the project does not build."""
         if self._logins is None:
-            self._logins = await available_logins(self._settings, self._client, self._pulled_images(specs))
+            self._logins = await available_logins(self._settings, self._pulled_images(specs))
         return self._logins
 
     def take_warnings(self) -> list[str]:

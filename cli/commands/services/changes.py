@@ -170,7 +170,7 @@ async def submit_change(
     """Return the goal to wait for, and whether to wait for the proxy too."""
     service, spec = row.service, change(row)
     validate_service_spec(spec)
-    logins = await logins_to_send(settings, client, [spec]) if with_logins else {}
+    logins = await logins_to_send(settings, [spec]) if with_logins else {}
     if resolve != NEVER:
         (spec,) = await pin_images(settings, client, [spec], deployed=[service.spec], when=resolve, logins=logins)
     elif not has_same_images(spec, service.spec):
@@ -205,7 +205,7 @@ async def _roll_back(settings: Settings, name: str, *, with_logins: bool = False
                 remedy="A service can be rolled back only once after each update.",
             )
         goal = await _goal(client, service, detach=detach, is_rollback=True)
-        logins = await logins_to_send(settings, client, [service.previous_spec]) if with_logins else {}
+        logins = await logins_to_send(settings, [service.previous_spec]) if with_logins else {}
         echo_warnings(_opened_routes(service.spec, service.previous_spec))
         await afterwards.enter_async_context(warning_about_kept_files(client, () if detach else [service]))
         async with undoing_first_merges(client, service.spec.labels.get(STACK_LABEL, ""), first_merges_of([service])):
@@ -234,7 +234,7 @@ def _opened_routes(current: ServiceSpec, previous: ServiceSpec) -> list[str]:
 async def _pause(settings: Settings, name: str, *, with_logins: bool) -> None:
     async with connect(settings) as client:
         service = await client.service(name)
-        logins = await logins_to_send(settings, client, [service.spec]) if with_logins else {}
+        logins = await logins_to_send(settings, [service.spec]) if with_logins else {}
         await client.hold_update(service, resume=False, logins=logins)
         click.echo(name)
 
@@ -244,7 +244,7 @@ async def _resume(settings: Settings, name: str, *, with_logins: bool, detach: b
         service = await client.service(name)
         is_rollback = service.update_status.state is UpdateState.ROLLBACK_PAUSED
         goal = await _goal(client, service, detach=detach, is_rollback=is_rollback)
-        logins = await logins_to_send(settings, client, [service.spec]) if with_logins else {}
+        logins = await logins_to_send(settings, [service.spec]) if with_logins else {}
         await client.hold_update(service, resume=True, logins=logins)
         click.echo(name)
         await follow_unless_detached(client, [goal], detach=detach, quiet=quiet)

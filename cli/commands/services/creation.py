@@ -67,7 +67,7 @@ async def _create(
 async def submit_service(
     settings: Settings, client: ControlClient, spec: ServiceSpec, *, resolve: str, with_logins: bool
 ) -> Service:
-    logins = await logins_to_send(settings, client, [spec]) if with_logins else {}
+    logins = await logins_to_send(settings, [spec]) if with_logins else {}
     (spec,) = await pin_images(settings, client, [spec], when=resolve, logins=logins)
     echo_warnings(await unmet_needs(client, [spec]))
     return await client.create_service(spec, logins=logins)

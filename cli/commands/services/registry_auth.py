@@ -3,43 +3,30 @@
 from collections.abc import Iterable, Sequence
 
 from pyswarm.cli.client.builds.registry_logins import find_callers_login
-from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.settings import Settings
-from pyswarm.common.clients.stored_logins import LOGIN_NOT_STORED, StoredLogins
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.model.logins import ANONYMOUS, Login
 from pyswarm.proto.model.spec import ServiceSpec, images_of
 
 
-async def logins_to_send(settings: Settings, client: ControlClient, specs: Sequence[ServiceSpec]) -> dict[str, Login]:
+async def logins_to_send(settings: Settings, specs: Sequence[ServiceSpec]) -> dict[str, Login]:
     """Return the logins by registry. A problem causes a warning only, because the nodes may have logins of their own.
 
-    Raises InvalidReference, and SwarmError if the manager cannot be asked.
+    Raises InvalidReference.
     """
     images = [image for spec in specs for image in images_of(spec.task_template)]
-    logins = await _find_all(settings, images)
+    logins = await available_logins(settings, images)
     if not logins:
         names = ", ".join(_registries(images))
         command = "pyswarm login" if settings.context is None else "docker login"
         echo_warnings([f"--with-registry-auth found no login for {names}: run `{command}` first if it needs one"])
-    return await _if_storable(client, logins)
-
-
-async def available_logins(settings: Settings, client: ControlClient, images: Iterable[str]) -> dict[str, Login]:
-    """Like `logins_to_send`, for a command that sends logins unasked: having none is no cause for a warning."""
-    return await _if_storable(client, await _find_all(settings, images))
-
-
-async def _find_all(settings: Settings, images: Iterable[str]) -> dict[str, Login]:
-    return {name: login for name in _registries(images) if (login := await _find(settings, name)) != ANONYMOUS}
-
-
-async def _if_storable(client: ControlClient, logins: dict[str, Login]) -> dict[str, Login]:
-    if logins and not await StoredLogins(client.channel).can_store():
-        echo_warnings([LOGIN_NOT_STORED])
-        return {}
     return logins
+
+
+async def available_logins(settings: Settings, images: Iterable[str]) -> dict[str, Login]:
+    """Like `logins_to_send`, for a command that sends logins unasked: having none is no cause for a warning."""
+    return {name: login for name in _registries(images) if (login := await _find(settings, name)) != ANONYMOUS}
 
 
 def _registries(images: Iterable[str]) -> list[str]:

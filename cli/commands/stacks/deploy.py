@@ -142,7 +142,7 @@ async def submit_stack(
     name = request.name
     rows = await client.services(stack=name)
     parsed = await adapt_to_cluster(client, request, rows)
-    logins = await logins_to_send(settings, client, parsed.services) if with_logins else {}
+    logins = await logins_to_send(settings, parsed.services) if with_logins else {}
     services = await pin_stack_images(settings, client, parsed.services, rows, when=resolve, logins=logins)
     services = without_implied_network_on_windows(services, parsed)
     unmet = await unmet_needs(client, services)

@@ -19,7 +19,7 @@ from pyswarm.cli.records import ServiceRow
 from pyswarm.common.rules.node_support.windows import runs_only_on_windows
 from pyswarm.common.values.resolv_conf import EMBEDDED_DNS_ADDRESS
 from pyswarm.proto.errors import FailedPrecondition, NotFound
-from pyswarm.proto.model.networks import BUILT_IN, NONE, NetworkSpec
+from pyswarm.proto.model.networks import BUILT_IN, NetworkSpec
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers
 from pyswarm.proto.model.states import NodeState
@@ -29,32 +29,20 @@ _POLL_SECONDS = 0.2
 """POLLS_MAX polls at this interval give a node that just joined time to report whether it supports overlays."""
 
 _MAX_NODES_LISTED = 5
-_UPGRADING = "some managers run a version without network support"
 
 
-async def adapt_networks(client: ControlClient, parsed: StackFile, rows: Sequence[ServiceRow]) -> StackFile:
-    """Return the stack, adapted to this cluster; `rows` are its current services.
+async def adapt_networks(client: ControlClient, parsed: StackFile) -> StackFile:
+    """Return the stack, adapted to this cluster.
 
-    Raises FailedPrecondition if it declares networks while the managers are being upgraded, or if a service would be
-    less isolated than its file says; and NotFound for a missing external network.
+    Raises FailedPrecondition if a service would be less isolated than its file says, and NotFound for a missing
+    external network.
     """
     stored = await NetworksClient.beside(client).networks()
-    if stored.awaits_upgrade:
-        if not parsed.implies_networks:
-            raise FailedPrecondition(
-                f"the stack declares networks, but {_UPGRADING}",
-                remedy="Upgrade the other managers first: `pyswarm node ls` shows their versions.",
-            )
-        echo_stderr(
-            f"Warning: {_UPGRADING}: the services get no network and cannot resolve each other by name until the next "
-            "deploy"
-        )
-        return _without_networks(parsed, {spec.name for spec in parsed.services})
     _check_protections((*parsed.networks, *parsed.expected_networks), [network.spec for network in stored.networks])
     existing = {network.spec.name.casefold() for network in stored.networks}
     declared = {spec.name.casefold() for spec in parsed.networks}
     if parsed.implies_networks and existing.isdisjoint(declared):
-        return _adapt_to_nodes(parsed, await _nodes_without_overlay(client), rows)
+        return _adapt_to_nodes(parsed, await _nodes_without_overlay(client))
     available = existing | declared
     missing = [
         (name, location)
@@ -155,14 +143,12 @@ def _has_not_reported(node: Node) -> bool:
 def _no_overlay_reason(node: Node) -> str:
     """Return why a node has no overlay support, or "" if it has."""
     host, path = node.description.hostname or node.id, node.description.data_path
-    if _has_not_reported(node):
-        return f"{host} has not reported its status yet"
     if path is None:
-        return f"{host} runs a version without networks"
+        return f"{host} has not reported its status yet"
     return "" if path.has_overlay else f"{host}: {path.lacks or 'no overlay networks'}"
 
 
-def _adapt_to_nodes(parsed: StackFile, unsupported: Sequence[Node], rows: Sequence[ServiceRow]) -> StackFile:
+def _adapt_to_nodes(parsed: StackFile, unsupported: Sequence[Node]) -> StackFile:
     if not unsupported:
         return parsed
     with_networks = [spec for spec in parsed.services if spec.task_template.networks]
@@ -171,19 +157,9 @@ def _adapt_to_nodes(parsed: StackFile, unsupported: Sequence[Node], rows: Sequen
         echo_stderr(
             f"Warning: network {parsed.networks[0].name} is skipped, so the services cannot resolve each other "
             "by name: "
-            f"{_no_overlay_reasons(unsupported)}. Upgrade, repair or remove such nodes and deploy again, or add "
+            f"{_no_overlay_reasons(unsupported)}. Repair or remove such nodes and deploy again, or add "
             "`networks: {default: {}}` to the file to create the network and run only on the other nodes."
         )
-    # `host` and `none` need no tunnel, only an agent that supports them.
-    old_nodes = [node for node in unsupported if node.description.data_path is None]
-    networked = _services_with_networks(rows)
-    built_in_names = [s.name for s in with_networks if s.name not in detached and s.name.casefold() not in networked]
-    if old_nodes and built_in_names:
-        echo_stderr(
-            f"Warning: network_mode is ignored for {', '.join(built_in_names)}: {_no_overlay_reasons(old_nodes)}. "
-            "Upgrade, and deploy again."
-        )
-        detached.update(built_in_names)
     return _without_networks(parsed, detached)
 
 
@@ -192,23 +168,14 @@ def _no_overlay_reasons(nodes: Sequence[Node]) -> str:
     return "; ".join(map(_no_overlay_reason, nodes[:_MAX_NODES_LISTED])) + more
 
 
-def _services_with_networks(rows: Sequence[ServiceRow]) -> set[str]:
-    return {row.service.spec.name.casefold() for row in rows if row.service.spec.task_template.networks}
-
-
 def _without_networks(parsed: StackFile, names: Collection[str]) -> StackFile:
-    """Return the stack without its own networks, and with the named services on no network.
-
-    Raises FailedPrecondition for a service on the network `none`, which would get outbound access.
-    """
-    for spec in parsed.services:
-        if spec.name in names and any(network.network_name == NONE for network in spec.task_template.networks):
-            raise FailedPrecondition(
-                f"service {spec.name} would have network access: some nodes do not support network_mode: none yet",
-                remedy="Upgrade them first: `pyswarm node ls` shows their versions.",
-            )
+    """Return the stack without its own networks, and with the named services on no network."""
     services = tuple(
         replace(spec, task_template=replace(spec.task_template, networks=())) if spec.name in names else spec
         for spec in parsed.services
     )
     return replace(parsed, services=services, networks=())
+
+
+def _services_with_networks(rows: Sequence[ServiceRow]) -> set[str]:
+    return {row.service.spec.name.casefold() for row in rows if row.service.spec.task_template.networks}

@@ -68,7 +68,7 @@ async def policy_of(client: ControlClient, request: StackRequest) -> ContentPoli
 async def adapt_to_cluster(client: ControlClient, request: StackRequest, rows: Sequence[ServiceRow]) -> StackFile:
     """Return the stack as this cluster can run it; `rows` are its current services."""
     _check_restricted_ports(request.parsed, rows)
-    parsed = await adapt_networks(client, request.parsed, rows)
+    parsed = await adapt_networks(client, request.parsed)
     if request.is_from_manifests:
         parsed = await adapt_wildcards(client, parsed)
         # Kubernetes Pods do not declare networks, so they are all on the default network.
@@ -196,7 +196,7 @@ async def adapt_wildcards(client: ControlClient, parsed: StackFile) -> StackFile
     """Leave out, with a warning, the wildcard routes of manifests for which the cluster cannot obtain a certificate."""
     if not _unserved_routes(parsed, ProxySpec()):
         return parsed
-    unserved = _unserved_routes(parsed, await RoutesClient(client.channel).proxy_spec_if_supported())
+    unserved = _unserved_routes(parsed, (await RoutesClient(client.channel).proxy()).spec)
     echo_warnings(
         [
             f"{format_address(route)} is not routed: {route.host} needs a TLS Secret in the input, without "

@@ -10,7 +10,6 @@ from typing import TypeVar
 
 import click
 
-from pyswarm.cli.client.older_managers import requiring_upgraded_managers
 from pyswarm.cli.client.run import run, run_with
 from pyswarm.cli.client.storage.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.commands.following import WaitTimedOut, wait_limit
@@ -37,8 +36,7 @@ operation_wait_options = wait_options("the operation ends")
 
 def call(settings: Settings, request: Callable[[VolumesClient], Awaitable[T]]) -> T:
 
-    with requiring_upgraded_managers("cluster volumes are not available until all managers are upgraded"):
-        return run_with(connect_volumes(settings), request)
+    return run_with(connect_volumes(settings), request)
 
 
 def find_volume(settings: Settings, name: str, *, node: str, copy_id: str = "") -> VolumeReport:

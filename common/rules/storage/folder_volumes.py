@@ -9,8 +9,6 @@ from typing import Final
 
 COPY_DAYS: Final = 30
 
-OLDER_MANAGERS: Final = "it holds a folder of the project, and the managers are too old to retain a copy"
-OLDER_MANAGERS_REMEDY: Final = "Upgrade the managers. Until then, the data stays, and `pyswarm up` uses it again."
 
 _NAME: Final = re.compile(r"_(?:dir|file(?=.*\.))(?:-home|-root|-up[0-9]{1,2}|-[0-9a-f]{10})?(?:\..+)?")
 

@@ -7,10 +7,8 @@ them into `Mount.single_node`.
 from collections.abc import Iterator
 from typing import Final
 
-from msgspec.structs import replace
-
 from pyswarm.common.problems import Problem
-from pyswarm.proto.model.spec import Mount, ServiceSpec, map_mounts, mounts_of
+from pyswarm.proto.model.spec import Mount, ServiceSpec, mounts_of
 
 SINGLE_NODE_LABEL: Final = "com.pyswarm.single-node"
 """On a volume, or on a service for all of its volumes."""
@@ -34,15 +32,6 @@ def labelled_choice(spec: ServiceSpec, mount: Mount) -> bool | None:
         spec.labels.get(SINGLE_NODE_LABEL, ""),
     )
     return next((_VALUES[value.lower()] for value in values if value.lower() in _VALUES), None)
-
-
-def without_inferred_marks(spec: ServiceSpec) -> ServiceSpec:
-    """Return a stored spec without the `single_node` that the managers add to it again."""
-
-    def as_sent(mount: Mount) -> Mount:
-        return replace(mount, single_node=False) if spec.labels.get(label_for(mount.source)) == INFERRED else mount
-
-    return map_mounts(spec, as_sent) if INFERRED in spec.labels.values() else spec
 
 
 def single_node_label_problems(spec: ServiceSpec) -> Iterator[Problem]:

@@ -88,8 +88,7 @@ async def _read(node: Node, method: str, rpc_request: object) -> Any:
     except ResourceExhausted as error:
         raise HttpError(503, error.message, remedy=error.remedy) from error
     except (PermissionDenied, FailedPrecondition) as error:
-        # Clients only tolerate the failure if it has exactly this message. Managers of the first release also end up
-        # here, because they do not implement reads from workers.
+        # Clients only tolerate the failure if it has exactly this message.
         raise NotAManager(
             WORKER_NOT_MANAGER_MESSAGE, remedy=f"The managers responded: {error.message}. {error.remedy}".strip()
         ) from error

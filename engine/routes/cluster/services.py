@@ -7,8 +7,8 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
+from pyswarm.common import previous_release
 from pyswarm.common.clients.image_pinning import LOCAL, RELOADED, ImagePinner
-from pyswarm.common.clients.stored_logins import LOGIN_NOT_STORED, StoredLogins
 from pyswarm.common.docker_api.cluster.list_filters import (
     SERVICE_FILTERS,
     check_filter_values,
@@ -20,7 +20,6 @@ from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.specs.constraint import preference_warnings
 from pyswarm.common.specs.log_settings import log_driver_warnings
-from pyswarm.common.specs.newer_fields import removes_newer_fields
 from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.specs.storage.replica_volumes import without_added_volumes
 from pyswarm.common.validation.specs import validate_service_spec
@@ -100,7 +99,7 @@ async def create(request: Request) -> Response:
         spec, notes = await _pin_image(request, spec, None)
         notes += [*log_driver_warnings(spec), *await _manager_warnings(request, spec)]
         rpc_request = pb.CreateServiceRequest()
-        notes += await _add_login(request, rpc_request, spec)
+        _add_login(request, rpc_request, spec)
         try:
             async with docker_port_conflict(request.node, spec):
                 created = await _write(control.CreateService, rpc_request, spec, body)
@@ -133,9 +132,9 @@ async def update(request: Request) -> Response:
         spec, notes = await _pin_image(request, spec, service.spec)
         spec, scaling_notes = without_manual_scaling(service.spec, spec, current=listing.statuses[0].desired)
         notes += scaling_notes
-        notes += await _add_login(request, rpc_request, spec)
+        _add_login(request, rpc_request, spec)
         if spec != as_shown(service):
-            rpc_request.removes_newer_fields = removes_newer_fields(service.spec, spec)
+            rpc_request.removes_newer_fields = previous_release.MANAGERS_NEED_CLIENT_FLAGS
             notes += [*log_driver_warnings(spec), *await _manager_warnings(request, spec)]
             async with docker_port_conflict(request.node, spec, service.id):
                 written = from_message((await _write(control.UpdateService, rpc_request, spec, body)).spec, ServiceSpec)
@@ -144,10 +143,9 @@ async def update(request: Request) -> Response:
             # This is how Docker resumes a paused update.
             rpc_request.hold = pb.UPDATE_RESUME
             await control.UpdateService(rpc_request)
-        elif not await _record_repeated(control.UpdateService, rpc_request):
-            check_version(service.version, version)
-            if rpc_request.logins:
-                await _write(control.UpdateService, rpc_request, spec, body)
+        else:
+            rpc_request.is_repeated = True
+            await control.UpdateService(rpc_request)
     return json_response({"Warnings": [*_warnings(body), *notes] or None})
 
 
@@ -178,34 +176,12 @@ async def _roll_back(call: _Update, rpc_request: pb.UpdateServiceRequest, servic
     return [f"nothing was rolled back: the last update of {service.spec.name} changed nothing{remedy}"]
 
 
-async def _record_repeated(call: _Update, rpc_request: pb.UpdateServiceRequest) -> bool:
-    """Record an update that changes nothing, with its login. Return False if the leader's release cannot."""
-    try:
-        await call(
-            pb.UpdateServiceRequest(
-                id=rpc_request.id, version=rpc_request.version, logins=rpc_request.logins, is_repeated=True
-            )
-        )
-    except InvalidArgument as error:
-        if error.reason != Reason.UNKNOWN_FIELD:
-            raise
-        return False
-    return True
-
-
 async def _write(
     call: Callable[[W], Awaitable[types_pb2.Service]], rpc_request: W, spec: ServiceSpec, body: RecordingObject
 ) -> types_pb2.Service:
     validate_service_spec(spec)
     rpc_request.spec.CopyFrom(to_message(spec, types_pb2.ServiceSpec))
     rpc_request.as_sent.CopyFrom(to_message(as_sent_of(body.recorded, spec), types_pb2.AsSent))
-    try:
-        return await call(rpc_request)
-    except InvalidArgument as error:
-        if error.reason != Reason.UNKNOWN_FIELD:
-            raise
-    # The leader runs the first release, which does not know `as_sent`. It has written nothing, so retry without it.
-    rpc_request.ClearField("as_sent")
     return await call(rpc_request)
 
 
@@ -255,15 +231,11 @@ def _warnings(body: RecordingObject) -> list[str]:
     ]
 
 
-async def _add_login(request: Request, rpc_request: W, spec: ServiceSpec) -> list[str]:
-    """Add the login in `X-Registry-Auth`, if any, for the registry of the service's image. Return warnings."""
+def _add_login(request: Request, rpc_request: W, spec: ServiceSpec) -> None:
+    """Add the login in `X-Registry-Auth`, if any, for the registry of the service's image."""
     login, image = _login(request), spec.task_template.container_spec.image
-    if not login.ByteSize() or not image:
-        return []
-    if not await StoredLogins(request.node.channel(request.node.paths.manager_socket)).can_store():
-        return [LOGIN_NOT_STORED]
-    rpc_request.logins[parse_reference(image).registry].CopyFrom(login)
-    return []
+    if login.ByteSize() and image:
+        rpc_request.logins[parse_reference(image).registry].CopyFrom(login)
 
 
 def _check_registry_auth_from(request: Request, service: Service) -> None:

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
+from pyswarm.common import previous_release
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.values.image_reference import parse_reference
@@ -17,7 +18,6 @@ from pyswarm.manager.api.control.cluster import require_cluster
 from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.operations import registry_logins as decide
 from pyswarm.manager.core.operations.cluster_images import images_named, may_be_in_registry
-from pyswarm.manager.store.formats import can_store
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import InvalidArgument, NotFound, OutcomeUnknown, PermissionDenied, Unavailable, Unreachable
 from pyswarm.proto.model.logins import ANONYMOUS, Login, StoredLogin
@@ -74,7 +74,7 @@ class RegistryLoginMethods(StoreServicer):
         logins = [_summary(stored) for stored in require_cluster(snapshot).logins]
         for service in filter(caller_rights().can_see, snapshot.services()) if request.with_services else ():
             logins += [_summary(stored, service.spec.name) for stored in service.logins]
-        return pb.ListRegistryLoginsResponse(logins=logins, can_store=can_store(snapshot, "Service.logins"))
+        return pb.ListRegistryLoginsResponse(logins=logins, can_store=previous_release.CLIENTS_NEED_SUPPORT_FLAGS)
 
     async def GetRemoteImage(self, request: pb.GetRemoteImageRequest, context: Any) -> pb.GetRemoteImageResponse:
         reference = parse_reference(request.reference)

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from pyswarm.common.clock import Clock
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.differences import differences
-from pyswarm.common.specs.newer_fields import check_keeps_inheritance, check_keeps_route_options
 from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.validation.network import validate_network
+from pyswarm.common.validation.route_inheritance import check_keeps_inheritance
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.checks import authorize, check_may_compare, check_request, check_stack_request
 from pyswarm.manager.api.access.managed_objects import check_callers_changes
@@ -135,8 +135,6 @@ class StackMethods(StoreServicer):
             for spec in specs:
                 if (service := snapshot.service_by_name(spec.name)) is not None and service.stack == request.name:
                     check_keeps_inheritance(service.spec, spec)
-                    if not request.removes_route_options:
-                        check_keeps_route_options(service.spec, spec)
             plan, outcome = apply_stack(
                 snapshot,
                 request.name,

@@ -7,18 +7,11 @@ A write that is rejected or conflicts is decided again on its own, exactly as in
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import aclosing
-from functools import partial
 from typing import Any, cast
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.rpc.identity import check_caller
-from pyswarm.common.specs.newer_fields import (
-    check_keeps_inheritance,
-    check_keeps_newer_fields,
-    check_keeps_route_options,
-    has_stripped_task_volume,
-)
-from pyswarm.common.specs.storage.single_node_labels import without_inferred_marks
+from pyswarm.common.validation.route_inheritance import check_keeps_inheritance
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.checks import check_request
 from pyswarm.manager.api.access.quotas import has_quotas
@@ -229,12 +222,7 @@ def service_update_decision(
     spec = as_requested(from_message(request.spec, ServiceSpec))
     sets_flag = request.HasField("is_stopped") or request.HasField("is_repeated")
     if not (request.rollback or request.hold or request.pulled_images or sets_flag):
-        try:
-            validate_service_spec(spec)
-        except InvalidArgument as error:
-            if request.removes_newer_fields or not has_stripped_task_volume(spec):
-                raise
-            return partial(_refuse_stripped_spec, request.id, spec, rights, error)
+        validate_service_spec(spec)
     as_sent, logins = _request_as_sent(request, rights), logins_in(request.logins)
 
     def decide(snapshot: Snapshot) -> Plan:
@@ -257,10 +245,6 @@ def service_update_decision(
             check_request(rights, snapshot, () if request.rollback else (spec,))
             if not request.rollback:
                 check_keeps_inheritance(service.spec, spec)
-            if not (request.rollback or request.removes_newer_fields):
-                check_keeps_newer_fields(without_inferred_marks(service.spec), spec)
-            if not (request.rollback or request.removes_route_options):
-                check_keeps_route_options(service.spec, spec)
             plan = services.update_service(
                 snapshot,
                 service.id,
@@ -274,12 +258,6 @@ def service_update_decision(
         return with_service_logins(snapshot, plan, (service.spec.name,), logins, now=clock.now())
 
     return decide
-
-
-def _refuse_stripped_spec(id: str, spec: ServiceSpec, rights: Rights, error: InvalidArgument, view: Snapshot) -> Plan:
-    """If the spec is invalid because an older client dropped fields, tell the user to upgrade that client."""
-    check_keeps_newer_fields(one_service(view, id, rights.can_see).spec, spec)
-    raise error
 
 
 def _request_as_sent(request: pb.CreateServiceRequest | pb.UpdateServiceRequest, rights: Rights) -> AsSent | None:

@@ -1,7 +1,4 @@
-"""Keep a deploy or an automatic rollback from opening a protected route unnoticed (pure).
-
-common/specs/newer_fields.py refuses the updates of clients that do not know route options.
-"""
+"""Keep a deploy or an automatic rollback from opening a protected route unnoticed (pure)."""
 
 from collections.abc import Iterable, Iterator, Sequence
 

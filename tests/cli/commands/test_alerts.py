@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from lib.fakes.control import FakeControl, serving
 
-from pyswarm.proto.errors import NoLeader, SwarmError
+from pyswarm.proto.errors import UPGRADE_REMEDY, NoLeader, SwarmError
 from pyswarm.proto.v1 import alerts_pb2 as pb
 from pyswarm.proto.v1 import alerts_pb2_grpc
 
@@ -62,5 +62,5 @@ def test_a_missing_leader_is_an_alert_and_a_failure(pyswarm: Any, alerts: Script
     assert (result.status, result.out, "raft status" in result.err) == (1, "PyswarmNoLeader/cluster\n", True)
 
 
-def test_an_older_manager_is_named_as_the_reason(pyswarm: Any, control: FakeControl) -> None:
-    assert "older version, which cannot list alerts" in pyswarm.fails("alerts")
+def test_a_method_that_the_manager_lacks_names_the_upgrade(pyswarm: Any, control: FakeControl) -> None:
+    assert UPGRADE_REMEDY in pyswarm.fails("alerts")

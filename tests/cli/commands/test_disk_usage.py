@@ -11,7 +11,6 @@ from pyswarm.cli.view.containers.container_rows import StoredContainer
 from pyswarm.cli.view.disk_usage import Usage, ended_task_bytes
 from pyswarm.cli.view.images.image_gc import GcPlan, gc_note
 from pyswarm.common.clock import SystemClock
-from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -57,14 +56,10 @@ LEAVING = pb.ImageGcPlan(
 
 
 class FakeBuilder(build_pb2_grpc.BuilderServicer):
-    is_known = True
-
     async def PruneBuildCache(self, request: Any, context: Any) -> build_pb2.BuildCache:
         return await self.ListBuildCache(request, context)
 
     async def ListBuildCache(self, request: Any, context: Any) -> build_pb2.BuildCache:
-        if not self.is_known:
-            raise PermissionDenied("/pyswarm.v1.Builder/… is not for the local administrator: it is open to nobody")
         shared = build_pb2.BuildCacheRecord(id="step", kind="regular", size_bytes=2000, is_shared=True)
         return build_pb2.BuildCache(records=[shared, build_pb2.BuildCacheRecord(id="context", size_bytes=1000)])
 
@@ -141,12 +136,6 @@ def test_verbose_df_shows_shared_image_sizes_and_volume_users(pyswarm: Any) -> N
     assert volumes[1:] == [["data", "1", "0B"], ["old", "0", "5.123MB"]]
     (whole,) = [json.loads(pyswarm.ok("system", "df", "-v", "--format", "json"))]
     assert [row["LocalVolumes"] for row in whole["Containers"]] == ["1", "0"]
-
-
-def test_a_runtime_from_before_the_builder_has_no_build_cache(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(FakeBuilder, "is_known", False)
-    assert pyswarm.ok("system", "df").splitlines()[-1].split() == ["Build", "Cache", "0", "0", "0B", "0B"]
-    assert pyswarm.ok("builder", "prune", "-f") == "Total reclaimed space: 0B\n"
 
 
 @pytest.mark.parametrize("options", ["--safe --all", "--nodes --volumes", "--safe --filter until=1h"])

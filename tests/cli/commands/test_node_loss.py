@@ -63,10 +63,6 @@ def test_why_refuses_an_unclear_question(pyswarm: Any, words: str):
     assert "why --help" in pyswarm.fails("why", *words.split())
 
 
-def test_why_asks_to_upgrade_older_managers(pyswarm: Any, control: Any):
-    assert "Upgrade all managers" in pyswarm.fails("why", "--each")
-
-
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("words", "status", "is_stranded"),

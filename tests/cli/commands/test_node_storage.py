@@ -17,7 +17,7 @@ from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.features.volumes.api import node_storage
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.errors import FailedPrecondition, NoLeader, PermissionDenied, Reason, SwarmError, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, NoLeader, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import node_storage_pb2 as pb
@@ -107,7 +107,7 @@ async def test_nodes_are_queried_a_few_at_a_time_and_a_failed_one_has_no_report(
 
 @pytest.mark.parametrize(
     ("error", "text"),
-    [(NoLeader("no leader"), "no leader"), (PermissionDenied("", reason=Reason.UNKNOWN_METHOD), "Upgrade")],
+    [(NoLeader("no leader"), "no leader"), (PermissionDenied("for admins"), "for admins")],
 )
 async def test_an_error_of_the_managers_ends_the_whole_query(error: SwarmError, text: str):
     with pytest.raises(SwarmError, match=text):

@@ -13,7 +13,7 @@ from pyswarm.cli.client.monitoring.notifications import NotificationsClient
 from pyswarm.common.audit_record import Operation
 from pyswarm.manager.api.audit.requests import describe_request
 from pyswarm.manager.features.alerts import destinations
-from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 from pyswarm.proto.model.notifications import Destination
@@ -92,12 +92,6 @@ def test_a_refused_test_is_reported_once(pyswarm: Any, control: Any, monkeypatch
 
     monkeypatch.setattr(NotificationsClient, "test", refuse)
     assert pyswarm.fails("notify", "test", "mail", "hook").count("only admins may test") == 1
-
-
-def test_older_managers_are_named_as_the_cause(pyswarm: Any, control: Any):
-    assert "notifications are not available until all managers are upgraded" in pyswarm.fails("notify", "ls")
-    with pytest.raises(NotUpgradedYet):
-        destinations.add_destination(Snapshot.of(replace(a_cluster(), format=3)), Destination("a", url="https://a"))
 
 
 @pytest.mark.parametrize(("name", "recorded"), [("hook", "hook"), (f"https://a.test/{TOKEN}", "")])

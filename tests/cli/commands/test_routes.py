@@ -14,7 +14,6 @@ from lib.routes.route_samples import sample_routes
 
 from pyswarm.cli.commands import deployed_routes as deployed
 from pyswarm.cli.commands import following
-from pyswarm.common.rpc import access
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.routes import DEFAULT_ACME_DIRECTORY, DEFAULT_ACME_TERMS
@@ -363,14 +362,6 @@ def test_the_settings_and_the_local_ca_are_shown(pyswarm: Any, routes: ScriptedR
     assert "The first route creates it" in pyswarm.fails("proxy", "ca")
     routes.info.local_ca_pem = "PEM\n"
     assert pyswarm.ok("proxy", "ca") == "PEM\n"
-
-
-def test_older_managers_are_named_as_the_cause(pyswarm: Any, routes: ScriptedRoutes, monkeypatch: pytest.MonkeyPatch):
-    for method in access.rules():
-        if method.startswith("/pyswarm.v1.Routes/"):
-            monkeypatch.setitem(access._known_rules, method, access.CLOSED)
-    for command in ("route ls", "proxy ca", "proxy inspect", "proxy update --replicas=1"):
-        assert "until all managers are upgraded" in pyswarm.fails(*command.split())
 
 
 def test_route_ls_warns_once_of_a_port_that_is_not_served(pyswarm: Any, routes: ScriptedRoutes):

@@ -331,10 +331,6 @@ def test_update_sends_only_what_was_given(pyswarm: Any, volumes: ScriptedVolumes
     assert sent == [{"target": ""}, {"keep": "last=3"}, {"is_live": False}]
 
 
-def test_older_managers_are_told_apart_from_a_refusal(pyswarm: Any, control: FakeControl):
-    assert "Upgrade all managers" in pyswarm.fails("volume", "backup", "shop_data")
-
-
 @pytest.mark.long
 def test_viewers_and_scoped_users_see_the_backups_that_real_managers_let_them_see(pyswarm: Any):
     with user_cluster() as cluster:

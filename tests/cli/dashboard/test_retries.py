@@ -11,21 +11,15 @@ from typing import Any
 import pytest
 from lib.scale.sessions import time_passes
 from lib.sim.virtual_time import VirtualLoop
-from lib.specs.builders import a_service, a_task
 
 from pyswarm.cli.dashboard.fetchers import follow
 from pyswarm.cli.dashboard.mirror import Mirror
 from pyswarm.cli.dashboard.records import HistoryQuery, ImagesQuery, Query, TasksQuery, UsageQuery, Viewer
 from pyswarm.cli.dashboard.subscriptions import Subscriptions
-from pyswarm.cli.records import TaskList
-from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import NoLeader, NotLeader, PermissionDenied, Reason, SwarmError
-from pyswarm.proto.model.states import TaskState
-from pyswarm.proto.v1 import types_pb2
-from pyswarm.proto.v1.overview_pb2 import GetOverviewResponse
+from pyswarm.proto.errors import NoLeader, NotLeader, PermissionDenied, SwarmError
 
 SECONDS = 600
-OLDER_MANAGER = partial(PermissionDenied, "it is open to nobody", reason=Reason.UNKNOWN_METHOD)
+REFUSAL = partial(PermissionDenied, "it is open to admins")
 
 
 class FailingClient:
@@ -84,9 +78,9 @@ def mirror_of(client: Any) -> Mirror:
 
 
 @pytest.mark.parametrize("query", [UsageQuery(), HistoryQuery(), TasksQuery(), ImagesQuery()])
-def test_a_query_that_an_older_manager_refuses_is_repeated_once_a_minute(query: Query[Any]):
-    client = FailingClient(OLDER_MANAGER)
-    assert "Upgrade all managers" in subscribe(client, query)
+def test_a_query_that_is_refused_is_repeated_once_a_minute(query: Query[Any]):
+    client = FailingClient(REFUSAL)
+    assert "open to admins" in subscribe(client, query)
     assert 10 <= client.calls.total() <= 11
 
 
@@ -98,10 +92,10 @@ def test_a_query_is_repeated_soon_during_an_election(error: type[SwarmError]):
 
 
 @pytest.mark.long
-def test_the_mirror_backs_off_under_an_older_leader_however_often_the_cluster_changes():
-    mirror = mirror_of(client := FailingClient(OLDER_MANAGER))
+def test_the_mirror_backs_off_after_a_refusal_however_often_the_cluster_changes():
+    mirror = mirror_of(client := FailingClient(REFUSAL))
     run_for_ten_minutes(mirror.run)
-    assert "Upgrade all managers" in mirror.outage
+    assert "open to admins" in mirror.outage
     assert 10 <= client.calls["GetOverview"] <= 16
 
 
@@ -116,18 +110,3 @@ def test_the_mirror_asks_once_a_second_without_a_quorum():
     client = FailingClient(partial(NoLeader, "no quorum"))
     run_for_ten_minutes(mirror_of(client).run)
     assert SECONDS - 5 <= client.calls["GetOverview"] <= SECONDS + 1
-
-
-async def test_the_mirror_assesses_the_services_of_managers_that_report_no_health(monkeypatch: pytest.MonkeyPatch):
-    async def get_overview(*_args: object, **_kwargs: object) -> GetOverviewResponse:
-        services, statuses = [to_message(a_service(), types_pb2.Service)], [{"service_id": "web", "desired": 1}]
-        return GetOverviewResponse(version=1, is_complete=True, services=services, statuses=statuses)
-
-    monkeypatch.setattr("pyswarm.cli.dashboard.mirror.get_overview", get_overview)
-    tasks = TaskList((a_task(state=TaskState.FAILED, desired=TaskState.SHUTDOWN),), {}, {}, {})
-    info = SimpleNamespace(warnings=())
-    mirror = mirror_of(
-        SimpleNamespace(channel=None, info=partial(asyncio.sleep, 0, info), tasks=lambda **_: asyncio.sleep(0, tasks))
-    )
-    await mirror.refresh()
-    assert mirror.state.services["web"].health.state == "down"

@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from pyswarm.cli.client.nodes.join import is_unknown_call
 from pyswarm.cli.doctor.cluster_findings import connectivity_findings, node_findings
 from pyswarm.cli.doctor.facts import (
     Chain,
@@ -20,7 +19,6 @@ from pyswarm.cli.doctor.facts import (
     StoredNodeStatus,
 )
 from pyswarm.cli.doctor.machine_findings import FEATURES, machine_findings
-from pyswarm.proto.codec.errors import from_status
 
 DISK = Disk("/var/lib/pyswarm", "ext4", free_bytes=10 * 1024**3)
 MACHINE = Machine(
@@ -134,12 +132,6 @@ def test_a_worker_needs_one_reachable_manager_and_a_manager_needs_all() -> None:
 def test_a_slow_dns_server_and_a_small_path_mtu_are_warnings() -> None:
     assert problems(probes=(replace(REACHABLE, lookup_seconds=5.0),)) == [("names", "warning")]
     assert problems(probes=(replace(REACHABLE, full_udp=Reply.TOO_LONG),)) == [("mtu", "warning")]
-
-
-def test_an_unknown_call_on_an_older_manager_is_not_a_rejection() -> None:
-    message = "/pyswarm.v1.Dispatcher/GetOwnNode is not for a worker: it is open to nobody"
-    assert is_unknown_call(from_status(7, message, {}))
-    assert not is_unknown_call(from_status(7, "node n1 was removed from the cluster", {}))
 
 
 @pytest.mark.parametrize(

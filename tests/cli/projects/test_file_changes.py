@@ -16,7 +16,6 @@ from pyswarm.cli.projects.mounts.model import DeployedMounts, Merge
 from pyswarm.cli.projects.summary import FileChanges, ServiceSummary, Summary
 from pyswarm.cli.projects.summary_output import summary_text
 from pyswarm.common.specs.storage.untracked_files import UNTRACKED_FILE_BYTES_MAX, UNTRACKED_LABEL
-from pyswarm.proto.errors import InvalidArgument, Reason
 from pyswarm.proto.v1.layers_pb2 import ClusterImageStatus
 from pyswarm.proto.v1.runtime_pb2 import FolderConflict, FolderStatus
 
@@ -64,12 +63,6 @@ async def test_the_history_is_cleared_only_for_a_deploy_that_would_pass_for_a_ro
     assert (result.changes, requests) == ((), [([], True)] * is_rollback)
 
 
-@pytest.mark.parametrize("keeps_all", [False, True])
-async def test_a_warning_names_a_node_that_is_too_old_to_keep_all_files(folder, monkeypatch, keeps_all):
-    result, _ = await check(folder, monkeypatch, FolderStatus(images={"sub": "image"}, keeps_all=keeps_all))
-    assert any("node w1 runs an older version" in warning for warning in result.warnings()) != keeps_all
-
-
 def test_build_output_does_not_hide_a_replaced_secret():
     changes = FileChanges(".", replaced=(*(f"build/{number}.js" for number in range(9)), "config/secrets.yml"))
     summary = Summary("shop", (ServiceSummary("web", "update"),), file_changes=(changes,))
@@ -98,15 +91,3 @@ def test_neither_a_umask_nor_an_upgrade_needs_a_new_image_but_a_chmod_does(folde
     assert all(status(0o002, 0o664, stored).reference for stored in (usual, shared, released))
     assert status(0o022, 0o644, shared).reference
     assert not status(0o002, 0o644, shared).reference
-
-
-async def test_conflicts_are_also_found_through_an_older_manager(monkeypatch):
-    status = FolderStatus(conflicts=[FolderConflict(path=b"a")])
-
-    async def query(*_, image="", **__):
-        if image:
-            raise InvalidArgument("unknown field", remedy="", reason=Reason.UNKNOWN_FIELD)
-        return status
-
-    monkeypatch.setattr(conflicts, "query_folder", query)
-    assert await conflicts._preview(None, "shop", None, subpath="", manifest=b"m", image="built") is status

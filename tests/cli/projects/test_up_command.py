@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from pyswarm.cli.client.storage import stack_volumes
 from pyswarm.cli.commands import deployed_routes as deployed
 from pyswarm.cli.commands.projects import pinning, planning
 from pyswarm.cli.commands.stacks.request import StackRequest
@@ -18,7 +17,7 @@ from pyswarm.cli.projects.pipeline import Translation, translate_project
 from pyswarm.cli.projects.selection import named_services, with_dependencies
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
 from pyswarm.common.clients.image_pinning import ALWAYS, CHANGED
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Reason
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.routes import CertificateStatus, Route, RouteOptions
 from pyswarm.proto.model.spec import EndpointSpec, SecretSpec
 
@@ -81,13 +80,6 @@ def responding(*responses: Any) -> Any:
         return response
 
     return call
-
-
-async def test_an_older_manager_is_reported_as_a_limit_of_up(monkeypatch: pytest.MonkeyPatch):
-    stub = SimpleNamespace(ListStackVolumes=responding(PermissionDenied("closed", reason=Reason.UNKNOWN_METHOD)))
-    monkeypatch.setattr(stack_volumes, "service_stub", lambda *_: stub)
-    with pytest.raises(FailedPrecondition, match=r"`pyswarm up` .* need all managers upgraded"):
-        await stack_volumes.list_stack_volumes(SimpleNamespace(channel=None), "shop")
 
 
 def overview(*, is_pending: bool, **fields: Any) -> RouteOverview:

@@ -8,11 +8,9 @@ from msgspec.structs import replace
 
 from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.docker_api.cluster.service_json import spec_json
-from pyswarm.common.specs.newer_fields import check_keeps_newer_fields
 from pyswarm.engine.docker_json.docker_form import docker_spec
 from pyswarm.engine.docker_json.merge_update import merge_service_update
 from pyswarm.engine.docker_json.responses import TaskResponses, service_response
-from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import BRIDGE, PROXY_NETWORK_ID, NetworkReference, VirtualAddress
 from pyswarm.proto.model.objects import Revision, Service, Task
 from pyswarm.proto.model.routes import PROXY_NAME, Route
@@ -61,8 +59,3 @@ def test_changing_ports_and_networks_keeps_the_routes() -> None:
     assert len(spec.endpoint_spec.ports) == 1
     assert spec.endpoint_spec.routes == WEB.endpoint_spec.routes
     assert [each.network_name for each in spec.task_template.networks] == [BRIDGE]
-
-
-def test_a_client_of_an_earlier_release_cannot_drop_routes() -> None:
-    with pytest.raises(FailedPrecondition, match="routes"):
-        check_keeps_newer_fields(WEB, replace(WEB, endpoint_spec=EndpointSpec()))

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from pyswarm.common.rpc.server import serve_unix
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
 from pyswarm.proto.codec.messages import from_message, to_message
-from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, OutOfSequence, PermissionDenied, Reason
+from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, OutOfSequence
 from pyswarm.proto.model.network_views import NetworkViewUpdate
 from pyswarm.proto.model.objects import (
     Attachment,
@@ -40,7 +40,16 @@ from pyswarm.proto.model.objects import (
 from pyswarm.proto.model.spec import ClusterSpec, ConfigSpec, NodeSpec, SecretSpec, ServiceSpec
 from pyswarm.proto.model.states import Reachability, Role, UpdateState
 from pyswarm.proto.v1 import control_pb2 as pb
-from pyswarm.proto.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc, networks_pb2, networks_pb2_grpc, types_pb2
+from pyswarm.proto.v1 import (
+    control_pb2_grpc,
+    logs_pb2,
+    logs_pb2_grpc,
+    networks_pb2,
+    networks_pb2_grpc,
+    types_pb2,
+    volumes_pb2,
+    volumes_pb2_grpc,
+)
 
 Step = Callable[["FakeControl"], None]
 
@@ -59,7 +68,6 @@ class FakeControl(control_pb2_grpc.ControlServicer):
         self.networks: dict[str, Network] = {}
         self.views: dict[str, NetworkViewUpdate] = {}
         """What is on networks, by their ids."""
-        self.awaits_upgrade = False
         self.completed: dict[str, int] = {}
         """How many tasks of a job, by its id, have completed."""
         self.tasks: dict[str, Task] = {}
@@ -136,8 +144,8 @@ class FakeControl(control_pb2_grpc.ControlServicer):
         return to_message(node, types_pb2.Node)
 
     async def ExplainNodeLoss(self, request: pb.ExplainNodeLossRequest, context: Any) -> pb.NodeLossReport:
-        """Answer like a manager of an earlier release. `live_manager` has the prediction."""
-        raise PermissionDenied("this daemon does not serve the method", reason=Reason.UNKNOWN_METHOD)
+        """Predict that nothing is lost. `live_manager` has the real prediction."""
+        return pb.NodeLossReport(losses=[pb.NodeLoss()])
 
     async def RemoveNode(self, request: pb.RemoveNodeRequest, context: Any) -> pb.RemoveNodeResponse:
         self.requests.append(request)
@@ -334,7 +342,6 @@ class FakeNetworks(networks_pb2_grpc.NetworksServicer):
             networks=[to_message(network, types_pb2.Network) for network in found],
             used_ids=control.views,
             views=[to_message(view, networks_pb2.NetworkViewUpdate) for view in views],
-            awaits_upgrade=control.awaits_upgrade,
         )
 
     async def ConnectContainer(self, request: Any, context: Any) -> types_pb2.Attachment:
@@ -344,6 +351,11 @@ class FakeNetworks(networks_pb2_grpc.NetworksServicer):
     async def DisconnectContainer(self, request: Any, context: Any) -> networks_pb2.DisconnectContainerResponse:
         self._control.requests.append(request)
         return networks_pb2.DisconnectContainerResponse()
+
+
+class NoVolumes(volumes_pb2_grpc.VolumesServicer):
+    async def ListManagedVolumes(self, request: Any, context: Any) -> volumes_pb2.ListManagedVolumesResponse:
+        return volumes_pb2.ListManagedVolumesResponse()
 
 
 class FakeLogs(logs_pb2_grpc.LogsServicer):
@@ -391,5 +403,6 @@ def serving_control(path: Path, control: FakeControl) -> Iterator[None]:
         lambda server: control_pb2_grpc.add_ControlServicer_to_server(control, server),
         lambda server: networks_pb2_grpc.add_NetworksServicer_to_server(FakeNetworks(control), server),
         lambda server: logs_pb2_grpc.add_LogsServicer_to_server(FakeLogs(control), server),
+        lambda server: volumes_pb2_grpc.add_VolumesServicer_to_server(NoVolumes(), server),
     ):
         yield

@@ -90,35 +90,14 @@ def test_ascii_metadata_only_outside_bin_keys_and_bounded_text(letter: str) -> N
     assert dict(metadata)[LEADER_KEY] == "m1"
 
 
-def test_a_missing_object_is_named_apart_from_the_message_or_else_inferred_from_it() -> None:
-    reworded = errors.no_such_object("service", "wéb")
-    reworded.message = "nothing here"
-    for error in (reworded, errors.NotFound("no such service: wéb")):
-        status, details, metadata = to_status(error)
-        assert from_status(status, details, dict(metadata)).subject == "service wéb"
+def test_a_missing_object_is_named_apart_from_the_message() -> None:
+    error = errors.no_such_object("service", "wéb")
+    error.message = "nothing here"
+    status, details, metadata = to_status(error)
+    assert from_status(status, details, dict(metadata)).subject == "service wéb"
 
 
 def test_a_reason_survives_a_reworded_message_and_keeps_the_released_code() -> None:
     status, details, metadata = to_status(errors.NotFound("nothing here", reason=errors.Reason.IMAGE_NOT_FOUND))
     assert dict(metadata)["pyswarm-code"] == "not-found"
     assert from_status(status, details, dict(metadata)).reason == errors.Reason.IMAGE_NOT_FOUND
-
-
-@pytest.mark.parametrize(
-    ("error", "reason"),
-    [
-        (errors.NotFound("no such image on this node: web:1"), errors.Reason.IMAGE_NOT_FOUND),
-        (errors.PermissionDenied("/X/Y is not for a worker: it is open to nobody"), errors.Reason.UNKNOWN_METHOD),
-        (errors.AlreadyExists("a service called web already exists"), errors.Reason.NAME_TAKEN),
-        (errors.FailedPrecondition('executable "x" not found in $PATH'), errors.Reason.COMMAND_NOT_FOUND),
-        (errors.FailedPrecondition("cannot start a paused container, try unpause"), errors.Reason.CONTAINER_PAUSED),
-        (errors.PermissionDenied("service a: no\nservice b: mounts: not allowed"), errors.Reason.FIELDS_REFUSED),
-        (errors.NotFound("node n1 is not part of it", remedy=errors.NodeRemoved.remedy), errors.Reason.NODE_REMOVED),
-        (errors.NotFound("node n1 is not part of this cluster"), ""),
-        (errors.InvalidArgument("no such image"), ""),
-        (errors.NotFound("no such container: web"), ""),
-    ],
-)
-def test_the_reason_of_a_released_daemon_is_inferred_from_its_text(error: errors.SwarmError, reason: str) -> None:
-    status, details, metadata = to_status(error)
-    assert from_status(status, details, dict(metadata)).reason == reason

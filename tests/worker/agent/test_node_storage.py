@@ -35,12 +35,3 @@ async def test_only_an_unused_plain_volume_of_the_stack_is_removed(fields: dict[
     with pytest.raises(FailedPrecondition, match=expected) if isinstance(expected, str) else nullcontext():
         assert await node_storage._remove_volume(runtime, AsyncMock(), query) == expected
     assert runtime.RemoveVolume.called == (expected == NodeStorageAnswer(is_removed=True))
-
-
-async def test_a_projects_folder_is_not_deleted_for_a_leader_that_cannot_record_a_copy() -> None:
-    runtime, volume = AsyncMock(), {"name": "shop_dir.uploads", "labels": {STACK_LABEL: "shop"}}
-    runtime.ListVolumes.return_value = runtime_pb2.ListVolumesResponse(volumes=[volume])
-    query = NodeStorageQuery(remove_volume="shop_dir.uploads", required_stack="shop")
-    with pytest.raises(FailedPrecondition, match="too old to retain a copy"):
-        await node_storage._remove_volume(runtime, AsyncMock(), query)
-    assert not runtime.RemoveVolume.called

@@ -10,13 +10,13 @@ from typing import Any, Final
 from google.protobuf.message import Message
 from msgspec import Struct
 
-from pyswarm.common.specs.newer_fields import clear_userns_host
 from pyswarm.common.specs.storage.image_mounts import merges_of
 from pyswarm.common.template.placeholders import with_newer_field_checks
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask, AssignmentDiff
 from pyswarm.manager.core.dispatcher.networks.sent_networks import NOTHING, PendingUpdate
 from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.model.confinement import OF_THE_NODE
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.network_views import MeshViewUpdate, NetworkViewUpdate
 from pyswarm.proto.model.objects import Config, Secret
@@ -82,7 +82,7 @@ class EncodedSpecs:
                 if merges_of(revision.task_template)
                 else 0.0,
             )
-            clear_userns_host(encoded.spec)
+            _clear_userns_host(encoded.spec)
         return encoded
 
 
@@ -238,3 +238,10 @@ def _parts(
         if kind in agent.kinds:
             agent.withdraw(part.assignments, kind, id)
     yield part
+
+
+def _clear_userns_host(task: types_pb2.TaskSpec) -> None:
+    """`userns_mode: host` only opts out of the managers' default. Nodes know just `auto`."""
+    for container in (task.container_spec, *(companion.container_spec for companion in task.companions)):
+        if container.user_namespace == OF_THE_NODE:
+            container.ClearField("user_namespace")

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.storage.folder_volumes import COPY_DAYS, is_folder_volume, restore_command
+from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
 from pyswarm.common.specs.storage.replica_volumes import with_replica_volume
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.image_reference import parse_reference
@@ -104,11 +104,8 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
 
         await self._write(forget)
 
-        notes = [rules.remaining_data(snapshot, name, node_id)]
-        if copy is not None and not request.reads_copy_id:
-            command = restore_command(name, copy.id)
-            notes.insert(0, f"a copy of volume {name} is retained for up to {COPY_DAYS} days: `{command}` restores it")
-        return pb.RemoveStackVolumeResponse(note="; ".join(filter(None, notes)), copy_id=copy.id if copy else "")
+        note = rules.remaining_data(snapshot, name, node_id)
+        return pb.RemoveStackVolumeResponse(note=note, copy_id=copy.id if copy else "")
 
     async def _retire_on(
         self, node: Node, request: pb.RemoveStackVolumeRequest

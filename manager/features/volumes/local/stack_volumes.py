@@ -6,6 +6,7 @@ is external: its node tells that by the volume's label. manager/features/volumes
 
 from collections.abc import Iterator
 
+from pyswarm.common import previous_release
 from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
 from pyswarm.common.values.volume_name import check_volume_name, is_volume_name
 from pyswarm.manager.core.ownership.volume_names import VolumeUse, volumes_used
@@ -35,7 +36,7 @@ def stack_volumes(snapshot: Snapshot, stack: str) -> list[pb.StackVolume]:
             node_id=node_id,
             node_name=node_name,
             is_node_lost=is_lost(snapshot.node(node_id)),
-            is_retainable=is_folder_volume(name, stack=stack),
+            is_retainable=previous_release.CLIENTS_NEED_SUPPORT_FLAGS and is_folder_volume(name, stack=stack),
         )
         for name in sorted(set(_recorded_names(snapshot, stack)))
         if is_volume_name(name) and _belongs_to(snapshot, name, stack)

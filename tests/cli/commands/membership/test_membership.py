@@ -117,14 +117,8 @@ def test_join_warns_of_an_address_on_another_interface_than_the_route_to_the_man
     assert ("node update --advertise-addr eth0 self" in result.err) == warns
 
 
-def test_other_ports_are_passed_on_unless_pyswarmd_would_ignore_them(
-    pyswarm: Any, pyswarmd: FakeSupervisor, control: Any
-) -> None:
+def test_other_ports_are_passed_on(pyswarm: Any, pyswarmd: FakeSupervisor, control: Any) -> None:
     flags = ("--advertise-addr", "10.0.0.1", "--listen-addr", "0.0.0.0:3377", "--raft-port", "8946")
-    for command in (("init",), ("join", "--token", "x", "10.0.0.9")):
-        assert "pyswarmd is older" in pyswarm.fails(*command, *flags)
-    pyswarm.ok("init", "--advertise-addr", "10.0.0.1:2377")
-    pyswarmd.answers["status"] = [{**STATUS, "ports": {}}]
     assert "SWMTKN-1-d-worker 10.0.0.1:3377\n" in pyswarm.ok("init", *flags)
     assert pyswarmd.asked[-1].items() >= {"listen_addr": "0.0.0.0", "port": 3377, "raft_port": 8946}.items()
 
@@ -567,7 +561,6 @@ def test_a_node_that_rejoins_warns_if_no_manager_answers_at_the_given_address(
     [
         ("10.0.0", "self", "neither an IP address nor a DNS name"),
         ("10.0.0.2", "other", "`pyswarm node update --manager-addr 10.0.0.2 self` on that machine"),
-        ("10.0.0.2", "self", "pyswarmd is older"),
     ],
 )
 def test_a_managers_address_that_cannot_be_used_changes_nothing(

@@ -21,7 +21,7 @@ from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, NetworkT
 from pyswarm.proto.model.objects import Network, Revision
 from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import NodeState
-from pyswarm.proto.v1 import control_pb2, networks_pb2, runtime_pb2_grpc
+from pyswarm.proto.v1 import networks_pb2, runtime_pb2_grpc
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
 BACK = Network(
@@ -244,14 +244,6 @@ def test_mesh_nodes_are_named_by_constraints_and_an_empty_one_means_all(pyswarm:
 def deploy(pyswarm: Any, more: str = "") -> Any:
     text = f"services: {{web: {{image: web:1}}, dns: {{image: dns:1, network_mode: host}}}}\n{more}"
     return pyswarm.run("stack", "deploy", "-d", "--resolve-image", "never", "-c", "-", "s", input=text)
-
-
-def test_implied_stack_networks_are_skipped_while_managers_are_upgraded(pyswarm: Any, control: FakeControl) -> None:
-    control.awaits_upgrade = True
-    result = deploy(pyswarm)
-    assert (result.status, result.err.startswith("Warning: some managers run a version without network")) == (0, True)
-    assert "networks" not in str(control.last_request(control_pb2.ApplyStackRequest))
-    assert "the stack declares networks, but some" in deploy(pyswarm, "networks: {default: {internal: true}}").err
 
 
 def test_an_external_network_that_is_missing_is_named_with_its_line(pyswarm: Any, cluster: FakeControl) -> None:

@@ -13,9 +13,8 @@ from lib.pki.certificates import CertificateMaker
 from lib.specs.builders import a_network, a_node, with_overlay
 
 from pyswarm.common.node.node_record import ManagerAddress, NodeRecord, to_json
-from pyswarm.common.rpc import access, server
+from pyswarm.common.rpc import server
 from pyswarm.common.rpc.tls import server_credentials
-from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, networks_pb2_grpc, runtime_pb2_grpc
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -126,18 +125,6 @@ def test_a_stack_reports_the_networks_that_it_creates_removes_and_keeps(pyswarm:
     result = pyswarm.ok("stack", "rm", "s").splitlines()
     assert set(result[2:]) == {"Removing network s_default", "Network s_back is kept: others use it"}
     assert stored(pyswarm) == ["s_back"]
-
-
-def test_a_stack_is_deployed_by_a_leader_that_does_not_know_networks(
-    pyswarm: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(
-        server, "rule_of", lambda method: access.CLOSED if ".Networks/" in method else access.rule_of(method)
-    )
-    with live_manager(pyswarm.paths.manager_socket) as live:
-        result = pyswarm.run("stack", "deploy", "-d", *FROM_INPUT, input="services: {web: {image: web:1}}")
-        assert (result.status, result.out, "Warning: some" in result.err) == (0, "Creating service s_web\n", True)
-        assert not list(live.snapshot.all(Network))
 
 
 async def test_a_worker_queries_its_known_managers_with_its_certificate(pyswarm: Any, tmp_path: Path) -> None:

@@ -157,11 +157,6 @@ def check_refused_during_an_upgrade(pyswarm: Any) -> None:
     assert "the registry login was not stored, because not all managers are upgraded" in result.err
 
 
-def test_a_mixed_cluster_stores_no_login(pyswarm: Any, mixed: LiveManager) -> None:
-    check_refused_during_an_upgrade(pyswarm)
-    assert stored(mixed) == {"web": []}
-
-
 @pytest.fixture
 def release(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the fake manager answer the login methods in a release's words."""
@@ -171,9 +166,3 @@ def release(monkeypatch: pytest.MonkeyPatch) -> None:
 
     for method in ("SetRegistryLogin", "ListRegistryLogins"):
         monkeypatch.setattr(FakeControl, method, unknown)
-
-
-@pytest.mark.usefixtures("release")
-def test_managers_of_a_release_are_sent_no_login(pyswarm: Any, control: Any) -> None:
-    check_refused_during_an_upgrade(pyswarm)
-    assert len(control.services) == 1

@@ -33,13 +33,6 @@ def test_an_option_that_lifts_a_restriction_is_left_out(pyswarm: Any, control: F
     assert "s_web runs without security_opt" in result.err
 
 
-def test_network_mode_none_is_not_left_out_for_an_old_node(pyswarm: Any, control: FakeControl, tmp_path: Path) -> None:
-    control.add(a_node("n1"))
-    result = deploy(pyswarm, tmp_path, "network_mode: none")
-    assert result.status == 1
-    assert "s_web would have network access" in result.err
-
-
 @pytest.mark.long
 @pytest.mark.parametrize("external", ["false", "true"])
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ class FakeNeeds(needs_pb2_grpc.NeedsServicer):
     [
         pytest.param(BIND, None, "Warning: asked with 0 services\n", id="before anything is created"),
         pytest.param((), None, "", id="no request for a service without requirements"),
-        pytest.param(BIND, PermissionDenied("it is open to nobody"), "", id="an older manager is passed over"),
+        pytest.param(BIND, PermissionDenied("it is open to admins"), "", id="a refusal is left to the next call"),
     ],
 )
 def test_create_warns_of_unmet_requirements(

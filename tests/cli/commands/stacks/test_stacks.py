@@ -210,8 +210,9 @@ def test_rm_removes_what_is_left_of_a_stack_without_services(pyswarm: Any, tmp_p
     file = tmp_path / "shop.yaml"
     file.write_text("services:\n  web:\n    image: r/web:1\n    configs: [motd]\nconfigs:\n  motd: {content: hello}\n")
     with live_manager(pyswarm.paths.manager_socket) as live:
+        live.upgrade()
         pyswarm.ok("stack", "deploy", "-d", "--resolve-image", "never", "-c", str(file), "shop")
         pyswarm.ok("service", "rm", "shop_web")
-        assert pyswarm.ok("stack", "rm", "shop") == "Removing config shop_motd\n"
+        assert pyswarm.ok("stack", "rm", "shop") == "Removing config shop_motd\nRemoving network shop_default\n"
         assert list(live.snapshot.configs()) == []
         assert pyswarm.run("stack", "rm", "shop").err == "Nothing found in stack: shop\n"

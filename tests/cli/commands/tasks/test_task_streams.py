@@ -16,7 +16,7 @@ from lib.specs.builders import a_node, a_service, a_task
 
 from pyswarm.cli.client.relay import MESSAGE_BYTES_MAX, combine_data
 from pyswarm.cli.commands.tasks.exec_all import LINE_BYTES_MAX, PARALLEL_MAX, LineSplitter
-from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, Reason, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, Unavailable
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import logs_pb2, runtime_pb2_grpc
 from pyswarm.proto.v1.relay_pb2 import RelayOutput
@@ -91,12 +91,6 @@ def test_a_broken_stream_exits_with_125(pyswarm: Any, relay: FakeRelay, command:
 def test_a_refusal_exits_with_1(pyswarm: Any, relay: FakeRelay, before: list):
     relay.script = responding(*before, FailedPrecondition("it is paused", remedy="Unpause it."))
     assert pyswarm.fails("service", "exec", "web.1", "sh") == "Error: it is paused\nUnpause it.\n"
-
-
-def test_an_older_manager_asks_for_an_upgrade(pyswarm: Any, relay: FakeRelay):
-    relay.script = responding(PermissionDenied("it is open to nobody", reason=Reason.UNKNOWN_METHOD))
-    for command in ("exec web sh", "cp web:/a -", "port-forward web :80"):
-        assert "Upgrade all managers" in pyswarm.fails("service", *command.split())
 
 
 def test_all_gives_every_task_the_input_and_runs_eight_at_a_time(pyswarm: Any, managers: FakeControl, relay: FakeRelay):

@@ -11,7 +11,7 @@ from pyswarm.manager.api.access.elevation import elevations
 from pyswarm.manager.api.access.redaction import redact
 from pyswarm.manager.api.public import public
 from pyswarm.manager.core.ownership.volume_names import volumes_used
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, PermissionDenied
+from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.spec import (
     ConfigReference,
     ConfigSpec,
@@ -107,26 +107,3 @@ def test_viewers_and_workers_read_no_value_of_any_container() -> None:
         for_viewer = json.encode(redact(subject, UserRole.VIEWER, None)).decode()
         assert "hunter2" not in for_viewer + json.encode(public(subject)).decode()
         assert (for_viewer.count("Authorization: (hidden)"), SIDECAR_IMAGE in for_viewer) == (4, True)
-
-
-async def test_an_update_that_looks_like_an_older_clients_is_refused() -> None:
-    api, spec = await AccessApi.start(), with_companions(a_sidecar(), spec=WEB)
-    await api.create(spec)
-    with pytest.raises(FailedPrecondition, match="may not know: sidecars or init containers"):
-        await api.update(WEB)
-    await api.update(WEB, removes_newer_fields=True)
-    await api.roll_back("shop_web")
-    assert api.service("shop_web").spec == spec
-    await api.deploy("shop", WEB)
-    assert api.service("shop_web").spec == WEB
-
-
-async def test_an_older_client_that_writes_a_task_volume_back_as_a_tmpfs_is_told_to_upgrade() -> None:
-    api = await AccessApi.start()
-    stripped = container(mounts=(Mount(MountType.TMPFS, "logs", "/logs"),))(WEB)
-    await api.create(WEB)
-    with pytest.raises(InvalidArgument, match="source"):
-        await api.update(stripped)
-    await api.update(container(mounts=(Mount(MountType.TASK, "logs", "/logs"),))(WEB))
-    with pytest.raises(FailedPrecondition, match="may not know: task volumes\nUpgrade the client"):
-        await api.update(stripped)

@@ -232,15 +232,6 @@ async def test_the_first_public_host_shows_the_terms() -> None:
     assert not (await api.deploy("wiki", routed("wiki_web", "wiki.example.com"))).warnings
 
 
-async def test_an_older_client_cannot_drop_routes_unknowingly() -> None:
-    api = await RouteApi.start()
-    await api.create(WEB)
-    with pytest.raises(FailedPrecondition, match="routes"):
-        await api.update(in_stack("shop_web"))
-    await api.update(in_stack("shop_web"), removes_newer_fields=True)
-    assert not api.service("shop_web").virtual_addresses
-
-
 async def test_routes_wait_for_all_managers_to_be_upgraded() -> None:
     api = await RouteApi.start()
     await api.writer.write((Update(replace(api.store.view.cluster, format=2)),))

@@ -138,11 +138,11 @@ async def test_a_write_of_the_wildcard_or_of_a_host_below_it_warns():
 async def test_a_client_that_drops_the_field_cannot_open_the_path():
     api = await RouteApi.start()
     await api.deploy("shop", service("shop_web", HOST, REPORTS))
-    dropped, flags = service("shop_web", HOST, "path=/reports"), {"removes_route_options": True}
+    dropped = service("shop_web", HOST, "path=/reports")
     with pytest.raises(FailedPrecondition, match=r"remove `inherit` from route a\.test/reports"):
-        await api.update(dropped, **flags)
+        await api.update(dropped)
     with pytest.raises(FailedPrecondition, match="remove `inherit`"):
-        await api.deploy("shop", dropped, **flags)
+        await api.deploy("shop", dropped)
     (warning,) = (await api.deploy("shop", service("shop_web", HOST, "path=/reports,inherit=false"))).warnings
     assert "a.test/reports loses its allow" in warning
 

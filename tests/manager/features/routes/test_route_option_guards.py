@@ -11,7 +11,7 @@ from pyswarm.common.rules.tasks.served_ports import routed_ports
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.codec.messages import to_message
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
+from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import EndpointSpec, ServiceSpec
 from pyswarm.proto.v1 import control_pb2 as pb
@@ -39,17 +39,14 @@ async def test_options_wait_for_the_last_manager() -> None:
         await api.update(PROTECTED)
 
 
-async def test_options_are_removed_only_by_a_client_that_knows_them() -> None:
+async def test_removing_options_warns_and_replaces_no_task() -> None:
     api = await RouteApi.start()
     await api.deploy("shop", PROTECTED)
     version = api.service("shop_web").spec_version
-    for write in (api.update(OPEN, removes_newer_fields=True), api.deploy("shop", OPEN)):
-        with pytest.raises(FailedPrecondition, match="remove the options"):
-            await write
-    response = await api.deploy("shop", OPEN, removes_route_options=True)
+    response = await api.deploy("shop", OPEN)
     assert "a.test" in "".join(warning for warning in response.warnings if "allow" in warning)
     await api.update(PROTECTED)
-    await api.update(OPEN, removes_route_options=True)
+    await api.update(OPEN)
     assert api.service("shop_web").spec_version == version
 
 

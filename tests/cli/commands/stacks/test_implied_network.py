@@ -1,4 +1,4 @@
-"""A stack file from before networks, deployed while not every node carries them."""
+"""A stack file without networks, deployed while not every node can carry them."""
 
 from typing import Any
 
@@ -12,8 +12,7 @@ from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import control_pb2 as pb
 
 FILE = "services: {web: {image: web:1}, dns: {image: dns:1, network_mode: host}}\n"
-NEW = with_overlay(a_node("n1", hostname="new"))
-OLD = a_node("n2", hostname="old")
+CAPABLE = with_overlay(a_node("n1", hostname="new"))
 BARE = with_overlay(a_node("n3", hostname="bare"), 3, has_overlay=False, lacks="no vxlan")
 WHOLE = (["s_default"], [["s_default"], ["host"]])
 
@@ -29,42 +28,29 @@ def deployed(pyswarm: Any, control: FakeControl, *nodes: Node, text: str = FILE)
     return ([spec.name for spec in asked.networks], of_services), result.err
 
 
-def test_a_stack_gets_no_networks_while_an_agent_lacks_network_support(pyswarm: Any, control: FakeControl) -> None:
-    networks, warned = deployed(pyswarm, control, NEW, OLD)
-    assert networks == ([], [[], []])
-    assert "network s_default is skipped" in warned
-    assert "old runs a version without networks" in warned
-    assert "network_mode is ignored for s_dns" in warned
-
-
 def test_a_kernel_without_tunnels_skips_only_the_default_network(pyswarm: Any, control: FakeControl) -> None:
-    networks, warned = deployed(pyswarm, control, NEW, BARE)
+    networks, warned = deployed(pyswarm, control, CAPABLE, BARE)
     assert (networks, "bare: no vxlan" in warned, "network_mode" in warned) == (([], [[], ["host"]]), True, False)
 
 
 def test_a_down_node_does_not_block_the_stack_network(pyswarm: Any, control: FakeControl) -> None:
-    assert deployed(pyswarm, control, NEW, a_node("n2", state=NodeState.DOWN)) == (WHOLE, "")
+    assert deployed(pyswarm, control, CAPABLE, a_node("n2", state=NodeState.DOWN)) == (WHOLE, "")
 
 
 def test_a_stack_keeps_the_default_network_that_it_has(pyswarm: Any, control: FakeControl) -> None:
     control.networks["s_default"] = a_network("s_default")
-    assert deployed(pyswarm, control, NEW, OLD) == (WHOLE, "")
-
-
-def test_a_service_keeps_the_mode_that_it_has(pyswarm: Any, control: FakeControl) -> None:
-    control.add(a_service("s_dns", labels={STACK_LABEL: "s"}, networks=("host",)))
-    assert deployed(pyswarm, control, OLD)[0] == ([], [[], ["host"]])
+    assert deployed(pyswarm, control, CAPABLE, BARE) == (WHOLE, "")
 
 
 def test_networks_that_a_file_names_are_never_left_out(pyswarm: Any, control: FakeControl) -> None:
-    assert deployed(pyswarm, control, OLD, text=FILE + "networks: {default: {}}") == (WHOLE, "")
+    assert deployed(pyswarm, control, BARE, text=FILE + "networks: {default: {}}") == (WHOLE, "")
 
 
 def test_a_node_that_has_just_joined_gets_time_to_report(
     pyswarm: Any, control: FakeControl, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def meanwhile(_: float) -> None:
-        control.add(NEW)
+        control.add(CAPABLE)
 
     monkeypatch.setattr(stack_networks, "sleep", meanwhile)
     assert deployed(pyswarm, control, a_node("n1", state=NodeState.UNKNOWN)) == (WHOLE, "")
@@ -79,8 +65,8 @@ def test_the_wait_for_a_node_that_never_reports_is_bounded(
 
 
 def test_the_request_marks_that_a_service_leaves_its_networks_on_purpose(pyswarm: Any, control: FakeControl) -> None:
-    deployed(pyswarm, control, NEW)
-    assert not control.last_request(pb.ApplyStackRequest).leaves_networks, "managers of the release would refuse it"
+    deployed(pyswarm, control, CAPABLE)
+    assert not control.last_request(pb.ApplyStackRequest).leaves_networks
     control.add(a_service("s_db", labels={STACK_LABEL: "s"}, networks=("s_default",)))
     deployed(pyswarm, control, text="services: {db: {image: db:1, network_mode: bridge}}")
     assert control.last_request(pb.ApplyStackRequest).leaves_networks
