@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final
 
-HIDDEN: Final = "(hidden)"
+from pyswarm.common.specs.masking import HIDDEN
 
 VOLUME_ERROR: Final = "an admin can see the cause with `pyswarm volume history`"
 """Replaces the errors of volume jobs for scoped users: they may name any volume, container or file of a set."""

@@ -1,16 +1,15 @@
 """Diff two service specs: one line for each field, named as in the object model (pure).
 
-Values of environment variables, probe headers and secret log options are left out.
+Plans end up in the logs of CI jobs, so values are shown only as masking.py leaves them.
 """
 
 from collections.abc import Iterator, Mapping
 from enum import Enum
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
-from msgspec.structs import replace
 
-from pyswarm.common.specs.log_settings import SECRET_OPTIONS
+from pyswarm.common.specs.masking import masked_spec
 from pyswarm.common.values.route_options import format_options
 from pyswarm.common.values.routes import format_route, route_key
 from pyswarm.proto.model.networks import NetworkReference
@@ -18,8 +17,6 @@ from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import (
     Companion,
     ConfigReference,
-    ContainerSpec,
-    HealthConfig,
     Mount,
     SecretReference,
     ServiceSpec,
@@ -28,78 +25,81 @@ from pyswarm.proto.model.spec import (
 _Attachment = Mount | SecretReference | ConfigReference
 
 
+class _Difference(NamedTuple):
+    """`values` is "old -> new", or empty if `subject` says it all. `separator` stands between them."""
+
+    subject: str
+    values: str = ""
+    separator: str = ": "
+
+
 def differences(old: ServiceSpec, new: ServiceSpec) -> tuple[str, ...]:
-    """Return `field: old -> new` for each field that differs."""
-    return tuple(_differences("", old, new))
+    """Return `field: old -> new` for each field that differs, or `field: changed` if only masked text does."""
+    if old == new:
+        return ()
+    shown = {each.subject: each.values for each in _differences("", masked_spec(old), masked_spec(new))}
+
+    lines = []
+    for subject, values, separator in _differences("", old, new):
+        if shown.get(subject):
+            lines.append(subject + separator + shown[subject])
+        elif values and not subject.endswith(" changed"):
+            lines.append(f"{subject}{separator}changed")
+        else:
+            lines.append(subject)
+    return tuple(lines)
 
 
-def hide_values(container: ContainerSpec, placeholder: str) -> ContainerSpec:
-    """Return the container with the values of its variables and probe headers replaced, for display."""
-
-    def mask_headers(probe: HealthConfig) -> HealthConfig:
-        return replace(probe, headers=tuple(f"{name}: {placeholder}" for name, _ in _pairs(probe.headers, ":")))
-
-    def mask_variables(env: tuple[str, ...]) -> tuple[str, ...]:
-        return tuple(f"{entry.partition('=')[0]}={placeholder}" if "=" in entry else entry for entry in env)
-
-    return replace(
-        container,
-        env=mask_variables(container.env),
-        post_start=tuple(replace(hook, env=mask_variables(hook.env)) for hook in container.post_start),
-        healthcheck=mask_headers(container.healthcheck),
-        readiness=mask_headers(container.readiness),
-    )
-
-
-def _differences(path: str, old: Any, new: Any) -> Iterator[str]:
+def _differences(path: str, old: Any, new: Any) -> Iterator[_Difference]:
     if old == new:
         return
+    reordered = [_Difference(f"{path}: order changed")]
     if isinstance(old, msgspec.Struct) and type(old) is type(new):
         for name in old.__struct_fields__:
             yield from _differences(f"{path}.{name}" if path else name, getattr(old, name), getattr(new, name))
     elif path.endswith((".env", ".headers")):
         separator = "=" if path.endswith(".env") else ":"
-        lines = list(_keys(path, dict(_pairs(old, separator)), dict(_pairs(new, separator)), hide_values=True))
-        yield from lines or [f"{path}: order changed"]
+        yield from list(_keys(path, dict(_pairs(old, separator)), dict(_pairs(new, separator)))) or reordered
     elif path.endswith(".post_start"):
-        yield f"{path}: changed"  # the hooks have variables, whose values are not shown
+        yield _Difference(f"{path}: changed")
     elif path.endswith(".companions"):
         yield from _companions(path, old, new)
     elif path.endswith(".routes"):
-        yield from list(_routes(path, old, new)) or [f"{path}: order changed"]
+        yield from list(map(_Difference, _routes(path, old, new))) or reordered
     elif isinstance(old, tuple) and isinstance(new, tuple) and isinstance((old or new)[0], _Attachment):
-        yield from list(_attachments(path, old, new)) or [f"{path}: order changed"]
+        yield from list(_attachments(path, old, new)) or reordered
     elif isinstance(old, Mapping) and isinstance(new, Mapping):
-        yield from _keys(path, old, new, hide_values=False)
+        yield from _keys(path, old, new)
     else:
-        yield f"{path}: {_format_value(old)} -> {_format_value(new)}"
+        yield _Difference(path, f"{_format_value(old)} -> {_format_value(new)}")
 
 
-def _companions(path: str, old: tuple[Companion, ...], new: tuple[Companion, ...]) -> Iterator[str]:
+def _companions(path: str, old: tuple[Companion, ...], new: tuple[Companion, ...]) -> Iterator[_Difference]:
     before, after = ({c.name: c for c in companions} for companions in (old, new))
-    yield from (f"{path}: {name} removed" for name in before if name not in after)
+    yield from (_Difference(f"{path}: {name} removed") for name in before if name not in after)
     for name, companion in after.items():
         if name in before:
             yield from _differences(f"{path}.{name}", before[name], companion)
         else:
-            yield f"{path}: {name} added ({companion.kind.name.lower()}, {companion.container_spec.image})"
+            yield _Difference(f"{path}: {name} added ({companion.kind.name.lower()}, {companion.container_spec.image})")
     if [name for name in before if name in after] != [name for name in after if name in before]:
-        yield f"{path}: {', '.join(before)} -> {', '.join(after)}"
+        yield _Difference(path, f"{', '.join(before)} -> {', '.join(after)}")
 
 
-def _attachments(path: str, old: tuple[_Attachment, ...], new: tuple[_Attachment, ...]) -> Iterator[str]:
+def _attachments(path: str, old: tuple[_Attachment, ...], new: tuple[_Attachment, ...]) -> Iterator[_Difference]:
     """Compare mounts, secrets or configs by where they appear in the container."""
     before, after = ({_target(item): item for item in items} for items in (old, new))
-    yield from (f"{path}: {key} removed ({_source(item)})" for key, item in before.items() if key not in after)
+    for key, item in before.items():
+        if key not in after:
+            yield _Difference(f"{path}: {key} removed ({_source(item)})")
     for key, item in after.items():
         if key not in before:
-            yield f"{path}: {key} added ({_source(item)})"
+            yield _Difference(f"{path}: {key} added ({_source(item)})")
             continue
         is_replaced = _source(before[key]) != _source(item)
-        for line in _differences("", before[key], item):
-            field, _, change = line.partition(": ")
+        for field, values, _ in _differences("", before[key], item):
             if not (is_replaced and field in ("secret_id", "config_id")):
-                yield f"{path}: {key} changed: {field} {change}"
+                yield _Difference(f"{path}: {key} changed: {field.replace(': ', ' ', 1)}", values, " ")
 
 
 def _target(item: _Attachment) -> str:
@@ -131,14 +131,12 @@ def _format_route(route: Route) -> str:
     return f"{format_route(route)} ({', '.join(details)})" if details else format_route(route)
 
 
-def _keys(path: str, old: Mapping[str, Any], new: Mapping[str, Any], *, hide_values: bool) -> Iterator[str]:
+def _keys(path: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[_Difference]:
     for key in sorted(old.keys() | new.keys()):
-        if old.get(key) == new.get(key):
-            continue
-        change = "added" if key not in old else "removed" if key not in new else "changed"
-        show_values = change == "changed" and not hide_values and key not in SECRET_OPTIONS
-        values = f": {_format_value(old[key])} -> {_format_value(new[key])}" if show_values else ""
-        yield f"{path}: {key} {change}{values}"
+        if key not in old or key not in new:
+            yield _Difference(f"{path}: {key} {'added' if key in new else 'removed'}")
+        elif old[key] != new[key]:
+            yield _Difference(f"{path}: {key} changed", f"{_format_value(old[key])} -> {_format_value(new[key])}")
 
 
 def _pairs(entries: tuple[str, ...], separator: str) -> Iterator[tuple[str, str]]:

@@ -24,6 +24,7 @@ from pyswarm.common.specs.canary import canary_problems
 from pyswarm.common.specs.constraint import parse_constraint, parse_preference
 from pyswarm.common.specs.devices.gpu_reservations import task_problems
 from pyswarm.common.specs.log_settings import log_driver_problems
+from pyswarm.common.specs.masking import masked_text_problems
 from pyswarm.common.specs.storage.backup_labels import default_label_problems
 from pyswarm.common.specs.storage.single_node_labels import single_node_label_problems
 from pyswarm.common.template.spec_texts import ordinal_problems
@@ -99,6 +100,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     """Yield the problems of `spec` one by one, so that the stack file loader can add line numbers."""
     template = spec.task_template
     yield from _name_problems("service name", spec.name)
+    yield from masked_text_problems(spec)
     yield from label_problems(spec.labels)
     yield from container_problems(template.container_spec)
     if template.container_spec.tuning is not None:

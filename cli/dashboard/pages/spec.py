@@ -11,27 +11,24 @@ from pyswarm.cli.dashboard.records import ClusterView
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.view.pretty import Field
 from pyswarm.cli.view.services.service_pretty import service_fields
-from pyswarm.common.specs.differences import differences, hide_values
-from pyswarm.common.specs.log_settings import SECRET_OPTIONS
+from pyswarm.common.specs.differences import differences
+from pyswarm.common.specs.masking import masked_spec
 from pyswarm.proto.model.objects import Service
-from pyswarm.proto.model.spec import containers_of, map_containers
 
 _ENTRIES_MAX: Final = 100
-_HIDDEN: Final = "•••"
 
 
 def spec_panel(view: ClusterView, row: ServiceRow) -> h.Node:
     service = row.service
-    fields = service_fields(_without_secret_values(service), now=view.now, replicas=row.desired)
+    # Also for an admin: a dashboard is often on a shared screen.
+    fields = service_fields(replace(service, spec=masked_spec(service.spec)), now=view.now, replicas=row.desired)
     command = h.code[f"{view.command} service inspect {service.spec.name}"]
     return [
         card("Changes from the previous spec", _changes(service)),
         card(
             "Current spec",
             field_list(fields),
-            aside=["Environment values are hidden: ", command]
-            if any(container.env for container in containers_of(service.spec.task_template))
-            else command,
+            aside=["Values that may be passwords are hidden: ", command],
         ),
     ]
 
@@ -39,17 +36,6 @@ def spec_panel(view: ClusterView, row: ServiceRow) -> h.Node:
 def field_list(fields: Sequence[Field]) -> h.Node:
     """Return the fields of a `--pretty` output. Empty ones are left out."""
     return facts(((name, _value(value)) for name, value in fields), "fields")
-
-
-def _without_secret_values(service: Service) -> Service:
-    """Hide the values that `differences` hides too: a dashboard is often on a shared screen."""
-    template = service.spec.task_template
-    options = {key: _HIDDEN if key in SECRET_OPTIONS else value for key, value in template.log_driver.options.items()}
-    template = replace(
-        map_containers(template, lambda container: hide_values(container, _HIDDEN)),
-        log_driver=replace(template.log_driver, options=options),
-    )
-    return replace(service, spec=replace(service.spec, task_template=template))
 
 
 def _value(value: str | Sequence[str] | Mapping[str, str]) -> h.Node:

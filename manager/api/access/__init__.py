@@ -15,5 +15,4 @@ The auth interceptor (common/rpc) has already checked each method's minimum role
     requests.py     early checks of a scoped user's request, so that later errors reveal nothing about other stacks
     view.py         the snapshot and the events that a scoped user sees
     redaction.py    the fields that a role may not read, and other stacks' names in messages
-    values.py       hides environment values that were substituted into commands from viewers
 """

@@ -6,19 +6,15 @@ case only names in the scope remain, so the result does not depend on whether th
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final, TypeVar, cast
 
 from msgspec.structs import replace
 
 from pyswarm.common.rules.state_reasons import object_name_pattern
-from pyswarm.common.specs.differences import hide_values
-from pyswarm.common.specs.log_settings import SECRET_OPTIONS
-from pyswarm.common.specs.storage.image_mounts import SEED_DIGEST_LABEL
-from pyswarm.common.specs.storage.volume_options import LOCAL, is_cluster_mount
+from pyswarm.common.specs.masking import HIDDEN, masked_labels, masked_spec, masked_template
 from pyswarm.manager.api.access.scope import Scope
-from pyswarm.manager.api.access.values import without_substituted_values
-from pyswarm.manager.hidden_names import HIDDEN, VOLUME_ERROR
+from pyswarm.manager.hidden_names import VOLUME_ERROR
 from pyswarm.manager.store.conflict import Conflict
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.attempts import EarlierAttempts, TaskExit
@@ -36,14 +32,11 @@ from pyswarm.proto.model.objects import (
     Task,
 )
 from pyswarm.proto.model.reasons import NAME_ARGUMENTS, OWNER_ARGUMENT, ReasonCode, StateReason
-from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec, map_containers
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import BackupTarget, ClusterVolume, JobRetry, ManagedVolume, VolumeOperation
 
 Stored = TypeVar("Stored", bound=Object)
 
-_PUBLIC_VOLUME_OPTIONS: Final = ("type", "device")
-"""The local driver's third option, `o`, holds the password of a CIFS share."""
 _NAME: Final = re.compile(r"(?P<names>[\w-]++(?:\.[\w-]++)*)")
 _QUOTED_CODES: Final = (
     ReasonCode.WRITER,
@@ -128,47 +121,15 @@ def _for_viewer(subject: Object) -> Object:
     match subject:
         case Service():
             # `as_sent` holds raw request fields, and a hash that would let a viewer test guesses of hidden values.
-            previous = subject.previous_spec and _without_values(subject.previous_spec)
-            return replace(subject, spec=_without_values(subject.spec), previous_spec=previous, as_sent=None)
+            previous = subject.previous_spec and masked_spec(subject.previous_spec)
+            return replace(subject, spec=masked_spec(subject.spec), previous_spec=previous, as_sent=None)
         case Revision():
-            return replace(subject, task_template=_template_without_values(subject.task_template))
+            return replace(subject, task_template=masked_template(subject.task_template))
         case Config():
             return replace(subject, spec=replace(subject.spec, data=b""))
         case ManagedVolume(cluster=ClusterVolume() as cluster):  # it takes the labels of the mount
-            return replace(subject, cluster=replace(cluster, labels=_without_seed_digest(cluster.labels)))
+            return replace(subject, cluster=replace(cluster, labels=masked_labels(cluster.labels)))
     return subject
-
-
-def _without_values(spec: ServiceSpec) -> ServiceSpec:
-    return replace(spec, task_template=_template_without_values(spec.task_template))
-
-
-def _template_without_values(template: TaskSpec) -> TaskSpec:
-    log_driver = template.log_driver
-    log_options = {name: HIDDEN if name in SECRET_OPTIONS else text for name, text in log_driver.options.items()}
-    return replace(
-        map_containers(template, _container_without_values), log_driver=replace(log_driver, options=log_options)
-    )
-
-
-def _container_without_values(container: ContainerSpec) -> ContainerSpec:
-    container = without_substituted_values(container, HIDDEN)
-    return replace(hide_values(container, HIDDEN), mounts=tuple(map(_mount_without_values, container.mounts)))
-
-
-def _mount_without_values(mount: Mount) -> Mount:
-    if mount.volume is None:
-        return mount
-    volume = replace(mount.volume, labels=_without_seed_digest(mount.volume.labels))
-    if not is_cluster_mount(mount):
-        public = _PUBLIC_VOLUME_OPTIONS if volume.driver in ("", LOCAL) else ()
-        options = {name: text if name in public else HIDDEN for name, text in volume.options.items()}
-        volume = replace(volume, options=options)
-    return replace(mount, volume=volume)
-
-
-def _without_seed_digest(labels: Mapping[str, str]) -> Mapping[str, str]:
-    return {**labels, SEED_DIGEST_LABEL: HIDDEN} if labels.get(SEED_DIGEST_LABEL) else labels
 
 
 def _without_other_stacks(subject: Object, scope: Scope) -> Object:

@@ -6,9 +6,10 @@ Only hosts that a route names are followed. A host that merely matches a wildcar
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
+from pyswarm.common.specs.masking import HIDDEN
 from pyswarm.common.values.routes import format_address, route_key
 from pyswarm.manager.features.routes.table import ServiceRoute
-from pyswarm.manager.hidden_names import HIDDEN, mask_names
+from pyswarm.manager.hidden_names import mask_names
 from pyswarm.proto.errors import InvalidArgument
 
 REDIRECTS_MAX: Final = 20

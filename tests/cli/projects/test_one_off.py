@@ -9,7 +9,8 @@ from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import DeployedMounts
 from pyswarm.cli.projects.pipeline import translate_project
 from pyswarm.cli.projects.running.one_off import JobOptions, guests_of, job_of, with_overrides
-from pyswarm.common.specs.differences import differences, hide_values
+from pyswarm.common.specs.differences import differences
+from pyswarm.common.specs.masking import masked_spec
 from pyswarm.common.specs.privileges import Privilege, task_privileges
 from pyswarm.common.validation.specs import service_problems
 from pyswarm.proto.errors import InvalidArgument
@@ -79,4 +80,4 @@ def test_a_hook_needs_its_privileges_and_hides_its_variables(project: Project):
     container = spec.task_template.container_spec
     assert container.post_start == (Hook(("grant", "a b"), ("TOKEN=hunter2",), user="root", privileged=True),)
     assert Privilege("privileged") in task_privileges(spec.task_template)
-    assert "hunter2" not in f"{hide_values(container, '*')}{differences(ServiceSpec(), spec)}"
+    assert "hunter2" not in f"{masked_spec(spec)}{differences(ServiceSpec(), spec)}"

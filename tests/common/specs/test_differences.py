@@ -60,5 +60,5 @@ def test_a_new_version_of_a_secret_is_shown_by_name() -> None:
 
 
 def test_text_keeps_its_case() -> None:
-    old, new = (ServiceSpec(labels={"tier": value}) for value in ("DB", "db"))
-    assert differences(old, new) == ("labels: tier changed: DB -> db",)
+    old, new = (ServiceSpec(labels={"traefik.tier": value}) for value in ("DB", "db"))
+    assert differences(old, new) == ("labels: traefik.tier changed: DB -> db",)

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.specs.masking import HIDDEN
 from pyswarm.common.specs.storage.image_mounts import SEED_DIGEST_LABEL
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.audit.operations import shorten
@@ -14,7 +15,6 @@ from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights, in_callers_thread
 from pyswarm.manager.core.dispatcher.assignments import service_volumes_on
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
-from pyswarm.manager.hidden_names import HIDDEN
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError
