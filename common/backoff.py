@@ -1,4 +1,7 @@
-"""Exponential backoff with equal jitter (pure: the caller supplies the random number)."""
+"""Exponential backoff with equal jitter (pure: the caller supplies the random number).
+
+concurrency/retry.py does the waiting. This is a module of its own so that pure code can plan retries too.
+"""
 
 from dataclasses import dataclass
 

@@ -6,7 +6,7 @@ After a failure the stream is requested again from the last event on, and duplic
 from collections.abc import AsyncIterator, Callable
 from typing import Protocol, TypeVar
 
-from pyswarm.common.rpc.reconnect import ReconnectPolicy
+from pyswarm.common.concurrency.retry import RECONNECT_IDLE, Retries
 from pyswarm.proto.errors import Unavailable
 
 
@@ -31,7 +31,7 @@ async def follow_events(
     Messages for which `is_event` is false are notices, and are not deduplicated. Raises Unavailable if reconnecting
     fails for too long.
     """
-    retry, last_at, delivered = ReconnectPolicy(may_be_idle=True), 0.0, set[bytes]()
+    retry, last_at, delivered = Retries(RECONNECT_IDLE), 0.0, set[bytes]()
     start = since
     while True:
         try:

@@ -19,8 +19,8 @@ from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.progress.watch import Watch, is_listening
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.clock import SYSTEM_CLOCK
+from pyswarm.common.concurrency.retry import RECONNECT, Retries
 from pyswarm.common.concurrency.timeouts import time_limit
-from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.common.rules.node_names import node_references
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import DOCKER_RUNTIME, Task
@@ -73,7 +73,7 @@ class _Follower:
         self._stack = stack
         self._timers = {goal.service_id: Timers() for goal in goals}
         self._clocks: dict[str, Clocks | None] = dict.fromkeys(self._timers)
-        self._retry = ReconnectPolicy()
+        self._retry = Retries(RECONNECT)
         self._clock_offset = -math.inf
         self.warnings: list[str] = []
 

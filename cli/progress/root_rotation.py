@@ -12,8 +12,8 @@ from pyswarm.cli.progress.reporter import LiveLines
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.cluster.root_rotation import progress_lines, remedy_lines
 from pyswarm.common.clock import SYSTEM_CLOCK, Clock
+from pyswarm.common.concurrency.retry import RECONNECT, Retries
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import NotLeader, Reason, SwarmError, Unavailable
 from pyswarm.proto.v1 import root_rotation_pb2 as pb
 
@@ -65,7 +65,7 @@ class RotationReporter:
 
 async def follow_rotation(settings: Settings, status: pb.RootRotationStatus, reporter: RotationReporter) -> Outcome:
     """Return when no rotation is in progress. Raises Unavailable if no leader answers for a minute."""
-    retry = ReconnectPolicy()
+    retry = Retries(RECONNECT)
     skipped_nodes = tuple(status.skipped_nodes)
     reporter.show(status)
     while status.phase:

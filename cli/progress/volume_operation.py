@@ -9,7 +9,7 @@ from pyswarm.cli.client.storage.volumes import VolumesClient, connect_volumes
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.volumes.operations import describe_operation, member_wait_lines, phase_line
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.rpc.reconnect import ReconnectPolicy
+from pyswarm.common.concurrency.retry import RECONNECT, Retries
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.errors import NotFound, NotLeader, Unavailable
 from pyswarm.proto.model.volumes import OperationKind, OperationPhase, VolumeOperation
@@ -29,7 +29,7 @@ class OperationFollower:
         self._settings = settings
         self._show = show
         self._last_line = ""
-        self._retry = ReconnectPolicy()
+        self._retry = Retries(RECONNECT)
         self._explain_at = math.inf
 
     async def run(self) -> VolumeOperation:

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from msgspec import Struct
 
 from pyswarm.cli.client.control import ControlClient
+from pyswarm.common.concurrency.retry import RECONNECT, Retries
 from pyswarm.common.concurrency.timeouts import time_limit
-from pyswarm.common.rpc.reconnect import ReconnectPolicy
 from pyswarm.proto.errors import SwarmError, Unavailable
 
 CHECK_GAP_SECONDS = 0.2
@@ -42,7 +42,7 @@ async def wait_until(
 
     `should_poll` says whether the result also depends on objects that cannot be watched.
     """
-    retry = ReconnectPolicy()
+    retry = Retries(RECONNECT)
     now = asyncio.get_running_loop().time
     min_count: int | None = None
     progressed_at = now()

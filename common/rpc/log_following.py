@@ -6,7 +6,7 @@ The stream is then requested again from shortly before the newest line, and dupl
 from collections.abc import AsyncIterator, Callable
 
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.common.rpc.reconnect import ReconnectPolicy
+from pyswarm.common.concurrency.retry import RECONNECT_IDLE, Retries
 from pyswarm.common.rules.tasks.log_deduplication import LogDeduplicator
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
@@ -19,7 +19,7 @@ OpenLogStream = Callable[[LogOptions], AsyncIterator[LogMessage]]
 
 async def follow_logs(open_stream: OpenLogStream, options: LogOptions) -> AsyncIterator[LogMessage]:
     """Yield lines and notes until the service is removed. Raises Unavailable after a long outage of the managers."""
-    deduplicator, policy = LogDeduplicator(), ReconnectPolicy(may_be_idle=True)
+    deduplicator, policy = LogDeduplicator(), Retries(RECONNECT_IDLE)
     request, has_started, started_at = options, False, SYSTEM_CLOCK.now()
     while True:
         try:

@@ -7,7 +7,7 @@ from typing import cast
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
-from pyswarm.common.http_retries import retry_delay_seconds
+from pyswarm.common.concurrency.retry import retry_delay_seconds
 from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.deploy.machines.interface import DeployError
 

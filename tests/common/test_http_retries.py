@@ -11,7 +11,7 @@ from lib.images.awkward_registry import add_cookie_and_compression
 from pyswarm.agent_runtime.builder.files.download import download as download_for_build
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
-from pyswarm.common.http_retries import retry_delay_seconds
+from pyswarm.common.concurrency.retry import retry_delay_seconds
 from pyswarm.deploy.machines.download import download as download_package
 from pyswarm.manager.features.backups.object_stores.listing import list_volume_directories
 from pyswarm.proto.errors import Unavailable

@@ -16,8 +16,8 @@ from pyswarm.agent_runtime.builder.files.address_guard import check_connection
 from pyswarm.agent_runtime.image.layers.tar_reader import STREAM_BYTES_MAX
 from pyswarm.agent_runtime.image.registry.transport import STALL_SECONDS, HttpTransport
 from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.common.concurrency.retry import TRANSIENT_STATUSES, retry_delay_seconds
 from pyswarm.common.dockerfile.urls import without_login
-from pyswarm.common.http_retries import TRANSIENT_STATUSES, retry_delay_seconds
 from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 
 _CHUNK_BYTES = 1 << 20

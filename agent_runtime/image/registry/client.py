@@ -24,19 +24,19 @@ from pyswarm.agent_runtime.image.registry.auth_challenges import Challenge, read
 from pyswarm.agent_runtime.image.registry.logins import ANONYMOUS, Login
 from pyswarm.agent_runtime.image.registry.mirrors import Mirror
 from pyswarm.agent_runtime.image.registry.rate_limit import is_quota_exhausted, rate_limit_error
-from pyswarm.agent_runtime.image.registry.retries import (
+from pyswarm.agent_runtime.image.registry.transport import Body, HttpTransport, ResponseTimeout
+from pyswarm.common.concurrency.retry import (
     BRIEF,
     LOOKUP,
     ONCE,
     TRANSFER,
+    TRANSIENT_STATUSES,
     Cause,
     Retries,
     StatusCallback,
-    broken_body_cause,
     ignore_status,
+    retry_after_seconds,
 )
-from pyswarm.agent_runtime.image.registry.transport import Body, HttpTransport, ResponseTimeout
-from pyswarm.common.http_retries import TRANSIENT_STATUSES, retry_after_seconds
 from pyswarm.common.values.image_reference import DEFAULT_REGISTRY, ImageReference
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, Reason, SwarmError, Unavailable
 
@@ -149,7 +149,7 @@ class Registry:
                 try:
                     data = await _read(response, MANIFEST_BYTES_MAX)
                 except (aiohttp.ClientError, TimeoutError) as error:
-                    await retries.wait_after(self._unreachable(error), broken_body_cause(error))
+                    await retries.wait_or_raise(self._unreachable(error), _broken_body_cause(error))
                     continue
             if len(data) > MANIFEST_BYTES_MAX:
                 raise Unavailable(
@@ -197,7 +197,7 @@ class Registry:
                     failure: Exception = aiohttp.ClientPayloadError(f"the response for {subject} ended early")
                 except (aiohttp.ClientError, TimeoutError) as error:
                     failure = error
-            await retries.wait_after(self._unreachable(failure), broken_body_cause(failure))
+            await retries.wait_or_raise(self._unreachable(failure), _broken_body_cause(failure))
 
     @asynccontextmanager
     async def request(
@@ -265,7 +265,7 @@ class Registry:
                     raise  # the error belongs to the caller that reads the response
                 if may_require_tls and not isinstance(error, TimeoutError) and await self._switch_to_tls():
                     continue
-                await retries.wait_after(self._unreachable(error), self._disconnect_cause)
+                await retries.wait_or_raise(self._unreachable(error), self._disconnect_cause)
             has_fresh_token = False  # it may expire during the wait
 
     async def _switch_to_tls(self) -> bool:
@@ -297,7 +297,7 @@ class Registry:
         elif is_rate_limit and is_quota_exhausted(response.headers):
             raise failure
         else:
-            await retries.wait_after(failure, Cause.RATE_LIMIT if is_rate_limit else Cause.OUTAGE)
+            await retries.wait_or_raise(failure, Cause.RATE_LIMIT if is_rate_limit else Cause.OUTAGE)
 
     async def _wait_for_rate_limit(self) -> None:
         if not self._is_mirror:
@@ -352,7 +352,7 @@ class Registry:
             except ResponseTimeout as error:
                 raise self._unreachable(error) from error
             except (aiohttp.ClientError, TimeoutError) as error:
-                await retries.wait_after(self._unreachable(error), self._disconnect_cause)
+                await retries.wait_or_raise(self._unreachable(error), self._disconnect_cause)
         document = read_json(data, f"the token of registry {self._name}")
         return str(document.get("token") or document.get("access_token") or "")
 
@@ -453,3 +453,8 @@ async def _reason(response: aiohttp.ClientResponse) -> str:
         message = str(first.get("message") or first.get("code") or "")
         return f": {message[:300]}" if message else ""
     return ""
+
+
+def _broken_body_cause(error: Exception) -> Cause:
+    """A stall takes long to detect, so it gets few attempts."""
+    return Cause.OTHER if isinstance(error, TimeoutError) else Cause.OUTAGE

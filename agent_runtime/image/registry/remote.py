@@ -18,10 +18,10 @@ from pyswarm.agent_runtime.image.registry.logins import ANONYMOUS, Login, caller
 from pyswarm.agent_runtime.image.registry.mirrors import Mirror, Mirrors
 from pyswarm.agent_runtime.image.registry.pull import Progress, Puller, PullResult
 from pyswarm.agent_runtime.image.registry.push import Pusher, PushResult, Report
-from pyswarm.agent_runtime.image.registry.retries import StatusCallback
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.threads import run_to_completion
+from pyswarm.common.concurrency.retry import StatusCallback
 from pyswarm.common.log import get_logger
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.errors import NotFound, Reason

@@ -20,12 +20,12 @@ from yarl import URL
 from pyswarm.agent_runtime.image.registry.manifest_cache import ManifestCache
 from pyswarm.agent_runtime.image.registry.proxies import proxy_for
 from pyswarm.agent_runtime.image.registry.resolver import ThreadPerNameResolver
-from pyswarm.agent_runtime.image.registry.retries import RateLimits
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
+from pyswarm.common.concurrency.retry import StatusCallback
 from pyswarm.common.node.offline import offline_reason
 from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.common.values.network_address import unmapped_address
-from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
+from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
 
 CONNECT_SECONDS = 5.0
 RESPONSE_SECONDS = 300.0
@@ -236,3 +236,25 @@ def uses_plain_http(host: str, insecure: Sequence[str]) -> bool:
         except ValueError:
             continue
     return False
+
+
+class RateLimits:
+    """The time until which this node must not contact each registry. Asking earlier could prolong the rate limit."""
+
+    def __init__(self) -> None:
+        self._until: dict[str, float] = {}
+
+    def block(self, host: str, seconds: float) -> None:
+        self._until[host] = max(self._until.get(host, 0.0), asyncio.get_running_loop().time() + seconds)
+
+    async def wait(self, host: str, on_status: StatusCallback, *, seconds_max: float) -> None:
+        """Wait until a registry may be asked again. Raises Unavailable if that is more than `seconds_max` away."""
+        while (remaining := self._until.get(host, 0.0) - asyncio.get_running_loop().time()) > 0:
+            if remaining > seconds_max:
+                raise Unavailable(
+                    f"toomanyrequests: too many requests to {host}; retry in {remaining:.0f} s",
+                    remedy="Try again later.",
+                )
+            on_status(f"Waiting {remaining:.0f} s: too many requests to {host}")
+            await asyncio.sleep(remaining)
+        self._until.pop(host, None)

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from pyswarm.agent_runtime.image.manifest import digest_of
 from pyswarm.agent_runtime.image.registry.client import Registry
-from pyswarm.agent_runtime.image.registry.retries import ONCE, TRANSFER, Cause, Retries
+from pyswarm.common.concurrency.retry import ONCE, TRANSFER, Cause, Retries
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 
 _OCTET_STREAM = {"Content-Type": "application/octet-stream"}
@@ -89,7 +89,7 @@ class Upload:
             except (NotFound, Unavailable) as error:  # an unknown upload may already have completed
                 if failures:
                     raise failures[0] from error
-                await retries.wait_after(error, in_place.cause)
+                await retries.wait_or_raise(error, in_place.cause)
             finally:
                 # aiohttp closes no body. It cancels one that it is waiting for.
                 while bodies:
@@ -132,11 +132,11 @@ class _RateLimitRetries(Retries):
         self.cause = Cause.OTHER
         """The cause of the failure that was left to the caller."""
 
-    async def wait_after(self, error: SwarmError, cause: Cause) -> None:
+    async def wait_or_raise(self, error: SwarmError, cause: Cause) -> None:
         if cause is not Cause.RATE_LIMIT:
             self.cause = cause
             raise error
-        await super().wait_after(error, cause)
+        await super().wait_or_raise(error, cause)
 
 
 def _describe(digest: str) -> str:

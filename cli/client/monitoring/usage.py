@@ -27,7 +27,7 @@ async def watch_usage(
     `on_failure` is called before each retry. Raises Unavailable when no leader has answered for a minute.
     """
     # Imported here: a single call works without asyncio, which is slow to import.
-    from pyswarm.common.rpc.reconnect import poll_reconnecting
+    from pyswarm.common.concurrency.retry import poll_reconnecting
 
     def interval_seconds(response: pb.GetUsageResponse) -> float:
         return max(response.period_seconds / _POLLS_PER_PERIOD, _MIN_POLL_SECONDS)

@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from pyswarm.cli.transport.stubs import service_stub
-from pyswarm.common.rpc.reconnect import ReconnectPolicy
+from pyswarm.common.concurrency.retry import RECONNECT, Retries
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import audit_pb2 as pb
 
@@ -13,7 +13,7 @@ async def list_audit_records(
     channel: Any, wanted: pb.AuditFilter, *, follow: bool = False
 ) -> AsyncIterator[pb.ListAuditRecordsResponse]:
     """Yield the merged records of all reachable managers. With `follow`, resume when the manager restarts."""
-    stub, retry = service_stub(channel, pb, "Audit"), ReconnectPolicy()
+    stub, retry = service_stub(channel, pb, "Audit"), Retries(RECONNECT)
     request = pb.ListAuditRecordsRequest(filter=wanted, follow=follow)
     while True:
         try:

@@ -141,7 +141,7 @@ class ContainersClient:
 
     async def wait(self, name: str) -> int:
         """Wait for the container to stop and return its exit code. Has no deadline and survives daemon restarts."""
-        from pyswarm.common.rpc.reconnect import retry_while_unavailable
+        from pyswarm.common.concurrency.retry import retry_while_unavailable
 
         container = await self.get(name)
         if is_standalone_config(container.config):

@@ -17,8 +17,8 @@ from pyswarm.cli.commands.projects.options import group_options
 from pyswarm.cli.projects.running.exits import ContainerExit, exits_of, has_pending_exit, superseded_ids
 from pyswarm.cli.projects.running.members import Member
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.concurrency.retry import retry_while_unavailable
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rpc.reconnect import retry_while_unavailable
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.states import UpdateState
 

@@ -15,9 +15,9 @@ from pyswarm.cli.settings import Settings
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.cli.view.cluster.root_rotation import REPLACE_TOKENS, remaining_steps
 from pyswarm.common.clients.root_rotation import rotate_request
+from pyswarm.common.concurrency.retry import retry_while_unavailable
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rpc.reconnect import retry_while_unavailable
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import RootCA
 from pyswarm.proto.v1 import users_pb2

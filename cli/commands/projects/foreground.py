@@ -44,8 +44,8 @@ from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.dedicated_task import unwrapping_task_group
+from pyswarm.common.concurrency.retry import retry_while_unavailable
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rpc.reconnect import retry_while_unavailable
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, OutOfSequence, SwarmError
 from pyswarm.proto.model.health import HealthState

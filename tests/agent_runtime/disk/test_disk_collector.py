@@ -21,11 +21,11 @@ from pyswarm.agent_runtime.disk import collector
 from pyswarm.agent_runtime.disk.policy import DiskUsage
 from pyswarm.agent_runtime.image.content import disk_error
 from pyswarm.agent_runtime.image.layer_holds import CachedStep
-from pyswarm.agent_runtime.image.registry.retries import Retries
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.volume.kept.records import KeptOrigin, KeptReason
 from pyswarm.agent_runtime.volume.kept.store import KeptFiles
+from pyswarm.common.concurrency.retry import Retries
 from pyswarm.common.node.kept_images import write_kept_images
 from pyswarm.proto.errors import NotFound, ResourceExhausted
 
@@ -110,7 +110,7 @@ class Node:
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Node:
-    monkeypatch.setattr(Retries, "wait_after", _at_once)
+    monkeypatch.setattr(Retries, "wait_or_raise", _at_once)
     return Node(tmp_path)
 
 

@@ -5,13 +5,13 @@ from collections.abc import AsyncIterator
 import pytest
 
 from pyswarm.cli.client.event_following import follow_events
-from pyswarm.common.rpc import reconnect
+from pyswarm.common.concurrency import retry
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1.runtime_pb2 import ContainerEvent
 
 
 async def test_events_during_an_outage_are_delivered_once(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(reconnect, "_RETRY", reconnect.Backoff(0.0, 0.0))
+    monkeypatch.setattr(retry, "RETRY", retry.Backoff(0.0, 0.0))
     times = {"a": 1, "b": 2, "c": 2, "d": 2, "e": 3}
     happened = [ContainerEvent(action=action, at=at) for action, at in times.items()]
     asked: list[float] = []
@@ -31,7 +31,7 @@ async def test_events_during_an_outage_are_delivered_once(monkeypatch: pytest.Mo
 
 
 async def test_a_reconnect_before_the_first_event_resumes_from_the_start_time(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(reconnect, "_RETRY", reconnect.Backoff(0.0, 0.0))
+    monkeypatch.setattr(retry, "RETRY", retry.Backoff(0.0, 0.0))
     asked: list[float] = []
 
     async def ask(since: float) -> AsyncIterator[ContainerEvent]:
@@ -45,7 +45,7 @@ async def test_a_reconnect_before_the_first_event_resumes_from_the_start_time(mo
 
 
 async def test_a_wait_is_retried_when_its_daemon_is_restarted(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(reconnect, "_RETRY", reconnect.Backoff(0.0, 0.0))
+    monkeypatch.setattr(retry, "RETRY", retry.Backoff(0.0, 0.0))
     failures = [Unavailable("it was restarted"), Unavailable("it does not listen yet")]
 
     async def wait() -> int:
@@ -53,4 +53,4 @@ async def test_a_wait_is_retried_when_its_daemon_is_restarted(monkeypatch: pytes
             raise failures.pop()
         return 3
 
-    assert await reconnect.retry_while_unavailable(wait) == 3
+    assert await retry.retry_while_unavailable(wait) == 3

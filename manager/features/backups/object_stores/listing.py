@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from urllib import request as urllib_request
 
-from pyswarm.common.http_retries import TRANSIENT_STATUSES, retry_delay_seconds
+from pyswarm.common.concurrency.retry import TRANSIENT_STATUSES, retry_delay_seconds
 from pyswarm.common.pki.client_tls import client_tls_context
 from pyswarm.common.restic.failures import StoreUnreachable
 from pyswarm.common.restic.repository import (

@@ -14,10 +14,11 @@ from lib.images.stalling_server import raw_server
 from lib.util.ports import free_port
 from lib.util.timeouts import eventually
 
-from pyswarm.agent_runtime.image.registry import client, mirrors, retries
+from pyswarm.agent_runtime.image.registry import client, mirrors
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.backoff import Backoff
+from pyswarm.common.concurrency import retry
 from pyswarm.proto.errors import PermissionDenied, Reason
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -30,7 +31,7 @@ MIRROR_LOGIN = "bWlycm9yOm9ubHk="
 
 @pytest.fixture(autouse=True)
 async def hub(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FaultyRegistry]:
-    monkeypatch.setattr(retries, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
+    monkeypatch.setattr(retry, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
     async with faulty_registry(IMAGE) as running:
         monkeypatch.setattr(client, "HUB_HOST", running.host)
         yield running

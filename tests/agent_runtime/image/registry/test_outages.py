@@ -11,13 +11,13 @@ from lib.sim.virtual_time import on_a_virtual_clock
 from lib.util.ports import free_port
 
 from pyswarm.agent_runtime.image.manifest import read_manifest
-from pyswarm.agent_runtime.image.registry import retries
 from pyswarm.agent_runtime.image.registry.client import Registry
-from pyswarm.agent_runtime.image.registry.retries import BRIEF, LOOKUP, TRANSFER, Budget, Cause, Retries
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.backoff import Backoff
+from pyswarm.common.concurrency import retry
+from pyswarm.common.concurrency.retry import BRIEF, LOOKUP, TRANSFER, Budget, Cause, Retries
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import SwarmError, Unavailable
 
@@ -35,7 +35,7 @@ def delays(monkeypatch: pytest.MonkeyPatch) -> list[int]:
             attempts.append(attempt)
             return 0.0
 
-    monkeypatch.setattr(retries, "RETRY", Recording(0, 0))
+    monkeypatch.setattr(retry, "RETRY", Recording(0, 0))
     return attempts
 
 
@@ -61,7 +61,7 @@ async def test_retries_last_as_long_as_documented(
 
     async def fail_forever() -> None:
         while True:
-            await request.wait_after(Unavailable("status 503"), cause)
+            await request.wait_or_raise(Unavailable("status 503"), cause)
 
     started_at = now()
     with pytest.raises(Unavailable):

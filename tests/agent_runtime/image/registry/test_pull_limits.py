@@ -8,7 +8,6 @@ from lib.images.faulty_registry import FaultyRegistry, faulty_registry
 from lib.images.oci_images import digest_of, entry, layer_tar, make_image, make_index
 
 from pyswarm.agent_runtime.image.manifest import this_architecture
-from pyswarm.agent_runtime.image.registry import retries
 from pyswarm.agent_runtime.image.registry.client import Registry
 from pyswarm.agent_runtime.image.registry.logins import Login
 from pyswarm.agent_runtime.image.registry.manifest_cache import ENTRIES_MAX, ENTRY_BYTES_MAX, ManifestCache
@@ -17,6 +16,7 @@ from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.backoff import Backoff
+from pyswarm.common.concurrency import retry
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import PermissionDenied, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
@@ -32,7 +32,7 @@ USED_UP = {
 
 @pytest.fixture
 async def registry(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FaultyRegistry]:
-    monkeypatch.setattr(retries, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
+    monkeypatch.setattr(retry, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
     async with faulty_registry(IMAGE) as running:
         yield running
 
@@ -129,7 +129,7 @@ async def test_a_brief_overload_is_retried_but_not_forever(
     registry.rate_limit = headers
     with pytest.raises(Unavailable, match=r"^toomanyrequests: "):
         await ImageStore(tmp_path).pull(registry.reference, ignore)
-    assert registry.seen[429, "/v2/web/manifests/1"] == retries.TRANSFER.attempts
+    assert registry.seen[429, "/v2/web/manifests/1"] == retry.TRANSFER.attempts
 
 
 def test_the_remedy_at_docker_hub_is_a_login_or_a_mirror() -> None:

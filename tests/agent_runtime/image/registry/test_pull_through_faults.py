@@ -18,12 +18,13 @@ from lib.util.timeouts import TIMEOUT_SECONDS
 
 from pyswarm.agent_runtime.image.content import WrongDigest
 from pyswarm.agent_runtime.image.layers.staged_layer import StagedLayer
-from pyswarm.agent_runtime.image.registry import client, retries, transport
+from pyswarm.agent_runtime.image.registry import client, transport
 from pyswarm.agent_runtime.image.registry.pull import MAX_CONCURRENT_DOWNLOADS
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import uses_plain_http
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.backoff import Backoff
+from pyswarm.common.concurrency import retry
 from pyswarm.proto.errors import InvalidArgument, NotFound, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -41,7 +42,7 @@ async def registry() -> AsyncIterator[FaultyRegistry]:
 
 @pytest.fixture(autouse=True)
 def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retries, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
+    monkeypatch.setattr(retry, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
 
 
 @pytest.fixture
@@ -69,7 +70,7 @@ async def test_a_persistent_failure_is_given_up(registry: FaultyRegistry, store:
 
     with pytest.raises(Unavailable, match="503"):
         await store.pull(registry.reference, ignore)
-    assert 1000 - registry.failures == retries.TRANSFER.attempts
+    assert 1000 - registry.failures == retry.TRANSFER.attempts
 
 
 @pytest.mark.parametrize("knows_ranges", [True, False])
@@ -85,8 +86,8 @@ async def test_a_broken_download_is_resumed(registry: FaultyRegistry, store: Ima
 async def test_a_large_download_may_break_often(
     registry: FaultyRegistry, store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(retries, "RETRY_RESET_BYTES", 1)
-    monkeypatch.setattr(client, "TRANSFER", retries.BRIEF)
+    monkeypatch.setattr(retry, "RETRY_RESET_BYTES", 1)
+    monkeypatch.setattr(client, "TRANSFER", retry.BRIEF)
     registry.cut_blobs = 12
 
     assert (await store.pull(registry.reference, ignore)).id == MADE.id
@@ -97,7 +98,7 @@ async def test_a_stalled_download_is_resumed(
 ) -> None:
     # The stall timeout is longer than the retry deadline.
     monkeypatch.setattr(transport, "STALL_SECONDS", 0.3)
-    monkeypatch.setattr(client, "TRANSFER", retries.TRANSFER._replace(seconds=0.2))
+    monkeypatch.setattr(client, "TRANSFER", retry.TRANSFER._replace(seconds=0.2))
     registry.stalled_blobs = 2
 
     image = await store.pull(registry.reference, ignore)
@@ -214,7 +215,7 @@ async def test_a_pull_fails_when_no_token_is_available(registry: FaultyRegistry,
 
     with pytest.raises(Unavailable, match="503 for a token"):
         await store.pull(registry.reference, ignore)
-    assert 1000 - registry.token_failures == retries.TRANSFER.attempts
+    assert 1000 - registry.token_failures == retry.TRANSFER.attempts
 
 
 async def test_a_token_that_expires_during_a_pull_is_renewed(registry: FaultyRegistry, store: ImageStore) -> None:

@@ -9,10 +9,10 @@ from lib.images.oci_images import entry, layer_tar, make_image, oci_layout, push
 from lib.images.registry import LOGIN, LocalRegistry, docker_registry
 from lib.images.registry_proxy import proxy_to
 
-from pyswarm.agent_runtime.image.registry import retries
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.backoff import Backoff
+from pyswarm.common.concurrency import retry
 from pyswarm.proto.errors import InvalidReference, NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -35,7 +35,7 @@ def store(tmp_path: Path) -> ImageStore:
 
 @pytest.fixture(autouse=True)
 def short_waits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retries, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
+    monkeypatch.setattr(retry, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
 
 
 def ignore(_: pb.PullProgress | pb.PushProgress) -> None:

@@ -24,7 +24,7 @@ from pyswarm.agent_runtime.image.registry.proxies import proxy_for
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
 from pyswarm.agent_runtime.image.registry.transport import HttpTransport
 from pyswarm.agent_runtime.image.store import ImageStore
-from pyswarm.common.http_retries import retry_after_seconds
+from pyswarm.common.concurrency.retry import retry_after_seconds
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 

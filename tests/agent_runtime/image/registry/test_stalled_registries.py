@@ -12,10 +12,11 @@ from lib.images.stalling_server import Respond, give_no_token, never_respond, ra
 from lib.util.timeouts import eventually
 
 from pyswarm.agent_runtime.image.manifest import Descriptor
-from pyswarm.agent_runtime.image.registry import retries, transport
+from pyswarm.agent_runtime.image.registry import transport
 from pyswarm.agent_runtime.image.registry.client import Registry
 from pyswarm.agent_runtime.image.store import ImageStore
 from pyswarm.common.backoff import Backoff
+from pyswarm.common.concurrency import retry
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.v1 import runtime_pb2 as pb
 
@@ -25,7 +26,7 @@ IMAGE = make_image(BASE, layer_tar(entry("top", os.urandom(50_000))))
 
 @pytest.fixture(autouse=True)
 def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retries, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
+    monkeypatch.setattr(retry, "RETRY", Backoff(first_seconds=0.001, cap_seconds=0.01))
 
 
 NO_DIGEST = b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n"

@@ -1,12 +1,15 @@
 """Following logs continues after a leader change: no line is lost or duplicated."""
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import pytest
+from lib.sim.virtual_time import on_a_virtual_clock
 from lib.specs.builders import FakeClock
 
-from pyswarm.common.rpc import log_following, reconnect
+from pyswarm.common.concurrency import retry
+from pyswarm.common.rpc import log_following
 from pyswarm.common.rpc.log_following import follow_logs
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 from pyswarm.proto.v1.logs_pb2 import LogMessage, LogOptions
@@ -63,16 +66,16 @@ async def test_tail_0_includes_lines_written_during_an_outage(
 @pytest.mark.parametrize(
     ("seconds", "calls"), [(3600, 10), (25, 4)], ids=["that stood for an hour", "that never came about"]
 )
+@on_a_virtual_clock
 async def test_an_idle_stream_is_abandoned_only_if_no_manager_responds(
     monkeypatch: pytest.MonkeyPatch, seconds: int, calls: int
 ):
-    clock, asked = FakeClock(), []
-    monkeypatch.setattr(reconnect, "SYSTEM_CLOCK", clock)
-    monkeypatch.setattr(reconnect, "_RETRY", reconnect.Backoff(0.0, 0.0))
+    asked = []
+    monkeypatch.setattr(retry, "RETRY", retry.Backoff(0.0, 0.0))
 
     async def ask(options: LogOptions) -> AsyncIterator[LogMessage]:
         asked.append(options)
-        clock.advance(seconds)
+        await asyncio.sleep(seconds)
         if len(asked) < 10:
             raise CHANGED
         yield line("a", 100)
