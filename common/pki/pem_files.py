@@ -1,9 +1,8 @@
 """Read certificates and private keys that users supply, as PEM or DER, and normalize them to PEM.
 
-Text around the blocks, indentation, CRLF, a BOM and UTF-16 make no difference. Errors never quote the content.
+`cryptography` parses them, and ignores white space and text around the blocks. Errors never quote the content.
 """
 
-import base64
 import re
 from pathlib import Path
 from typing import Final
@@ -18,7 +17,7 @@ from pyswarm.proto.errors import InvalidArgument
 
 FILE_BYTES_MAX: Final = 64 * 1024
 
-_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----((?:[^-]|-(?!----))*)-----END \1-----")
+_LABEL: Final = re.compile(r"-----END ([A-Z0-9 ]+)-----")
 _CERTIFICATE_REMEDY: Final = "Give a file that contains `-----BEGIN CERTIFICATE-----`, or the certificate as DER."
 _KEY_REMEDY: Final = "Give a file that contains one `-----BEGIN PRIVATE KEY-----` block, or the key as DER."
 
@@ -64,18 +63,16 @@ def read_regular_file(path: str) -> bytes:
 
 def parse_certificates(content: bytes, *, source: str) -> list[x509.Certificate]:
     """Return the distinct certificates in a file, at least one. `source` names the file. Raises InvalidArgument."""
-    blocks = _blocks(content)
-    bodies = [body for label, body in blocks if label == "CERTIFICATE"]
-    if blocks and not bodies:
-        raise InvalidArgument(
-            f"{source} contains a {blocks[0][0]} block, but no certificate", remedy=_CERTIFICATE_REMEDY
-        )
+    pem, labels = _as_pem(content)
+    if labels and "CERTIFICATE" not in labels:
+        raise InvalidArgument(f"{source} contains a {labels[0]} block, but no certificate", remedy=_CERTIFICATE_REMEDY)
+
     try:
-        certificates = [x509.load_der_x509_certificate(der) for der in [*map(_decode, bodies)] or [content]]
+        certificates = x509.load_pem_x509_certificates(pem) if labels else [x509.load_der_x509_certificate(content)]
         for certificate in certificates:
             check_well_formed(certificate)
     except X509_ERRORS as error:
-        problem = "contains a damaged certificate" if bodies else "contains no complete certificate"
+        problem = "contains a damaged certificate" if labels else "contains no complete certificate"
         raise InvalidArgument(f"{source} {problem}", remedy=_CERTIFICATE_REMEDY) from error
     return list(dict.fromkeys(certificates))
 
@@ -91,25 +88,23 @@ def parse_private_key(content: bytes, *, source: str, skip_rsa_validation: bool 
 
     Validating an RSA key takes up to seconds. A caller that skips it must not sign with the key.
     """
-    blocks = _blocks(content)
-    bodies = [body for label, body in blocks if label.endswith("PRIVATE KEY")]
-    if blocks and not bodies:
-        raise InvalidArgument(f"{source} contains a {blocks[0][0]} block, but no private key", remedy=_KEY_REMEDY)
-    if len(bodies) > 1:
-        raise InvalidArgument(f"{source} contains {len(bodies)} private keys", remedy=_KEY_REMEDY)
-    encrypted = InvalidArgument(
-        f"the private key in {source} is encrypted",
-        remedy="Pass it decrypted, for example as `<(openssl pkey -in FILE)`, which writes nothing to disk.",
-    )
-    if bodies and "Proc-Type:" in bodies[0]:
-        raise encrypted
+    pem, labels = _as_pem(content)
+    count = sum(label.endswith("PRIVATE KEY") for label in labels)
+    if labels and not count:
+        raise InvalidArgument(f"{source} contains a {labels[0]} block, but no private key", remedy=_KEY_REMEDY)
+    if count > 1:
+        raise InvalidArgument(f"{source} contains {count} private keys", remedy=_KEY_REMEDY)
+
+    load = serialization.load_pem_private_key if labels else serialization.load_der_private_key
     try:
-        der = _decode(bodies[0]) if bodies else content
-        return serialization.load_der_private_key(der, None, unsafe_skip_rsa_key_validation=skip_rsa_validation)
+        return load(pem if labels else content, None, unsafe_skip_rsa_key_validation=skip_rsa_validation)
     except TypeError as error:
-        raise encrypted from error
+        raise InvalidArgument(
+            f"the private key in {source} is encrypted",
+            remedy="Pass it decrypted, for example as `<(openssl pkey -in FILE)`, which writes nothing to disk.",
+        ) from error
     except (ValueError, UnsupportedAlgorithm) as error:
-        problem = "contains a damaged or unsupported private key" if bodies else "contains no complete private key"
+        problem = "contains a damaged or unsupported private key" if labels else "contains no complete private key"
         raise InvalidArgument(f"{source} {problem}", remedy=_KEY_REMEDY) from error
 
 
@@ -123,11 +118,7 @@ def key_to_pem(key: PrivateKeyTypes) -> str:
     ).decode()
 
 
-def _blocks(content: bytes) -> list[tuple[str, str]]:
-    """Return the label and body of each PEM block."""
+def _as_pem(content: bytes) -> tuple[bytes, list[str]]:
+    """Return the content in UTF-8, and the labels of its PEM blocks. DER has none."""
     text, _ = webencodings.decode(content, "utf-8", errors="replace")
-    return _BLOCK.findall(text)
-
-
-def _decode(body: str) -> bytes:
-    return base64.b64decode("".join(body.split()), validate=True)  # binascii.Error is a ValueError
+    return text.encode(), _LABEL.findall(text)
