@@ -6,6 +6,7 @@ last of duplicate keys wins, as in kubectl, because public Helm charts generate 
 
 import re
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table, failure
 from pyswarm.cli.compose.loader.json_text import JsonParser, MalformedJson
@@ -21,7 +22,7 @@ HELM_PULL_KEYS = {"Pulled", "Digest"}
 
 def parse_document(text: str, file: str) -> Table:
     """Return the one mapping in a Compose file. Raises InvalidStackFile naming the location."""
-    documents, duplicates = _parse(text, file, is_compose=True)
+    documents, duplicates, _ = _parse(text, file, is_compose=True)
     if not documents:
         remedy = "Write `services:` with at least one service, or check the command that should have printed the file."
         raise failure(FilePosition(file, 1, 1), "the file is empty", remedy)
@@ -40,11 +41,10 @@ def parse_project_file(text: str, file: str) -> tuple[list[Table], Mapping[FileP
 
     As in Docker Compose, the file may be empty or have several documents. Raises InvalidStackFile.
     """
-    yaml = YamlParser(text.removeprefix("\ufeff"), file, is_compose=True, is_project=True)
-    documents, duplicates = _parse_with(yaml, text, file)
+    documents, duplicates, merge_tags = _parse(text, file, is_compose=True, is_project=True)
     _refuse_duplicates(duplicates)
     roots = (root for _, root in documents if not (isinstance(root, Scalar) and root.is_null))
-    return list(map(_root_table, roots)), yaml.merge_tags
+    return list(map(_root_table, roots)), merge_tags
 
 
 def _refuse_duplicates(duplicates: list[tuple[str, FilePosition, FilePosition]]) -> None:
@@ -66,7 +66,7 @@ def _root_table(root: Node) -> Table:
 def parse_documents(text: str, file: str, warnings: list[str]) -> list[Node]:
     """Return the documents in a file of manifests, without the empty ones. Raises InvalidStackFile."""
     # Files that were joined with `cat` keep their byte order marks.
-    documents, duplicates = _parse(text.replace("\n\ufeff", "\n"), file, is_compose=False)
+    documents, duplicates, _ = _parse(text.replace("\n\ufeff", "\n"), file, is_compose=False)
     roots = [root for _, root in documents if not (isinstance(root, Scalar) and root.is_null)]
     if duplicates:
         _check_separated(roots, {second: first for _, first, second in duplicates})
@@ -76,28 +76,29 @@ def parse_documents(text: str, file: str, warnings: list[str]) -> list[Node]:
     return roots
 
 
-def _parse(
-    text: str, file: str, *, is_compose: bool
-) -> tuple[list[tuple[FilePosition, Node]], list[tuple[str, FilePosition, FilePosition]]]:
-    """Return each document with the position of its start, and each duplicate key with both of its positions."""
-    return _parse_with(YamlParser(text.removeprefix("\ufeff"), file, is_compose=is_compose), text, file)
+class _Parsed(NamedTuple):
+    documents: list[tuple[FilePosition, Node]]
+    """Each with the position of its start."""
+    duplicates: list[tuple[str, FilePosition, FilePosition]]
+    """Each key with both of its positions."""
+    merge_tags: Mapping[FilePosition, str]
 
 
-def _parse_with(
-    yaml: YamlParser, text: str, file: str
-) -> tuple[list[tuple[FilePosition, Node]], list[tuple[str, FilePosition, FilePosition]]]:
+def _parse(text: str, file: str, *, is_compose: bool, is_project: bool = False) -> _Parsed:
     if len(text) > CHARACTERS_MAX:
         raise too_large(FilePosition(file, 1, 1), CHARACTERS_MAX, "characters")
-    text = text.removeprefix("\ufeff")
+    text = text.removeprefix("\ufeff")  # a caller of the Python client may have decoded the file itself
+    yaml = YamlParser(text, file, is_compose=is_compose, is_project=is_project)
     if not _JSON_START.match(text):
-        return yaml.documents(), yaml.duplicates
+        return _Parsed(yaml.documents(), yaml.duplicates, yaml.merge_tags)
+
     json = JsonParser(text, file)
     try:
-        return json.documents(), json.duplicates
+        return _Parsed(json.documents(), json.duplicates, {})
     except MalformedJson as json_error:
         # YAML's flow style begins like JSON. If it is not valid YAML either, the JSON error is more useful.
         try:
-            return yaml.documents(), yaml.duplicates
+            return _Parsed(yaml.documents(), yaml.duplicates, yaml.merge_tags)
         except InvalidStackFile:
             raise failure(json_error.location, json_error.message, json_error.remedy) from None
 

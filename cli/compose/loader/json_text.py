@@ -1,19 +1,23 @@
-r"""Parse JSON text, one value or several in a row, into trees with positions.
+r"""Turn JSON text, one value or several in a row, into trees with positions.
 
-Python's `json` reports no positions. libyaml refuses a second value and surrogate pairs such as `"\ud83d\ude00"`.
+Python's `json` parses it, but reports no positions: they come from a scan for the tokens that begin a key or a value.
+libyaml has positions, but refuses a second value and surrogate pairs such as `"\ud83d\ude00"`.
 """
 
 import json
 import re
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any
 
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table
 from pyswarm.cli.compose.loader.limits import DEPTH_MAX, VALUES_MAX, too_deep, too_large
 
-_TOKEN = re.compile(r'([ \t\r\n]*+)("[^"\\\x00-\x1f]*+"|[-+.\w]++|.|)', re.DOTALL)
-"""White space, then a string without escapes, a word, any other character, or the end of the text."""
-_LITERAL = re.compile(r"true|false|null|-?[0-9]++(?:\.[0-9]++)?(?:[eE][-+]?[0-9]++)?")
+_TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[-+.\w]++|[\[{]')
+_NOT_SPACE = re.compile(r"[^ \t\r\n]")
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
-_DECODER = json.JSONDecoder()
+_DECODER = json.JSONDecoder(object_pairs_hook=tuple, parse_int=str)
+"""Objects become tuples of pairs, which keep duplicate keys. Integers stay text, since Python limits their digits."""
 
 
 class MalformedJson(Exception):
@@ -32,97 +36,70 @@ class JsonParser:
     def __init__(self, text: str, file: str) -> None:
         self._text = text
         self._file = file
-        self._start = self._end = 0
-        """The offsets of the current token."""
+        self._tokens: Iterator[re.Match[str]] = iter(())
+        self._offset = self._line_start = 0
         self._line = 1
-        self._line_start = 0
         self._values = 0
         self.duplicates: list[tuple[str, FilePosition, FilePosition]] = []
 
     def documents(self) -> list[tuple[FilePosition, Node]]:
         """Return each top-level value with its position. Raises MalformedJson, and InvalidStackFile for a limit."""
-        if surrogate := _SURROGATE.search(self._text):
-            line = self._text.count("\n", 0, surrogate.start()) + 1
-            raise MalformedJson(FilePosition(self._file, line, 1), "the line is not valid Unicode")
-        documents = []
-        while token := self._next():
-            root = self._node(token, 0)
+        # `json` has no limit of its own, and a value takes far more memory than its text. Each has at most one key.
+        if excess := next(islice(_TOKEN.finditer(self._text), 2 * VALUES_MAX, None), None):
+            raise too_large(self._location(excess.start()), VALUES_MAX, "values")
+
+        documents, end = [], 0
+        while first := _NOT_SPACE.search(self._text, end):
+            try:
+                value, end = _DECODER.raw_decode(self._text, first.start())
+            except json.JSONDecodeError as error:
+                problem = error.msg[0].lower() + error.msg[1:].removesuffix(" at")
+                raise MalformedJson(FilePosition(self._file, error.lineno, error.colno), problem) from error
+            except RecursionError as error:
+                raise too_deep(self._location(first.start())) from error
+            self._tokens = _TOKEN.finditer(self._text, first.start(), end)
+            root = self._node(value, 0)
             documents.append((root.location, root))
         return documents
 
-    def _next(self) -> str:
-        match = _TOKEN.match(self._text, self._end)
-        assert match is not None
-        space, token = match.groups()
-        if "\n" in space:
-            self._line += space.count("\n")
-            self._line_start = self._end + space.rfind("\n") + 1
-        self._start, self._end = match.span(2)
-        return token
-
-    def _location(self) -> FilePosition:
-        return FilePosition(self._file, self._line, self._start - self._line_start + 1)
-
-    def _node(self, token: str, depth: int) -> Node:
-        location = self._location()
+    def _node(self, value: Any, depth: int) -> Node:
+        token = next(self._tokens)
+        location = self._location(token.start())
         self._values += 1
         if self._values > VALUES_MAX:
             raise too_large(location, VALUES_MAX, "values")
         if depth > DEPTH_MAX:
             raise too_deep(location)
-        if token.startswith('"'):
-            return Scalar(self._string(token), location, False)
-        if token == "{":
-            return self._table(location, depth)
-        if token == "[":
-            return self._sequence(location, depth)
-        if _LITERAL.fullmatch(token):
-            return Scalar(token, location)
-        raise MalformedJson(location, "expected a value")
 
-    def _string(self, token: str) -> str:
-        if len(token) > 1:
-            return token[1:-1]
-        try:
-            text, self._end = _DECODER.raw_decode(self._text, self._start)
-        except json.JSONDecodeError as error:
-            problem = "the string is not closed on its line, or has an invalid escape or a control character"
-            raise MalformedJson(self._location(), problem) from error
-        if _SURROGATE.search(text):
-            raise MalformedJson(self._location(), "the string has half of a surrogate pair")
-        return str(text)
+        if isinstance(value, tuple):
+            return self._table(value, location, depth)
+        if isinstance(value, list):
+            return Sequence(tuple(self._node(item, depth + 1) for item in value), location)
+        if token[0].startswith('"'):
+            return Scalar(_checked_string(value, location), location, False)
+        return Scalar(token[0], location)
 
-    def _sequence(self, location: FilePosition, depth: int) -> Sequence:
-        items = []
-        token = self._next()
-        while token != "]":
-            items.append(self._node(token, depth + 1))
-            token = self._after_item("]")
-        return Sequence(tuple(items), location)
-
-    def _table(self, location: FilePosition, depth: int) -> Table:
+    def _table(self, pairs: tuple[tuple[str, Any], ...], location: FilePosition, depth: int) -> Table:
         entries: dict[str, Node] = {}
         keys: dict[str, FilePosition] = {}
-        token = self._next()
-        while token != "}":
-            key_location = self._location()
-            if not token.startswith('"'):
-                raise MalformedJson(key_location, "expected a key in double quotes")
-            key = self._string(token)
-            if self._next() != ":":
-                raise MalformedJson(self._location(), "expected a colon after the key")
+        for key, value in pairs:
+            key_location = self._location(next(self._tokens).start())
             if key in keys:
                 self.duplicates.append((key, keys[key], key_location))
-            keys[key] = key_location
-            entries[key] = self._node(self._next(), depth + 1)
-            token = self._after_item("}")
+            keys[_checked_string(key, key_location)] = key_location
+            entries[key] = self._node(value, depth + 1)
         return Table(entries, keys, location)
 
-    def _after_item(self, closing: str) -> str:
-        """Return the first token of the next item, or `closing`. A trailing comma is accepted, as in YAML."""
-        token = self._next()
-        if token == ",":
-            return self._next()
-        if token != closing:
-            raise MalformedJson(self._location(), f"expected a comma or {closing}")
-        return token
+    def _location(self, offset: int) -> FilePosition:
+        """Offsets must not decrease, so that each line break is counted once."""
+        if line_breaks := self._text.count("\n", self._offset, offset):
+            self._line += line_breaks
+            self._line_start = self._text.rindex("\n", self._offset, offset) + 1
+        self._offset = offset
+        return FilePosition(self._file, self._line, offset - self._line_start + 1)
+
+
+def _checked_string(text: str, location: FilePosition) -> str:
+    if _SURROGATE.search(text):
+        raise MalformedJson(location, "the string has half of a surrogate pair")
+    return text

@@ -41,7 +41,7 @@ def refusal(text: str) -> InvalidStackFile:
         pytest.param("\ufeffa: 1\n---\n\ufeffb: x\n\ufeff---\n", id="byte order marks of joined files"),
         pytest.param('{\n\t"a": 1\n}\n{\r\n\t"b":"x"\r\n}', id="JSON with tabs"),
         pytest.param('\ufeff{"a":1}{"b":"x"}', id="JSON in a row"),
-        pytest.param('{"a": 1,}\n{"b": "x"}', id="JSON with a trailing comma"),
+        pytest.param('{"a": 1,}\n---\n{"b": "x"}', id="JSON with a trailing comma"),
         pytest.param('{"a": 1}\n---\n{"b": x} # flow style', id="JSON in YAML documents"),
     ],
 )
@@ -61,6 +61,10 @@ def test_a_script_keeps_its_comments_in_a_manifest_but_not_in_a_compose_file() -
 
 def test_type_tags_decide_whether_a_value_is_text() -> None:
     assert load('a: !!str 1\nb: !!int "1"\nc: "true"') == [{"a": "1", "b": 1, "c": "true"}]
+
+
+def test_json_words_in_a_row_are_separate_values() -> None:
+    assert load('{"a": "\\"[{"} 1-2.5 true{"b": 1}') == [{"a": '"[{'}, 1, -2.5, True, {"b": 1}]
 
 
 def test_json_values_have_their_line_and_column() -> None:
@@ -87,13 +91,14 @@ def test_the_last_of_duplicate_keys_wins_with_a_warning_only_in_manifests(text: 
     [
         ("kind: A\nmetadata: {}\nkind: B\nmetadata: {}\n", "f:3:1: duplicate key kind", "--- between the objects"),
         ("a: 1\nb: {{ .Values.b }}\n", "f:2:5: a key must be a string", "helm template"),
-        ('{"a": 1\n "b": 2}', "f:2:2: malformed JSON on line 2: expected a comma or }", "commas"),
-        ('{"a": 1,\n // note\n "b": 2}', "f:2:2: malformed JSON on line 2: expected a key", "no comments"),
+        ('{"a": 1\n "b": 2}', "f:2:2: malformed JSON on line 2: expecting ',' delimiter", "commas"),
+        ('{"a": 1,\n // note\n "b": 2}', "f:2:2: malformed JSON on line 2: expecting property name", "no comments"),
         ('{"a": "\\ud83d"}', "f:1:7: malformed JSON on line 1: the string has half of a surrogate pair", "quotes"),
         ('// note\n{\n"a": 1}', "f:3:4: malformed YAML on line 3", "JSON has no comments"),
         ("a: 1".encode("utf-16-le").decode(), "f:1:2: malformed YAML on line 1", "Save the file as UTF-8"),
-        ('{"a": [', "f:1:8: malformed JSON on line 1: expected a value", "brackets"),
-        ('{"a":' * 100, "f:1:326: nested deeper than 64 levels", "Flatten"),
+        ('{"a": [', "f:1:8: malformed JSON on line 1: expecting value", "brackets"),
+        ('{"a":' * 100 + "1" + "}" * 100, "f:1:326: nested deeper than 64 levels", "Flatten"),
+        pytest.param('{"a":' * 200_000, "f:1:1: nested deeper than 64 levels", "Flatten", id="deeper than the stack"),
     ],
 )
 def test_malformed_input_is_refused_with_its_position(text: str, message: str, remedy: str) -> None:
