@@ -2,22 +2,24 @@
 
 The git program is not used, so the answers are the same on a machine that lacks it. The user's global ignore file is
 not read for the same reason. Without a repository, `.gitignore` files still count, and nothing is tracked.
+
+The rules are not left to pathspec. Its version 1.1 takes 8 s to match one name against `*a*a*a*a*a*a*a*b`, and does not
+ignore what git ignores for `[[:digit:]]` or `a/***/b`, so those files would be uploaded.
 """
 
 import os
 import re
 import unicodedata
-from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 import webencodings
 from msgspec import Struct
 
+from pyswarm.cli.projects.mounts.git_index import read_index
 from pyswarm.common.dockerfile.patterns import matches
+from pyswarm.proto.errors import FailedPrecondition
 
-_STAT_BYTES = 40
-_EXTENDED_FLAG = 0x4000
 _ANY_DEPTH = "**"
 _CLASSES = {
     "alnum": "0-9A-Za-z",
@@ -105,7 +107,10 @@ class GitStatus:
         self._tracked: dict[Path, TrackedPaths] = {}
 
     def tracked_paths(self, path: Path) -> TrackedPaths:
-        """Return the tracked files of the repository that contains `path`, and their directories."""
+        """Return the tracked files of the repository that contains `path`, and their directories.
+
+        Raises FailedPrecondition if the index cannot be read: a guess would upload the wrong files.
+        """
         root = _repository_of(path)
         if root is None:
             return TrackedPaths()
@@ -175,13 +180,17 @@ def _parse_rule(base: str, line: str) -> IgnoreRule | None:
 
 
 def _read_tracked(root: Path) -> TrackedPaths:
-    """An index that cannot be read tracks nothing, which at worst makes `up` ask before an upload."""
-    config, index = _read_config(root), _read_optional(_git_directory(root) / "index")
+    config, index = _read_config(root), _git_directory(root) / "index"
     is_sha256, folding = re.search(rb"(?i)objectformat\s*+=\s*+sha256", config) is not None, _folding_of(config)
     try:
-        names = list(_index_names(index, hash_bytes=32 if is_sha256 else 20))
-    except (ValueError, IndexError):
-        return TrackedPaths()
+        # A repository has no index until the first `git add`.
+        names = read_index(index, algorithm="sha256" if is_sha256 else "sha1") if index.exists() else []
+    except (OSError, ValueError) as error:
+        raise FailedPrecondition(
+            f"failed to read git's index {index}, which decides what is uploaded: {error}",
+            remedy="Make it readable. If it is damaged, move it aside and run `git reset`, which keeps your files.",
+        ) from error
+
     prefix, paths = folding.fold(root.as_posix()).rstrip("/"), set()
     for name in names:
         path = f"{prefix}/{folding.fold(os.fsdecode(name))}"
@@ -204,26 +213,3 @@ def _read_config(root: Path) -> bytes:
 def _folding_of(config: bytes) -> NameFolding:
     lines = {b"".join(line.split()) for line in config.lower().splitlines()}
     return NameFolding(b"ignorecase=true" in lines, b"precomposeunicode=true" in lines)
-
-
-def _index_names(index: bytes, *, hash_bytes: int) -> Iterator[bytes]:
-    """Yield the paths in an index of version 2, 3 or 4; see gitformat-index(5). Raises ValueError, IndexError."""
-    version, count = int.from_bytes(index[4:8]), int.from_bytes(index[8:12])
-    if index[:4] != b"DIRC" or version not in (2, 3, 4):
-        raise ValueError("not a git index")
-    start, name = 12, b""
-    for _ in range(count):
-        offset = start + _STAT_BYTES + hash_bytes
-        offset += 4 if int.from_bytes(index[offset : offset + 2]) & _EXTENDED_FLAG else 2
-        if version == 4:
-            # The name replaces some bytes at the end of the previous one.
-            replaced = index[offset] & 0x7F
-            while index[offset] & 0x80 and replaced <= len(name):
-                offset += 1
-                replaced = (replaced + 1) << 7 | index[offset] & 0x7F
-            end = index.index(b"\0", offset + 1)
-            name, start = name[: len(name) - replaced] + index[offset + 1 : end], end + 1
-        else:
-            end = index.index(b"\0", offset)
-            name, start = index[offset:end], start + (end - start + 8) // 8 * 8
-        yield name

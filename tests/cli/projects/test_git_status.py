@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from pyswarm.cli.projects.mounts.git_status import GitStatus
+from pyswarm.proto.errors import FailedPrecondition
 
 pytestmark = pytest.mark.skipif(shutil.which("git") is None, reason="needs the git program as the reference")
 
@@ -65,14 +66,52 @@ def test_tracked_files_are_read_from_every_index_format(tmp_path: Path, version:
     assert GitStatus(tmp_path).tracked_paths(tmp_path / "dir").folded == expected
 
 
-def test_a_truncated_index_tracks_nothing(tmp_path: Path) -> None:
-    git(tmp_path, "init")
-    create(tmp_path, "a")
-    git(tmp_path, "add", "a")
-    index = tmp_path / ".git/index"
-    index.write_bytes(index.read_bytes()[:40])
+@pytest.mark.parametrize(("version", "hashes"), [("2", "sha1"), ("4", "sha1"), ("2", "sha256")])
+def test_a_split_index_has_the_shared_files_with_its_own_changes(tmp_path: Path, version: str, hashes: str) -> None:
+    git(tmp_path, "init", f"--object-format={hashes}")
+    git(tmp_path, "config", "splitIndex.maxPercentChange", "100")  # so that git keeps the first shared index
+    create(tmp_path, *(f"{letter}{number}" for letter in "abc" for number in range(200)))
+    git(tmp_path, "add", ".")
+    git(tmp_path, "update-index", "--index-version", version)
+    git(tmp_path, "update-index", "--split-index")
+    assert len(GitStatus(tmp_path).tracked_paths(tmp_path).folded) == 601
 
+    git(tmp_path, "rm", "--cached", "a7", "b*", "c150")
+    create(tmp_path, "new")
+    (tmp_path / "c1").write_text("edited")
+    git(tmp_path, "add", "new", "c1")
+
+    expected = {str(tmp_path / path) for path in git(tmp_path, "ls-files", "-z") | {""}}
+    assert GitStatus(tmp_path).tracked_paths(tmp_path).folded == expected
+    assert len(list(tmp_path.glob(".git/sharedindex.*"))) == 1
+
+
+def test_a_new_repository_tracks_nothing(tmp_path: Path) -> None:
+    git(tmp_path, "init")
     assert not GitStatus(tmp_path).tracked_paths(tmp_path).folded
+
+
+@pytest.mark.parametrize("damage", ["truncated", "empty", "renamed entry", "no shared index"])
+def test_an_unreadable_index_is_an_error_whose_remedy_works(tmp_path: Path, damage: str) -> None:
+    git(tmp_path, "init")
+    create(tmp_path, "app.py")
+    git(tmp_path, "add", "app.py")
+    git(tmp_path, "-c", "user.name=test", "-c", "user.email=test@example.com", "commit", "-m", "first")
+    index = tmp_path / ".git/index"
+    content = index.read_bytes()
+    if damage == "no shared index":
+        git(tmp_path, "update-index", "--split-index")
+        next(tmp_path.glob(".git/sharedindex.*")).unlink()
+    else:
+        damaged = {"truncated": content[:40], "empty": b"", "renamed entry": content.replace(b"app.py", b"abc.py")}
+        index.write_bytes(damaged[damage])
+
+    with pytest.raises(FailedPrecondition, match=r"(?s)failed to read git's index.*`git reset`"):
+        GitStatus(tmp_path).tracked_paths(tmp_path)
+
+    index.rename(tmp_path / ".git/index.damaged")
+    git(tmp_path, "reset")
+    assert str(tmp_path / "app.py") in GitStatus(tmp_path).tracked_paths(tmp_path)
 
 
 def test_a_repository_that_ignores_the_whole_project_does_not_count(tmp_path: Path) -> None:

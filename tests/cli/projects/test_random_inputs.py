@@ -29,7 +29,7 @@ from pyswarm.cli.projects.mounts.git_status import GitStatus
 from pyswarm.cli.projects.pipeline import translate_project
 from pyswarm.common.dockerfile.instructions import parse_dockerfile
 from pyswarm.common.dockerfile.location import InvalidDockerfile
-from pyswarm.proto.errors import InvalidStackFile, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, InvalidStackFile, SwarmError
 
 EXAMPLES = int(os.environ.get("FUZZ_EXAMPLES", "100"))
 PUNCTUATION = (*"ab é\t\n\"'`\\$(){}#=:-?;&|<>", "\r\n", "${", "$(", "export ")
@@ -124,7 +124,7 @@ def test_random_ignore_rules_match_as_in_git(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("version", ["2", "4"])
-def test_a_damaged_git_index_raises_nothing(tmp_path: Path, version: str) -> None:
+def test_a_damaged_git_index_without_a_checksum_is_read_or_refused(tmp_path: Path, version: str) -> None:
     for name in ("a", "ab", "abc"):
         (tmp_path / name).touch()
     for arguments in (["init", "-q"], ["add", "."], ["update-index", "--index-version", version]):
@@ -134,8 +134,10 @@ def test_a_damaged_git_index_raises_nothing(tmp_path: Path, version: str) -> Non
         damaged = bytearray(original)
         for position in generator.sample(range(8, len(damaged)), 8):
             damaged[position] = generator.choice(b"\0/\x7f\xff")
-        (tmp_path / ".git/index").write_bytes(damaged)
-        assert all(path.startswith(str(tmp_path)) for path in GitStatus(tmp_path).tracked_paths(tmp_path).folded)
+        (tmp_path / ".git/index").write_bytes(damaged[:-20] + bytes(20))
+        with suppress(FailedPrecondition):
+            tracked = GitStatus(tmp_path).tracked_paths(tmp_path)
+            assert all(path.startswith(str(tmp_path)) for path in tracked.folded)
 
 
 def places_in(value: Any) -> Iterator[tuple[Any, Any]]:
