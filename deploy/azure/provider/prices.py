@@ -34,7 +34,7 @@ def price_of(rest: RestClient, config: AzureConfig, desired: DesiredCluster, *, 
         # Each query matches a handful of rows, and a page holds a thousand.
         url = f"{rest.endpoints.prices}/api/retail/prices?$filter={quote(query)}"
         try:
-            return at(rest.send("GET", url, attempts=2).checked("read prices").json, "Items") or ()
+            return at(rest.send("GET", url, retries=1).checked("read prices").json, "Items") or ()
         except DeployError as error:
             failures.append(error.message)
             return ()

@@ -1,23 +1,37 @@
-"""Azure REST client: authentication, retries when throttled, pagination, and polling of long-running operations.
+"""Azure REST client on azure-core, whose pipeline retries requests and follows long-running operations.
 
-It knows no specific resources. A token for the resource manager is only ever sent to the resource manager's address.
+It knows no specific resources. A token for the resource manager is only ever sent to the resource manager's address,
+and no redirect is followed.
 """
 
-import http.client
 import json
 import os
-import ssl
+import re
 import time
-import urllib.error
-import urllib.request
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
-from email.message import Message
-from functools import cache
+from functools import cached_property
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
+import requests
+from azure.core import PipelineClient
+from azure.core.exceptions import DecodeError, IncompleteReadError, ServiceRequestError, ServiceResponseError
+from azure.core.pipeline import Pipeline, PipelineRequest, PipelineResponse
+from azure.core.pipeline.policies import CustomHookPolicy, RequestIdPolicy, RetryPolicy, SansIOHTTPPolicy
+from azure.core.pipeline.transport import RequestsTransport
+from azure.core.polling.base_polling import (
+    BadResponse,
+    BadStatus,
+    LocationPolling,
+    LROBasePolling,
+    OperationResourcePolling,
+)
+from azure.core.rest import HttpRequest
+
 from pyswarm.common.pki.client_tls import client_tls_context
+from pyswarm.common.pki.requests_adapter import TlsAdapter
 from pyswarm.deploy.azure.provider.errors import RETRY_REMEDY, AzureError, at
 from pyswarm.deploy.machines.interface import DeployError
 
@@ -38,9 +52,12 @@ VERSIONS = {
 _RESOURCES_VERSION = "2022-09-01"
 
 POLL_SECONDS = 5.0
-_ATTEMPTS = 5
+_RETRIES = 4
+_PAUSE_SECONDS_MAX = 60.0
+_TIMEOUT_SECONDS = 60.0
 _PAGES_MAX = 1000
-_TRANSIENT_STATUSES = (408, 429, 500, 502, 503, 504)
+_METHODS = frozenset({"HEAD", "GET", "PUT", "PATCH", "POST", "DELETE"})
+"""All are retried, since every request that is made here is idempotent."""
 
 
 @dataclass(frozen=True)
@@ -57,9 +74,19 @@ class Endpoints:
 
 @dataclass(frozen=True)
 class AzureResponse:
-    status: int
-    headers: Message
-    body: bytes
+    raw: PipelineResponse[HttpRequest, Any]
+
+    @property
+    def status(self) -> int:
+        return int(self.raw.http_response.status_code)
+
+    @property
+    def headers(self) -> Mapping[str, str]:
+        return self.raw.http_response.headers  # type: ignore[no-any-return]
+
+    @property
+    def body(self) -> bytes:
+        return bytes(self.raw.http_response.content)
 
     @property
     def json(self) -> Any:
@@ -71,9 +98,12 @@ class AzureResponse:
 
     def checked(self, what: str) -> "AzureResponse":
         if self.status >= 300:
-            code = self.headers.get("x-ms-error-code") or f"HTTP {self.status}"
-            raise AzureError(what, self.json or {"code": code}, challenge=self.headers.get("WWW-Authenticate", ""))
+            raise self.error(what)
         return self
+
+    def error(self, what: str) -> AzureError:
+        code = self.headers.get("x-ms-error-code") or f"HTTP {self.status}"
+        return AzureError(what, self.json or {"code": code}, challenge=self.headers.get("WWW-Authenticate", ""))
 
 
 @dataclass(frozen=True)
@@ -100,7 +130,7 @@ class RestClient:
             items += at(page, "value") or []
             if not at(page, "nextLink"):
                 return items
-            response = self._follow(page["nextLink"])
+            response = self.send("GET", page["nextLink"], audience=MANAGEMENT)
         raise DeployError(f"cannot {what}: Azure returned more than {_PAGES_MAX} pages", remedy=RETRY_REMEDY)
 
     def operate(self, what: str, method: str, path: str, *, minutes: int, **kwargs: Any) -> None:
@@ -109,17 +139,27 @@ class RestClient:
 
     def wait_for(self, what: str, response: AzureResponse, *, minutes: int) -> None:
         """Return when the operation that `response` started is complete. Raise if it was refused or fails."""
-        operation = response.checked(what).headers.get("Azure-AsyncOperation")
-        url = operation or (response.headers.get("Location") if response.status == 202 else None)
-        if url is None:
+        headers = response.checked(what).headers
+        if "Azure-AsyncOperation" not in headers and not (response.status == 202 and "Location" in headers):
             return
+
+        algorithms: list[Any] = [OperationResourcePolling("Azure-AsyncOperation"), LocationPolling()]
+        polled: list[PipelineResponse[HttpRequest, Any]] = []
+        polling: Any = LROBasePolling(lro_algorithms=algorithms, audience=MANAGEMENT, raw_response_hook=polled.append)
+        polling.initialize(self._client, response.raw, AzureResponse)
+
+        # Not `polling.run()`, which has no deadline.
         for _ in self.poll(what, minutes=minutes):
-            response = self._follow(url).checked(what)
-            status = at(response.json, "status") if operation else "Running" if response.status == 202 else "Succeeded"
-            if status in ("Failed", "Canceled"):
-                raise AzureError(what, response.json)
-            if status == "Succeeded":
-                return
+            try:
+                with _reporting_unreachable(self.endpoints.management):
+                    polling.update_status()
+            except (BadStatus, BadResponse, DecodeError) as error:
+                raise AzureResponse(polled[-1]).error(what) from error
+            if polling.finished():
+                break
+
+        if polling.status().lower() != "succeeded":
+            raise AzureResponse(polled[-1]).error(what)
 
     def poll(self, what: str, *, minutes: int, remedy: str = RETRY_REMEDY) -> Iterator[None]:
         """Yield immediately and then every few seconds, since Azure sends no events. Raise on timeout."""
@@ -137,17 +177,6 @@ class RestClient:
         content = None if method in ("GET", "DELETE") else b"" if body is None else json.dumps(body).encode()
         return self.send(method, url, audience=MANAGEMENT, body=content, headers={"Content-Type": "application/json"})
 
-    def _follow(self, url: str) -> AzureResponse:
-        target, expected = urlsplit(url), urlsplit(self.endpoints.management)
-        if (target.scheme, target.netloc.removesuffix(":443")) != (
-            expected.scheme,
-            expected.netloc.removesuffix(":443"),
-        ):
-            raise DeployError(
-                f"refusing to send the Azure token to the unexpected host {target.netloc}", remedy="Check your proxy."
-            )
-        return self.send("GET", url.replace(" ", "%20"), audience=MANAGEMENT)
-
     def send(
         self,
         method: str,
@@ -156,44 +185,81 @@ class RestClient:
         audience: str = "",
         body: bytes | None = None,
         headers: Mapping[str, str] | None = None,
-        attempts: int = _ATTEMPTS,
+        retries: int = _RETRIES,
     ) -> AzureResponse:
-        """Return Azure's final response after retries. All requests made here are idempotent."""
-        while True:
-            attempts -= 1
-            request = urllib.request.Request(url, body, dict(headers or {}), method=method)
-            if audience:
-                request.add_unredirected_header("Authorization", f"Bearer {self.token(audience)}")
-            try:
-                response = _urlopen(request)
-            except (OSError, http.client.HTTPException) as error:
-                if not attempts:
-                    raise DeployError(
-                        f"cannot reach {urlsplit(url).netloc}: {getattr(error, 'reason', error)}",
-                        remedy=f"Check this machine's network and HTTPS_PROXY. {RETRY_REMEDY}",
-                    ) from error
-                self.pause(2.0)
-                continue
-            if response.status not in _TRANSIENT_STATUSES or not attempts:
-                return response
-            retry_after = response.headers.get("Retry-After", "")
-            self.pause(min(float(retry_after), 60.0) if retry_after.isdecimal() else POLL_SECONDS)
+        """Return Azure's final response after retries."""
+        request = HttpRequest(method, url, headers=dict(headers or {}), content=body)
+        # The timeout covers the whole upload: a package may go over a 20 kB/s link.
+        seconds = _TIMEOUT_SECONDS + len(body or b"") / 20_000
+        with _reporting_unreachable(url):
+            return AzureResponse(
+                self._pipeline.run(
+                    request,
+                    audience=audience,
+                    retry_total=retries,
+                    retry_on_methods=_METHODS,
+                    connection_timeout=seconds,
+                )
+            )
+
+    @cached_property
+    def _pipeline(self) -> Pipeline[HttpRequest, Any]:
+        retry = RetryPolicy(retry_total=_RETRIES, retry_connect=_RETRIES, retry_read=_RETRIES, retry_status=_RETRIES)
+        policies: list[Any] = [RequestIdPolicy(), _TokenPolicy(self), retry, CustomHookPolicy()]
+        return Pipeline(_Transport(self.pause), policies)
+
+    @cached_property
+    def _client(self) -> PipelineClient[HttpRequest, Any]:
+        return PipelineClient(self.endpoints.management, pipeline=self._pipeline)
 
 
-@cache
-def _tls_context() -> ssl.SSLContext:
-    return client_tls_context()
+class _TokenPolicy(SansIOHTTPPolicy[HttpRequest, Any]):
+    """Authorizes a request for its option `audience`. Links in Azure's responses could name any host."""
+
+    def __init__(self, client: RestClient) -> None:
+        self._client = client
+
+    def on_request(self, request: PipelineRequest[HttpRequest]) -> None:
+        audience, url = request.context.options.pop("audience"), request.http_request.url
+        if audience == MANAGEMENT and _origin(url) != _origin(self._client.endpoints.management):
+            raise DeployError(
+                f"refusing to send the Azure token to the unexpected host {urlsplit(url).netloc}",
+                remedy="Check your proxy.",
+            )
+        if audience:
+            request.http_request.headers["Authorization"] = f"Bearer {self._client.token(audience)}"
 
 
-def _urlopen(request: urllib.request.Request) -> AzureResponse:
-    # The timeout covers the whole upload: a package may go over a 20 kB/s link.
-    seconds = 60 + int(len(request.data) if isinstance(request.data, bytes) else 0) / 20_000
+class _Transport(RequestsTransport):
+    """Trusts the system's CAs, and limits the pause that a Retry-After header can cause."""
+
+    def __init__(self, pause: Callable[[float], None]) -> None:
+        session = requests.Session()
+        session.mount("https://", TlsAdapter(client_tls_context()))
+        session.auth = lambda request: request  # otherwise an entry in ~/.netrc replaces the token
+        super().__init__(session=session, connection_timeout=_TIMEOUT_SECONDS, read_timeout=_TIMEOUT_SECONDS)
+        self._pause = pause
+
+    def sleep(self, duration: float) -> None:
+        self._pause(min(duration, _PAUSE_SECONDS_MAX))
+
+
+@contextmanager
+def _reporting_unreachable(url: str) -> Iterator[None]:
     try:
-        with urllib.request.urlopen(request, timeout=seconds, context=_tls_context()) as response:
-            return AzureResponse(response.status, response.headers, response.read())
-    except urllib.error.HTTPError as error:
-        with error:
-            return AzureResponse(error.code, error.headers, error.read())
+        yield
+    except (ServiceRequestError, ServiceResponseError, IncompleteReadError) as error:
+        # The text of some errors quotes the URL, which may contain a SAS token.
+        reason = re.sub(r"\?\S+", "", str(error))
+        raise DeployError(
+            f"cannot reach {urlsplit(url).netloc}: {reason}",
+            remedy=f"Check this machine's network and HTTPS_PROXY. {RETRY_REMEDY}",
+        ) from error
+
+
+def _origin(url: str) -> tuple[str, str]:
+    parts = urlsplit(url)
+    return parts.scheme, parts.netloc.removesuffix(":443")
 
 
 def _is_absent(response: AzureResponse) -> bool:

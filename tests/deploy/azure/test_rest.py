@@ -39,8 +39,51 @@ def test_the_token_follows_neither_a_link_nor_a_redirection_to_another_server(
         with pytest.raises(DeployError, match="refusing to send the Azure token"):
             admin.provider().machines()
         azure.interfere = lambda _: Reply(307, headers={"Location": other.world.url})
-        admin.provider().machines()
-        assert ["Authorization" in each.headers for each in other.requests] == [False]
+        with pytest.raises(AzureError, match="HTTP 307"):
+            admin.provider().machines()
+        assert other.requests == []
+
+
+def test_an_entry_in_netrc_does_not_replace_the_token(
+    azure: FakeAzure, admin: Administrator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "netrc").write_text("default login anonymous password none\n")
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
+    assert admin.provider().machines() == []
+    assert {each.headers["Authorization"].split()[0] for each in azure.requests} == {"Bearer"}
+
+
+@pytest.mark.parametrize(
+    ("header", "reply", "message"),
+    [
+        ("Azure-AsyncOperation", Reply(200, {"status": "Failed", "error": {"code": "Broken"}}), "cannot act: Broken"),
+        ("Azure-AsyncOperation", Reply(200, {"status": "InProgress"}), "has not finished in 1 minutes"),
+        ("Azure-AsyncOperation", Reply(200, b"<html>"), "cannot act: HTTP 200"),
+        ("Location", Reply(409, {"error": {"code": "Conflict"}}), "cannot act: Conflict"),
+        ("Location", Reply(202, b""), "has not finished in 1 minutes"),
+    ],
+)
+def test_an_operation_that_fails_or_never_ends_is_reported(
+    azure: FakeAzure, admin: Administrator, header: str, reply: Reply, message: str
+) -> None:
+    accepted = Reply(202, b"", headers={header: f"{azure.world.url}/operation"})
+    azure.interfere = lambda request: reply if request.path == "/operation" else accepted
+    with pytest.raises(DeployError, match=message):
+        admin.rest().operate("act", "POST", "/subscriptions/any", minutes=1)
+
+
+def test_a_request_that_keeps_failing_is_sent_five_times_with_bounded_pauses(
+    azure: FakeAzure, admin: Administrator
+) -> None:
+    azure.interfere = lambda _: Reply(502, headers={"Retry-After": "86400"})
+    assert admin.rest().manage("POST", "/subscriptions/any").status == 502
+    assert (len(azure.requests), admin.seconds) == (5, 20 * 4 * 60)
+
+
+def test_an_unreachable_link_is_reported_without_its_signature(admin: Administrator) -> None:
+    with pytest.raises(DeployError, match="cannot reach") as raised:
+        admin.rest().send("GET", f"http://127.0.0.1:{free_port()}/console?sig=hunter2")
+    assert "hunter2" not in str(raised.value)
 
 
 @pytest.mark.long

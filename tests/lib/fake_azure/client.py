@@ -35,9 +35,11 @@ class Administrator:
         values |= {"subscription": SUBSCRIPTION, "region": "westeurope", "admin-from": "203.0.113.7"}
         values |= {"ssh-key": str(self.folder / "key.pub"), **{key.replace("_", "-"): given[key] for key in given}}
         options = Options({name: (each,) if isinstance(each, str) else each for name, each in values.items()})
+        return AzureProvider(ProviderContext(DESIRED.name, options, self.folder, self.messages.append), self.rest())
+
+    def rest(self) -> RestClient:
         url = self.azure.world.url
-        rest = RestClient(Endpoints(url, url), self._token, self._pause, lambda: self.seconds)
-        return AzureProvider(ProviderContext(DESIRED.name, options, self.folder, self.messages.append), rest)
+        return RestClient(Endpoints(url, url), self._token, self._pause, lambda: self.seconds)
 
     def with_local_package(self, content: bytes = PACKAGE) -> DesiredCluster:
         file = self.folder / "pyswarm_1+g1_amd64.deb"

@@ -20,10 +20,10 @@ from josepy.json_util import field
 from josepy.jwa import ES256
 from josepy.jwk import JWKEC
 from msgspec.structs import replace
-from requests.adapters import HTTPAdapter
 
 from pyswarm.common import libc
 from pyswarm.common.pki.client_tls import client_tls_context
+from pyswarm.common.pki.requests_adapter import TlsAdapter
 from pyswarm.manager.core.ca.root import key_from_pem, key_to_pem, new_key
 from pyswarm.manager.features.routes.certificates import problems
 from pyswarm.manager.features.routes.certificates.jobs import (
@@ -88,23 +88,6 @@ def call_ca(job: CaJob) -> AcmeOutcome:
             return network.failure()
 
 
-class _TlsAdapter(HTTPAdapter):
-    """Verifies certificates the same way on every Python (`common/pki/client_tls.py`).
-
-    The request's `verify` still chooses the CAs: urllib3 loads them into the context.
-    """
-
-    def __init__(self) -> None:
-        self._context = client_tls_context(loads_system_cas=False)
-        super().__init__()
-
-    def init_poolmanager(self, *arguments: Any, **options: Any) -> None:
-        super().init_poolmanager(*arguments, ssl_context=self._context, **options)
-
-    def proxy_manager_for(self, proxy: str, **options: Any) -> Any:
-        return super().proxy_manager_for(proxy, ssl_context=self._context, **options)
-
-
 class _NewOrder(messages.NewOrder):
     replaces: str | None = field("replaces", omitempty=True)
 
@@ -118,7 +101,7 @@ class _Network(client.ClientNetwork):
         self.status = 0
         self.problem: problems.AcmeProblem | None = None
         self.retry_after_seconds = 0.0
-        self.session.mount("https://", _TlsAdapter())
+        self.session.mount("https://", TlsAdapter(client_tls_context(loads_system_cas=False)))
         self.session.hooks["response"].append(self._record_response)
 
     def post(self, *args: Any, **kwargs: Any) -> requests.Response:
