@@ -84,7 +84,12 @@ def _user_services(parts: ManagerParts, features: Sequence[Feature]) -> list[Add
         clock=clock,
         open_channel=parts.open_channel,
     )
-    control = ControlServicer(features=features, runtime_socket=parts.config.paths.runtime_socket, **access)
+    control = ControlServicer(
+        features=features,
+        runtime_socket=parts.config.paths.runtime_socket,
+        survey=parts.broker.questions.survey,
+        **access,
+    )
     images = ClusterImagesServicer(dispatcher=parts.dispatcher, **access)
     rotations = RootRotationsServicer(signer=parts.signer, check_time=parts.check_time, **access)
     return [

@@ -165,6 +165,9 @@ SINCE: Final[Mapping[str, int]] = {
     "JobStatus.is_restored": 8,
     "Service.has_previous_ended": 8,
     "Service.renewed_version": 8,
+    "Service.found_folders": 8,
+    "HostFolder.disk_id": 8,
+    "DataLocation.disk_id": 8,
     "TaskStatus.named_volumes": 8,
 }
 """The format that introduced each kind of object (see kinds.py) or change ("Reserve"), field ("TaskSpec.gpus") or enum

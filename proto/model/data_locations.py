@@ -105,6 +105,8 @@ class DataLocation(Struct, frozen=True, omit_defaults=True, gc=False, tag="locat
     folder_state: FolderState = FolderState.UNKNOWN
     is_created: bool = False
     """For a folder: what its tasks last found in it, and whether `up` has created it."""
+    disk_id: str = ""
+    """See `HostFolder`."""
     presence: Presence = Presence.UNSET
 
     @property

@@ -126,6 +126,18 @@ class AsSent(Struct, frozen=True, omit_defaults=True, gc=False):
     kept: bytes = b""
 
 
+class HostFolder(Struct, frozen=True, omit_defaults=True, gc=False):
+    """A bind mount's source in a Compose project. `is_created` means that `up` made it, so it is no shared storage."""
+
+    path: str
+    state: FolderState = FolderState.UNKNOWN
+    is_created: bool = False
+    node_id: str = ""
+    node_name: str = ""
+    disk_id: str = ""
+    """Identifies a folder on a machine's own disk. It is "" for one that may be on a file server."""
+
+
 class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     """`spec_version` counts changes of the task template or ports; each has a `Revision`.
 
@@ -169,6 +181,8 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     """The last spec version that only restarted or recreated the tasks of a working one."""
     has_previous_ended: bool = False
     """Whether all its tasks had ended for good when its last update began, as those of a one-time import do."""
+    found_folders: tuple[HostFolder, ...] = ()
+    """The nodes that had content in its host folders, where others had none, before any task used those."""
 
     @property
     def stack(self) -> str:
@@ -291,16 +305,6 @@ class PortWait(Struct, frozen=True, omit_defaults=True, gc=False):
     other_ports: tuple[int, ...] = ()
     is_held: bool = False
     is_over: bool = False
-
-
-class HostFolder(Struct, frozen=True, omit_defaults=True, gc=False):
-    """A bind mount's source in a Compose project. `is_created` means that `up` made it, so it is no shared storage."""
-
-    path: str
-    state: FolderState = FolderState.UNKNOWN
-    is_created: bool = False
-    node_id: str = ""
-    node_name: str = ""
 
 
 class TaskStatus(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -67,9 +67,9 @@ def _data_paths(root: int, paths: Sequence[str]) -> list[str]:
 
 
 def _is_temporary(path: str) -> bool:
-    """/var/tmp counts as /tmp does, and a directory called `cache` as `.cache` does."""
+    """A directory called `cache` counts as `.cache` does."""
     is_in_cache = any(f".{name}" in CACHE_NAMES for name in path.split("/")[:-1])
-    return is_in_cache or not may_hold_data(f"/{path}") or not may_hold_data(f"/{path.removeprefix('var/')}")
+    return is_in_cache or path.startswith(("tmp/", "var/tmp/")) or not may_hold_data(f"/{path}")
 
 
 def _is_below_system_path(path: str) -> bool:

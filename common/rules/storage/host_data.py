@@ -14,14 +14,14 @@ _SYSTEM_DIRECTORIES: Final = (
     "/proc/",
     "/run/",
     "/sys/",
-    "/tmp/",
+    "/tmp/.X11-unix/",
     "/usr/bin/",
     "/usr/share/zoneinfo/",
     "/var/lib/docker/",
     "/var/run/",
 )
 _SYSTEM_PATHS: Final = frozenset(
-    {"/", "/etc", "/var/log"}
+    {"/", "/etc", "/tmp", "/var/log"}
     | {f"/etc/{name}" for name in ("group", "hostname", "hosts", "localtime", "machine-id", "passwd", "timezone")}
     | {"/etc/os-release", "/etc/resolv.conf", "/etc/ssl/certs"}
 )

@@ -10,7 +10,7 @@ from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.storage.host_data import host_data_paths, may_hold_data
 from pyswarm.common.specs.storage.volume_options import is_bind_volume
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used, has_placeholder
-from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Task
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, HostFolder, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import Mount, ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import MountType, TaskState
@@ -101,6 +101,15 @@ def is_within(path: str, directory: str) -> bool:
 def is_docker_volume_path(path: str) -> bool:
     """Whether a node that lacks this normalized path mounts its own volumes instead."""
     return path == DOCKER_ROOT or is_within(path, f"{DOCKER_ROOT}/volumes")
+
+
+def shortcoming(required: HostFolder, present: HostFolder) -> str:
+    """Return what a node's folder is instead of the one that a task needs, such as "empty"; "" if it will do."""
+    if present.state and present.state < required.state:
+        return present.state.name.lower()
+    # A folder on a disk may be the very one that other nodes mount from a file server.
+    are_on_disks = required.disk_id and present.disk_id
+    return "a separate copy" if are_on_disks and required.disk_id != present.disk_id else ""
 
 
 def awaited_folder(task: Task) -> str:

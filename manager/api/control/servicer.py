@@ -23,6 +23,7 @@ from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible
 from pyswarm.manager.api.control.cluster import ClusterMethods, require_cluster
 from pyswarm.manager.api.control.events import stream_events
 from pyswarm.manager.api.control.explain import explain, explanation_message
+from pyswarm.manager.api.control.folder_search import Survey
 from pyswarm.manager.api.control.node_loss import node_loss_report
 from pyswarm.manager.api.control.registry_logins import RegistryLoginMethods
 from pyswarm.manager.api.control.secrets_and_configs import PayloadMethods
@@ -64,15 +65,21 @@ class ControlServicer(
     control_pb2_grpc.ControlServicer,
 ):
     def __init__(
-        self, *, features: Sequence[Feature], runtime_socket: Path | None = None, **access: Unpack[StoreAccess]
+        self,
+        *,
+        features: Sequence[Feature],
+        runtime_socket: Path | None = None,
+        survey: Survey | None = None,
+        **access: Unpack[StoreAccess],
     ) -> None:
-        """`runtime_socket` connects to this node's runtime, which queries registries."""
+        """`runtime_socket` connects to this node's runtime, which queries registries. `survey` asks the nodes."""
         super().__init__(**access)
         self._service_list = ServiceListEncoder(self._store)
         self._listed_nodes = EncodingCache(pb.ListNodesResponse, "nodes", types_pb2.Node)
         self._nodes_of_tasks = EncodingCache(pb.ListTasksResponse, "nodes", types_pb2.Node)
         self._runtime_socket = runtime_socket
         self._features = features
+        self._survey = survey
 
     # -- this manager
 

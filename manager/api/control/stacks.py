@@ -18,6 +18,7 @@ from pyswarm.manager.api.access.quotas import check_quotas
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import check_new_stack
 from pyswarm.manager.api.caller import caller_rights, check_caller_waits, in_callers_thread
+from pyswarm.manager.api.control.folder_search import Survey, search_folders, with_found_folders
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.control.secrets_and_configs import config_spec, off_loop_for_templates, secret_spec
 from pyswarm.manager.api.explain.keeps_text import describe_keeps
@@ -56,6 +57,7 @@ class StackMethods(StoreServicer):
     """Mixed into the Control servicer."""
 
     _features: Sequence[Feature]
+    _survey: Survey | None
 
     async def ApplyStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.ApplyStackResponse:
         return await self._write_stack(await self._validated_decision(request))
@@ -80,7 +82,7 @@ class StackMethods(StoreServicer):
         return pb.RemoveStackResponse(changes=removed.changes)
 
     async def PlanStack(self, request: pb.ApplyStackRequest, context: Any) -> pb.StackPlan:
-        decide = await in_callers_thread(self._apply_decision, request)
+        decide = await self._with_folders(await in_callers_thread(self._apply_decision, request), request)
         snapshot, rights = await self._read(), caller_rights()
 
         def dry_run() -> pb.StackPlan:
@@ -96,7 +98,19 @@ class StackMethods(StoreServicer):
     async def _validated_decision(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
         drivers = [secret.spec.template_driver for secret in request.secrets]
         drivers += [config.template_driver for config in request.configs]
-        return await off_loop_for_templates(drivers, lambda: self._apply_decision(request))
+        decide = await off_loop_for_templates(drivers, lambda: self._apply_decision(request))
+        return await self._with_folders(decide, request)
+
+    async def _with_folders(
+        self, decide: Callable[[Snapshot], StackDecision], request: pb.ApplyStackRequest
+    ) -> Callable[[Snapshot], StackDecision]:
+        answers = await search_folders(self._survey, self._store.view, request.services)
+
+        def decide_with_folders(snapshot: Snapshot) -> StackDecision:
+            plan, outcome = decide(snapshot)
+            return with_found_folders(snapshot, plan, answers), outcome
+
+        return decide_with_folders
 
     def _apply_decision(self, request: pb.ApplyStackRequest) -> Callable[[Snapshot], StackDecision]:
         """Return the decision function. Raises InvalidArgument for a request that is invalid in any cluster state."""

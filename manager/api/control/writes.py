@@ -19,6 +19,7 @@ from pyswarm.manager.api.access.rights import Rights, storable_as_sent
 from pyswarm.manager.api.audit.auditor import note_request
 from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.control import secrets_and_configs as payloads
+from pyswarm.manager.api.control.folder_search import Survey, search_folders, with_found_folders
 from pyswarm.manager.api.control.read_ahead import read_ahead
 from pyswarm.manager.api.control.registry_logins import logins_in
 from pyswarm.manager.api.feature import Feature
@@ -51,10 +52,12 @@ class WriteMethods(StoreServicer):
     """Mixed into the Control servicer."""
 
     _features: Sequence[Feature]
+    _survey: Survey | None
 
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> types_pb2.Service:
         rights = caller_rights()
         create = service_create_decision(request, self._entropy.new_id, self._clock, rights, self._features)
+        create = await self._with_folder_search(create, request.spec)
         async with self._serialized_if(
             depends_on_others=spec_depends_on_others(request.spec), labels=request.spec.labels
         ):
@@ -67,6 +70,7 @@ class WriteMethods(StoreServicer):
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> types_pb2.Service:
         rights = caller_rights()
         update = service_update_decision(request, self._clock, rights, self._features, self._store.history)
+        update = await self._with_folder_search(update, request.spec)
         async with self._serialized_if(depends_on_others=update_depends_on_others(request), labels=request.spec.labels):
             with rights.masking_errors():
                 version, plan = await self._writer.update(update)
@@ -95,6 +99,10 @@ class WriteMethods(StoreServicer):
                     yield response
                 if failure is not None:
                     raise failure
+
+    async def _with_folder_search(self, decide: Decide, spec: types_pb2.ServiceSpec) -> Decide:
+        answers = await search_folders(self._survey, self._store.view, [spec])
+        return lambda snapshot: with_found_folders(snapshot, decide(snapshot), answers)
 
     async def _write_each(self, writes: Sequence[pb.ClusterWrite], results: list[pb.WriteResult]) -> None:
         """Append each write's result to `results`, so that the caller has the earlier ones if this raises."""

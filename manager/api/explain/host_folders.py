@@ -45,7 +45,7 @@ def found_folders(
     for spec in specs:
         if not _paths_of(spec):
             continue
-        nodes, history = _nodes_of(snapshot, spec), _history_of(snapshot, spec)
+        nodes, history = _nodes_of(snapshot, spec), history_of(snapshot, spec)
         unanswered = [node_name(node) for node in nodes if node.id not in answers]
         for path in _paths_of(spec) if len(unanswered) < len(nodes) else ():
             folders = {node.id: _folder_on(node, path, answers[node.id]) for node in nodes if node.id in answers}
@@ -114,6 +114,9 @@ def _steps(snapshot: Snapshot, spec: ServiceSpec, folder: HostFolder, task_node_
         origin = "from a backup" if node.id == task_node_id else f"from node {name}"
         yield f"If {path} is on a disk or a file server, mount that on node {place}. The task then starts by itself."
         yield f"Or copy the folder {origin} to {path}.new on node {place}, and rename it once it is complete."
+        if node.id != task_node_id and folder.disk_id:
+            command = f"pyswarm service update --constraint-add node.id=={task_node_id} {spec.name}"
+            yield f"A copy counts only once you choose its node: `{command}`."
         return
     elif node.spec.availability is not Availability.ACTIVE:
         yield f"Let node {name} run tasks again: `pyswarm node update --availability active {name}`."
@@ -156,7 +159,7 @@ def _wait_warning(snapshot: Snapshot, spec: ServiceSpec, known: HostFolder, fold
     )
 
 
-def _history_of(snapshot: Snapshot, spec: ServiceSpec) -> StackFolders:
+def history_of(snapshot: Snapshot, spec: ServiceSpec) -> StackFolders:
     """The reading that a stack's services share lacks the records of a service that is not in it yet."""
     service = snapshot.service_by_name(spec.name)
     is_in_stack = service is not None and folder_stack(service.spec) == folder_stack(spec)

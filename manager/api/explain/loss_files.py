@@ -11,7 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.host_data import host_data_paths, may_hold_data, written_folders
-from pyswarm.common.rules.storage.host_folders import DOCKER_SOCKETS, host_path, protected_folders
+from pyswarm.common.rules.storage.host_folders import DOCKER_SOCKETS, host_path, protected_folders, shortcoming
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.common.specs.storage.failover import failover_advice
 from pyswarm.common.specs.storage.volume_options import is_bind_volume
@@ -22,9 +22,10 @@ from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_drained, satisfies
 from pyswarm.manager.core.tasks.task_data import has_run, name_in_slot
 from pyswarm.manager.core.volumes.host_folders import stack_folders
+from pyswarm.manager.core.volumes.locations import locations_on
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.node_loss import DataImpact, NodeLoss, Outcome, ServiceImpact
-from pyswarm.proto.model.objects import ClusterImage, Service, Task
+from pyswarm.proto.model.objects import ClusterImage, HostFolder, Service, Task
 from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.spec import Mount, TaskSpec, images_of, mounts_of
 from pyswarm.proto.model.states import FolderState, MountType, TaskState
@@ -125,17 +126,22 @@ def _doubtful_paths(scenario: LossScenario, service: Service) -> Iterator[_Doubt
     for node_id, slot in _possible_nodes(scenario, service).items():
         mounted = _paths_mounted_on(before, node_id)
         for path, may_create in _bound_paths(spec.task_template).items():
-            if path in mounted:
-                continue
             if path in protected_folders(spec):
                 required = stack_folders(before, spec).requirement(
                     spec, slot, name_in_slot(path, spec.name, slot), node_id
                 )
-                must_exist = required.state is not FolderState.MISSING
-                if must_exist:
+                if any(shortcoming(required, own) for own in _own_folders(before, node_id, required.path)):
+                    yield _DoubtfulPath(path, node_id, is_missing=True)
+                elif path not in mounted and required.state is not FolderState.MISSING:
                     yield _DoubtfulPath(path, node_id, is_missing=required.is_created)
-            elif not may_create:
+            elif path not in mounted and not may_create:
                 yield _DoubtfulPath(path, node_id, is_missing=False)
+
+
+def _own_folders(snapshot: Snapshot, node_id: str, path: str) -> list[HostFolder]:
+    """Return on which disk the node's tasks have found the path. Its content may have changed since."""
+    records = (location for location in locations_on(snapshot, node_id) if location.name_on_node == path)
+    return [HostFolder(path, disk_id=location.disk_id) for location in records]
 
 
 def _possible_nodes(scenario: LossScenario, service: Service) -> dict[str, int]:

@@ -185,7 +185,11 @@ def _storable_folders(snapshot: Snapshot, task: Task, folders: Sequence[HostFold
     revision = snapshot.revision_of(task) if can_store(snapshot, "TaskStatus.folders") else None
     if revision is None:
         return ()
-    reported = {folder.path: HostFolder(folder.path, folder.state, folder.is_created) for folder in folders}
+    id_length_max = ID_MAX if can_store(snapshot, "HostFolder.disk_id") else 0
+    reported = {
+        folder.path: HostFolder(folder.path, folder.state, folder.is_created, disk_id=folder.disk_id[:id_length_max])
+        for folder in folders
+    }
     node = snapshot.node(task.node_id)
     paths = (
         name_on_node(path, node) for path in folders_of_slot(revision.task_template, revision.service_name, task.slot)

@@ -161,7 +161,8 @@ class _Recorder:
                 if report.path == record.name_on_node:
                     state = report.state or record.folder_state
                     is_created = report.is_created or record.is_created
-                    copy.record = replace(record, folder_state=state, is_created=is_created)
+                    disk_id = report.disk_id if report.state else record.disk_id
+                    copy.record = replace(record, folder_state=state, is_created=is_created, disk_id=disk_id)
 
     def _own(self, uses: Collection[DataUse]) -> list[DataUse]:
         return [use for use in uses if use.service_name == self._name]

@@ -1,7 +1,7 @@
 """Where the host folders of a stack or a service are, and what a task must find in them (pure except for its caches).
 
-They are in the `DataLocation` records once a task has used them. Before that, the services' labels say what `up` has
-found. `scheduler/mounts/folder_placement.py` chooses the node, and the node checks.
+They are in the `DataLocation` records once a task has used them. Before that, the services say what the nodes had
+at the deploy. `scheduler/mounts/folder_placement.py` chooses the node, and the node checks.
 """
 
 from collections.abc import Iterator
@@ -12,12 +12,14 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.common.rules.storage.host_folders import (
     FOLDER_LABEL,
     awaited_folder,
     created_sources,
     folder_stack,
     is_to_create,
+    is_within,
     protected_folders,
     shared_folders,
 )
@@ -78,7 +80,7 @@ class StackFolders:
         self._group_node_ids: dict[DataGroup, list[str]] = {}
 
         for service in sorted(self._services, key=attrgetter("created_at")):
-            for folder in _found_by_up(service.spec):
+            for folder in (*service.found_folders, *_found_by_up(service.spec)):
                 self._found.setdefault(folder.path, []).append(_with_current_node(snapshot, folder))
                 if folder.state is FolderState.FILLED:
                     self._found_filled[folder.path, folder.node_id] = service.created_at
@@ -140,7 +142,7 @@ class StackFolders:
         # A mount with Docker's option to create its source gets that, unless there is content to lose.
         mount_creates = path in (name_in_slot(each, spec.name, slot) for each in created_sources(spec.task_template))
 
-        if known is None or always_fails_over(spec) or (mount_creates and known.state is FolderState.EMPTY):
+        if known is None or _may_start_empty(spec, known, node_id, mount_creates=mount_creates):
             up_creates = is_to_create(spec, path) or (known is not None and known.is_created)
             return HostFolder(
                 on_node, FolderState.MISSING if up_creates or mount_creates else FolderState.UNKNOWN, up_creates
@@ -148,7 +150,15 @@ class StackFolders:
 
         # Without a report, as just after an upgrade, only the task's own node may have the folder empty.
         if_unknown = FolderState.EMPTY if known.node_id == node_id else FolderState.FILLED
-        return HostFolder(on_node, known.state or if_unknown, known.is_created)
+        disk_id = known.disk_id if self._needs_same_folder(spec, slot, known, node_id) else ""
+        return HostFolder(on_node, known.state or if_unknown, known.is_created, disk_id=disk_id)
+
+    def _needs_same_folder(self, spec: ServiceSpec, slot: int, known: HostFolder, node_id: str) -> bool:
+        """Whether another node's own copy will not do. A user who has ruled out the known node has chosen that copy."""
+        written = (name_in_slot(path, spec.name, slot) for path in host_data_paths(spec.task_template))
+        may_return = self._snapshot.node(known.node_id) is not None and self.allows(spec, known.node_id)
+        has_content = known.state is not FolderState.EMPTY
+        return known.node_id != node_id and may_return and has_content and known.path in written
 
     def _own(self, spec: ServiceSpec, slot: int, path: str) -> HostFolder | None:
         # The name in a record of an earlier release has all its placeholders.
@@ -167,7 +177,7 @@ class StackFolders:
         path, (node_id, name) = location.storage.name, node_of(self._snapshot, location)
         is_filled = self._was_found_filled(location, node_id)
         state = FolderState.FILLED if is_filled else location.folder_state
-        folder = HostFolder(path, state, location.is_created, node_id, name)
+        folder = HostFolder(path, state, location.is_created, node_id, name, location.disk_id)
         self._used.setdefault(path, []).append(folder)
         self._by_place[path, node_id] = folder
 
@@ -189,6 +199,11 @@ class StackFolders:
     def _recency(self, location: DataLocation) -> tuple[bool, bool, bool, bool, float]:
         is_current = any(use.state is UseState.CURRENT for use in location.slots)
         return *self._precedence(location.storage), is_current, bool(location.tasks), location.updated_at
+
+
+def _may_start_empty(spec: ServiceSpec, known: HostFolder, node_id: str, *, mount_creates: bool) -> bool:
+    is_cleared_at_boot = is_within(known.path, "/tmp") and known.node_id == node_id
+    return always_fails_over(spec) or is_cleared_at_boot or (mount_creates and known.state is FolderState.EMPTY)
 
 
 def _services_of(snapshot: Snapshot, spec: ServiceSpec) -> tuple[Service, ...]:

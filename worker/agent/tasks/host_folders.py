@@ -4,16 +4,20 @@ The managers say what the task must find (`Task.required_folders`), and withdraw
 """
 
 import asyncio
+import hashlib
 import os
 import stat
+import sys
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from pyswarm.common.concurrency.dedicated_thread import run_in_dedicated_thread
 from pyswarm.common.log import get_logger
+from pyswarm.common.procfs import boot_id, read_mountinfo
+from pyswarm.common.rules.storage.host_folders import is_within, shortcoming
 from pyswarm.proto.model.objects import HostFolder
 from pyswarm.proto.model.reasons import ReasonCode, Why
 from pyswarm.proto.model.states import FolderState, TaskState
@@ -26,6 +30,9 @@ FILLED_POLL_SECONDS = 30.0
 """A folder with content is read less often: a report that is out of date then costs a wait at most, not data."""
 
 _LAST_CHECK_SECONDS: Final = 2.0
+_LOCAL_FILE_SYSTEMS: Final = frozenset(
+    {"bcachefs", "btrfs", "exfat", "ext2", "ext3", "ext4", "f2fs", "ntfs3", "overlay", "tmpfs", "vfat", "xfs", "zfs"}
+)
 
 
 class FolderStatus(NamedTuple):
@@ -33,6 +40,7 @@ class FolderStatus(NamedTuple):
 
     state: FolderState
     identity: tuple[int, int] | None = None
+    disk_id: str = ""
 
 
 class FolderWatch:
@@ -88,8 +96,8 @@ class FolderWatch:
         """Folders are created last, so that a node which the task leaves again gets none."""
         required = self._record.accepted.task.required_folders
         for folder, status in zip(required, await _read_all(required), strict=True):
-            if status.state and status.state < folder.state:
-                state, service = status.state.name.lower(), self._record.accepted.service_name
+            if state := shortcoming(folder, HostFolder(folder.path, status.state, disk_id=status.disk_id)):
+                service = self._record.accepted.service_name
                 return ReasonCode.HOST_FOLDER.of(path=folder.path, state=state, node=self._node, service=service)
         for path in (folder.path for folder in required if folder.state is FolderState.MISSING):
             try:
@@ -105,7 +113,7 @@ class FolderWatch:
             # If the path now leads elsewhere, the container still has the folder that it was started with.
             is_same = self._identities.setdefault(folder.path, status.identity) == status.identity
             if is_same and status.state is not FolderState.MISSING:
-                updated.append(replace(folder, state=status.state))
+                updated.append(replace(folder, state=status.state, disk_id=status.disk_id))
             elif self._record.status.folders:
                 updated.append(folder)
         self._record.record_folders(tuple(updated))
@@ -124,7 +132,20 @@ def read_folder(path: str) -> FolderStatus:
         return FolderStatus(FolderState.MISSING)
     except (OSError, ValueError):
         return FolderStatus(FolderState.UNKNOWN)  # such as an NFS export that only the container's user may read
-    return FolderStatus(FolderState.FILLED if is_filled else FolderState.EMPTY, (status.st_dev, status.st_ino))
+
+    identity = status.st_dev, status.st_ino
+    disk_id = "" if sys.platform == "win32" else _disk_id(os.path.realpath(path), identity)
+    return FolderStatus(FolderState.FILLED if is_filled else FolderState.EMPTY, identity, disk_id)
+
+
+@lru_cache(maxsize=1024)  # a node can have thousands of mounts
+def _disk_id(real_path: str, identity: tuple[int, int]) -> str:
+    """Machines from one image have equal devices and inodes, so the boot id tells them apart."""
+    above = [mount for mount in read_mountinfo() if is_within(real_path, mount.mount_point.rstrip("/"))]
+    innermost = max(reversed(above), key=lambda mount: len(mount.mount_point), default=None)
+    if innermost is None or innermost.file_system not in _LOCAL_FILE_SYSTEMS:
+        return ""
+    return hashlib.sha256(f"{boot_id()} {identity}".encode()).hexdigest()[:16]
 
 
 async def _read_all(folders: Sequence[HostFolder]) -> list[FolderStatus]:

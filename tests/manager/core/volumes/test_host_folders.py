@@ -7,20 +7,22 @@ from lib.worlds.volume_world import BIND, FAILS_OVER, LOCAL, VolumeWorld, mounti
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS, TASK_FEATURES
-from pyswarm.common.rules.storage.host_folders import FOLDER_LABEL, TO_CREATE, awaited_folder
+from pyswarm.common.rules.storage.host_folders import FOLDER_LABEL, TO_CREATE, awaited_folder, shortcoming
+from pyswarm.manager.api.control.folder_search import paths_to_search, with_found_folders
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.api.explain.host_folders import found_folders
 from pyswarm.manager.api.explain.node_loss import predict_loss
 from pyswarm.manager.core.dispatcher.assignments import assignments_of
 from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.leader.dirty import DirtySet
+from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.tasks.task_data import new_location
 from pyswarm.manager.core.volumes import host_folders
 from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind
-from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Task, VolumeHome
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, HostFolder, Task, VolumeHome
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import Mount, ServiceSpec
 from pyswarm.proto.model.states import Availability, FolderState, TaskState, VolumePolicy
@@ -36,6 +38,8 @@ class FolderWorld(VolumeWorld):
     def __init__(self, nodes: int = 3, **disks: FolderState) -> None:
         super().__init__(nodes)
         self.disks = disks
+        self.disk_ids: dict[str, str] = {}
+        """By node. A folder without one is on a file server."""
         self.starts: list[tuple[str, FolderState]] = []
         for node in list(self.snapshot.nodes()):
             self.set_features(node.id, HOST_FOLDERS, *TASK_FEATURES)
@@ -58,16 +62,16 @@ class FolderWorld(VolumeWorld):
         required = assignments_of(self.snapshot, task.node_id).tasks[task.id].task.required_folders
         if not required or task.state < TaskState.READY or task.desired_state is TaskState.READY:
             return super()._agent_step(task)
-        state = self.disks.get(task.node_id, MISSING)
+        state, disk_id = self.disks.get(task.node_id, MISSING), self.disk_ids.get(task.node_id, "")
         if task.state is TaskState.READY and task.is_wanted:
-            if state < required[0].state:
+            if shortcoming(required[0], HostFolder(PATH, state, disk_id=disk_id)):
                 reason = ReasonCode.HOST_FOLDER.of(
                     path=required[0].path, state=state.name, node=task.node_id, service="db"
                 )
                 return self._send(task, err=str(reason), reason=reason)
             self.starts.append((task.node_id, state))
             self.disks[task.node_id] = FILLED if self._image(task) == "db:1" else max(state, EMPTY)
-            folders = (replace(required[0], state=self.disks[task.node_id]),)
+            folders = (replace(required[0], state=self.disks[task.node_id], disk_id=disk_id),)
             return self._send(task, state=TaskState.RUNNING, err="", reason=None, folders=folders)
         return super()._agent_step(task)
 
@@ -402,3 +406,61 @@ def test_a_task_that_runs_at_the_upgrade_is_protected_and_not_restarted():
     assert [each.id for each in world.tasks("db")] == [task.id]
     world.set_availability("n1", Availability.DRAIN)
     assert not world.starts
+
+
+def drained_with_copies(spec: ServiceSpec, **disk_ids: str) -> FolderWorld:
+    world = FolderWorld(n1=FILLED, n2=FILLED, n3=FILLED)
+    world.disk_ids = disk_ids
+    world.run(spec)
+    assert world.nodes_of("db") == ["n1"]
+    world.set_availability("n1", Availability.DRAIN)
+    return world
+
+
+@pytest.mark.parametrize("way_on", ["constraint", "removal", "failover"])
+def test_a_writer_does_not_continue_in_the_separate_folder_of_another_node(way_on: str):
+    world = drained_with_copies(mounting(BIND), n1="a", n2="b", n3="c")
+    assert (world.running("db"), world.starts) == ([], [("n1", FILLED)])
+    assert "--constraint-add" in " ".join(world.remedies())
+
+    if way_on == "removal":
+        world.remove_node("n1")
+        world.update(mounting(BIND, image="db:2"))
+    else:
+        world.update(mounting(BIND, on="n2") if way_on == "constraint" else mounting(BIND, labels=FAILS_OVER))
+    world.settle()
+    assert world.running("db")
+
+
+@pytest.mark.parametrize(
+    ("mount", "disk_ids"),
+    [(read_only(BIND), {"n1": "a", "n2": "b", "n3": "c"}), (BIND, {}), (BIND, {"n1": "the file server's disk"})],
+)
+def test_a_reader_and_a_writer_of_shared_storage_move(mount: Mount, disk_ids: dict[str, str]):
+    assert drained_with_copies(mounting(mount), **disk_ids).running("db")
+
+
+@pytest.mark.parametrize("other", [MISSING, EMPTY])
+def test_a_first_task_goes_to_the_node_that_has_the_content(other: FolderState):
+    world, spec = FolderWorld(n1=other, n2=other, n3=FILLED), mounting(BIND)
+    assert paths_to_search(world.snapshot, [spec]) == {id: {PATH} for id in world.disks}
+
+    lacking = needs_pb2.PathQueryResult(**{other.name.lower(): [PATH]})
+    answers = {"n1": lacking, "n2": lacking, "n3": needs_pb2.PathQueryResult()}
+    plan = create_service(world.snapshot, spec, new_id=world.new_id, hooks=())
+    world.apply(with_found_folders(world.snapshot, plan, answers).changes)
+    world.settle()
+    assert world.starts == [("n3", FILLED)]
+    assert not paths_to_search(world.snapshot, [spec])
+
+
+def test_a_folder_in_tmp_keeps_its_node_and_may_be_cleared_there():
+    mount = replace(BIND, source="/tmp/pgdata")
+    world = FolderWorld(n1=EMPTY, n2=EMPTY, n3=EMPTY)
+    world.run(mounting(mount))
+    world.set_availability("n1", Availability.DRAIN)
+    assert not world.running("db")
+
+    world.disks["n1"] = EMPTY  # as after a reboot
+    world.set_availability("n1", Availability.ACTIVE)
+    assert world.nodes_of("db") == ["n1"]

@@ -36,7 +36,8 @@ async def test_a_missing_folder_is_created_and_its_content_reported(harness: Tas
     folder = tmp_path / "data/db"
     require(harness, **{str(folder): FolderState.MISSING})
     harness.start()
-    assert (await harness.until(TaskState.RUNNING)).folders == (HostFolder(str(folder), FolderState.EMPTY),)
+    (reported,) = (await harness.until(TaskState.RUNNING)).folders
+    assert reported == HostFolder(str(folder), FolderState.EMPTY, disk_id=host_folders.read_folder(str(folder)).disk_id)
     (folder / "rows").touch()
     await harness.until_reported(lambda status: status.folders[0].state is FolderState.FILLED)
     (folder / "rows").unlink()
@@ -138,3 +139,19 @@ def test_dockers_paths_are_mapped_only_where_they_are_missing(tmp_path: Path, mo
     present.update(("/var/run/docker.sock", "/var/lib/docker"))
     for source in ("/var/run/docker.sock", "/var/lib/docker", "/var/lib/docker/containers"):
         assert mapped(source, paths) == [(bind, source, "/in")]
+
+
+async def test_a_task_waits_while_its_path_leads_to_another_folder_on_a_disk(harness: TaskHarness, tmp_path: Path):
+    own, other, path = tmp_path / "own", tmp_path / "other", tmp_path / "db"
+    for folder in (own, other):
+        (folder / "rows").mkdir(parents=True)
+    path.symlink_to(other)
+    required = (HostFolder(str(path), FolderState.FILLED, disk_id=host_folders.read_folder(str(own)).disk_id),)
+    harness.accepted = replace(harness.accepted, task=replace(harness.accepted.task, required_folders=required))
+    harness.controller.assign(harness.accepted)
+    harness.start()
+    await harness.until_reported(lambda status: "which is a separate copy on node host1" in status.err)
+
+    path.unlink()
+    path.symlink_to(own)
+    await harness.until(TaskState.RUNNING)
