@@ -28,7 +28,10 @@ def with_current_version(snapshot: Snapshot, service: Service, task: Task) -> Ta
     # A task that is held back (start_order.py) always adopts the current version: no update waits for it to run.
     if task.state is not TaskState.NEW and (revision is None or not differs_only_in_placement(revision, service)):
         return task
-    return replace(task, spec_version=service.spec_version)
+
+    # The user may have copied a host folder to a node that lacked it, and now chosen that node.
+    earlier = task.earlier and replace(task.earlier, tracker=replace(task.earlier.tracker, lacked_folders=()))
+    return replace(task, spec_version=service.spec_version, earlier=earlier)
 
 
 def with_version_after_seed_change(snapshot: Snapshot, service: Service, task: Task) -> Task:

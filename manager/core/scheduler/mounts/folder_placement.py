@@ -130,6 +130,8 @@ class FolderGroup:
 
     def tried_nodes(self, task: Task) -> Mapping[str, str]:
         """Return the nodes from which the slot was withdrawn since it last ran or changed, with the folder of each."""
+        if not self._may_wait:
+            return {}  # no node turns it away any more
         tracker = tracker_of(task if task.earlier is not None else self._upgraded_tasks.get(task.id, task))
         return {folder.node_id: folder.path for folder in tracker.lacked_folders}
 
