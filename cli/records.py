@@ -18,8 +18,7 @@ from pyswarm.proto.v1.control_pb2 import ServiceStatus
 class ServiceRow(Struct, frozen=True):
     """A service with its running and desired task counts. `completed` counts the tasks of a job's current run.
 
-    `health` is the managers' assessment at `assessed_at`, by their clock. It is None if they are too old to make one,
-    or if the caller is a worker.
+    `health` is the managers' assessment at `assessed_at`, by their clock. It is None if the caller is a worker.
     """
 
     service: Service

@@ -25,8 +25,7 @@ BEATS_PER_SECOND_MAX: Final = 250
 SLOW_BEATS_PER_SECOND_MAX: Final = 60
 SLOW_PERIOD_SECONDS_MAX: Final = 20.0
 """The limit on the heartbeat rate while heartbeats arrive late, and the longest period that this limit can cause. A
-longer period also lengthens the timeouts of agents of every release, so they wait for a slow leader instead of
-reconnecting.
+longer period also lengthens the agents' timeouts, so they wait for a slow leader instead of reconnecting.
 """
 
 # -- detecting local stalls

@@ -33,7 +33,7 @@ def python_command(*arguments: str | os.PathLike[str], needs_pythonpath: bool = 
 def daemon_command(*arguments: str) -> list[str]:
     """Return the command line of a daemon of pyswarmd. Its environment must include `DAEMON_VARIABLES`.
 
-    It has no -P, because the pyswarmd of every release finds a daemon without a pid file by its exact arguments.
+    It has no -P, because pyswarmd finds a daemon without a pid file by its exact arguments.
     """
     return [sys.executable, *arguments]
 

@@ -160,8 +160,6 @@ async def _wait_for_routes(
             is_for_proxy, is_announced = lagging or overview.proxy_problem or _unserved_urls(overview), True
             click.echo("Waiting for the proxy" if is_for_proxy else "Waiting for certificates")
         await asyncio.sleep(POLL_SECONDS)
-    if not overview.generation:  # the leader is too old to ask the proxy's tasks
-        await asyncio.sleep(overview.reload_seconds)
     return overview, lagging
 
 

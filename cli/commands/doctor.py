@@ -13,7 +13,6 @@ from pyswarm.cli.doctor.alert_findings import alert_findings
 from pyswarm.cli.doctor.backup_findings import (
     btrfs_findings,
     copy_findings,
-    older_agent_findings,
     pool_findings,
     target_findings,
 )
@@ -80,7 +79,6 @@ def doctor(
     findings += copy_findings(facts.backups, now=SYSTEM_CLOCK.now())
     findings += target_findings(facts.backups)
     findings += btrfs_findings(facts.backups, facts.nodes_without_btrfs)
-    findings += older_agent_findings(facts.older_agents)
     findings += redundancy_findings(facts.single_points)
     levels = Counter(finding.level for finding in findings)
     for finding in findings:

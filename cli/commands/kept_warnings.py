@@ -149,7 +149,7 @@ def _describe_sets(sets: Sequence[KeptFileSet]) -> list[str]:
 
 
 async def _unrestored_folders(client: ControlClient, before: TaskList, after: TaskList) -> list[str]:
-    """Return warnings about the folders whose first merges were not undone, as on an older node."""
+    """Return warnings about the folders whose first merges were not undone."""
     places = _folders_no_longer_merged(before, after)
     if not places:
         return []

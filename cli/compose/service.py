@@ -50,7 +50,7 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
         deployment.task_template,
         container_spec=main,
         companions=companions,
-        # Without companions the name is unused, and setting it would exclude nodes with an older agent.
+        # Without companions the name is unused, and setting it would exclude nodes that use Docker Engine.
         main_container=service.text("main_container") if companions else "",
         fs_group="" if service.get("fs_group") is None else str(service.integer("fs_group")),
         log_driver=_log_driver(service, warnings),

@@ -37,7 +37,7 @@ class UplinkStatus(msgspec.Struct, frozen=True):
     """`closed_ports` says why a published port, such as "80/tcp", is not on 127.0.0.1.
 
     `outage` says why the lab's hosts cannot reach the internet, or is "". `container_hosts` names the host to which
-    each port of a standalone container leads. `host_addresses` has the running hosts; earlier releases send None.
+    each port of a standalone container leads. `host_addresses` has the running hosts.
     `owner_context` is the name of the context that the lab has given to its owner.
     """
 
@@ -45,7 +45,7 @@ class UplinkStatus(msgspec.Struct, frozen=True):
     closed_ports: dict[str, str] = {}
     outage: str = ""
     container_hosts: dict[str, str] = {}
-    host_addresses: dict[str, str] | None = None
+    host_addresses: dict[str, str] = {}
     owner_context: str = ""
 
     def port_warnings(
@@ -74,12 +74,6 @@ class SelectedHost:
     def address(self) -> str:
         """Raises SwarmError if this user's commands cannot act on the host."""
         status = self.refresh()
-        if status.host_addresses is None:
-            restart = lab_command("up", self._lab_directory, "--uplink")
-            raise Unavailable(
-                "an earlier release has started the lab's uplink, which therefore does not lead to the hosts' daemons",
-                remedy=f"`{restart}` restarts it.",
-            )
         if self._context is not None and self._context.name != status.owner_context:
             raise FailedPrecondition(
                 f"this command acts on a host of the lab, and {self._context} is not the one of the lab's owner",

@@ -8,10 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from msgspec.structs import replace
-
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.client.monitoring.health import with_health
 from pyswarm.cli.client.monitoring.overview import get_overview
 from pyswarm.cli.dashboard.change_signal import ChangeSignal
 from pyswarm.cli.dashboard.cluster_state import ClusterState, updated
@@ -24,7 +21,7 @@ from pyswarm.proto.errors import FailedPrecondition, Locked, NotLeader, Permissi
 POLL_SECONDS: Final = 2.0
 RETRY_SECONDS: Final = 1.0
 REFUSED_RETRY_SECONDS: Final = 60.0
-"""Retry slowly: the audit log records every refused call, including calls that an older manager does not know."""
+"""Retry slowly: the audit log records every refused call."""
 IDENTIFY_SECONDS: Final = 10.0
 """How often the viewer's role and the cluster's warnings are read."""
 RECOUNT_SECONDS: Final = 30.0
@@ -112,12 +109,6 @@ class Mirror:
             self._counted_at = now
 
         state = updated(self.state, response)
-        # Older managers report no health.
-        if rows := [row for row in state.services.values() if row.health is None]:
-            task_list = await self._client.tasks(service_ids=[row.service.id for row in rows])
-            assessed = {row.service.id: row for row in with_health(rows, task_list, now=SYSTEM_CLOCK.now())}
-            state = replace(state, services={**state.services, **assessed})
-
         previous = (self.state, self.viewer, self.warnings, self.outage)
         self.state, self.viewer, self.warnings, self.outage = state, viewer, warnings, ""
         self.read_at = SYSTEM_CLOCK.now()

@@ -116,8 +116,8 @@ class WhyQuery(Query[control_pb2.Explanation], frozen=True):
     id: str
 
 
-class SinglePointsQuery(Query[NodeLossReport | None], frozen=True):
-    """What `pyswarm why --each` lists; None if the managers are too old."""
+class SinglePointsQuery(Query[NodeLossReport], frozen=True):
+    """What `pyswarm why --each` lists."""
 
 
 class RestrictionQuery(Query[str], frozen=True):

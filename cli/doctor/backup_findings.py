@@ -39,17 +39,6 @@ def btrfs_findings(overview: BackupOverview, nodes_without_btrfs: Sequence[str])
         )
 
 
-def older_agent_findings(node_names: Sequence[str]) -> Iterator[Finding]:
-    if node_names:
-        yield Finding(
-            "agents",
-            "warning",
-            f"these nodes run an older version of pyswarm: {_abbreviated_list(node_names)}",
-            "Upgrade them. Until then, a task there starts empty if its `local` volume has vanished, and an update "
-            "can converge although its ports are not served.",
-        )
-
-
 def pool_findings(pool: Pool) -> Iterator[Finding]:
     if shortage := pool.volumes and pool.usage.shortage():
         remedy = (

@@ -74,8 +74,7 @@ def _address_findings(facts: Facts) -> Iterator[Finding]:
             "warning",
             f"this node advertises {advertised}, but its interfaces have {', '.join(local) or 'no address'}",
             "If its address has changed, run `pyswarm node update --advertise-addr ADDRESS self`.\n"
-            f"If it is behind NAT and has peers at other sites, run that with {advertised} "
-            "once all nodes are upgraded.",
+            f"If it is behind NAT and has peers at other sites, run that with {advertised}.",
         )
     elif not facts.node.role and len(local) != 1:
         remedy = "Pass `--advertise-addr` to init or join." if local else "Bring up a network interface."

@@ -209,5 +209,4 @@ class Facts(Struct, frozen=True, kw_only=True):
     """None if AppArmor is off, or the node uses Docker Engine."""
     nodes_without_btrfs: tuple[str, ...] = ()
     """On a manager: the names of the nodes with pyswarm's runtime that cannot hold cluster volumes."""
-    older_agents: tuple[str, ...] = ()
     """On a manager: the names of the nodes whose agents do not notice unserved ports or vanished volumes."""

@@ -43,7 +43,7 @@ from pyswarm.common.rpc.client import open_channel
 from pyswarm.common.rpc.tls import channel_credentials
 from pyswarm.common.rules.network.site_ranges import hidden_range_problems
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.node_support.agent_features import CLUSTER_VOLUMES, older_agents
+from pyswarm.common.rules.node_support.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.silent_nodes import describe_silent_nodes
 from pyswarm.common.rules.storage.pool_space import pool_usage
 from pyswarm.proto.codec.messages import from_message
@@ -163,7 +163,6 @@ def _with_peer_facts(facts: Facts, cluster_nodes: Sequence[objects.Node], own_no
         silent_nodes=describe_silent_nodes(cluster_nodes),
         manager_count=sum(peer.manager_status is not None for peer in cluster_nodes),
         nodes_without_btrfs=tuple(map(node_name, without_btrfs)),
-        older_agents=older_agents(cluster_nodes),
     )
 
 

@@ -142,11 +142,8 @@ def _add_cluster(series: _Series, cluster: metrics_pb2.ClusterMetrics) -> None:
         labels = service.stack, service.name
         series.add("service_replicas_desired", service.replicas_desired, *labels)
         series.add("service_replicas_running", service.replicas_running, *labels)
-        if service.state:
-            series.add("service_state", 1, *labels, service.state, service.reason)
-            series.add("service_replicas_missing", service.replicas_missing, *labels)
-        else:  # older managers report only the counts
-            series.add("service_replicas_missing", max(0, service.replicas_desired - service.replicas_running), *labels)
+        series.add("service_state", 1, *labels, service.state, service.reason)
+        series.add("service_replicas_missing", service.replicas_missing, *labels)
         series.add("service_tasks_pending", service.tasks_pending, *labels)
         series.add("service_tasks_not_serving", service.tasks_not_serving, *labels)
         series.add("service_task_failures_total", service.task_failures, *labels)
@@ -216,8 +213,7 @@ def _add_routes(series: _Series, overview: RouteOverview) -> None:
         path_type = "exact" if route.is_exact_path else "prefix"
         labels = route.host or ANY_HOST, route.path or "/", path_type, route.protocol, report.service_name
         series.add("route_info", 1, *labels)
-        if report.outage is not None:
-            series.add("route_up", not report.outage, *labels)
+        series.add("route_up", not report.outage, *labels)
         for traffic in report.traffic:
             _add_request_counts(series, traffic.total, *labels, traffic.task_id)
     for task in overview.proxy_tasks:

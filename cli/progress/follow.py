@@ -5,7 +5,6 @@ reads the whole state each time. A lost connection is reopened, with backoff, un
 """
 
 import asyncio
-import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 
@@ -74,7 +73,6 @@ class _Follower:
         self._timers = {goal.service_id: Timers() for goal in goals}
         self._clocks: dict[str, Clocks | None] = dict.fromkeys(self._timers)
         self._retry = Retries(RECONNECT)
-        self._clock_offset = -math.inf
         self.warnings: list[str] = []
 
     async def run(self) -> None:
@@ -150,11 +148,7 @@ class _Follower:
             rows = [row for goal in self._goals for row in await _service_or_none(self._client, goal.service_id)]
         ids = [row.service.id for row in rows]
         task_list = await self._client.tasks(service_ids=ids) if ids else TaskList((), {}, {}, {})
-        # Managers up to 0.4.0 do not report their time. The newest write is a lower bound, and a close one in a deploy.
-        now = SYSTEM_CLOCK.monotonic()
-        written_at = max([0.0, *(task.updated_at for task in task_list.tasks), *(r.service.updated_at for r in rows)])
-        self._clock_offset = max(self._clock_offset, written_at - now)
-        observations = observations_of(rows, task_list, now=now + self._clock_offset)
+        observations = observations_of(rows, task_list)
         return {goal.service_id: observations.get(goal.service_id, Observation(None)) for goal in self._goals}
 
 
@@ -187,8 +181,8 @@ class _Changes:
             raise self._error
 
 
-def observations_of(rows: Sequence[ServiceRow], task_list: TaskList, *, now: float) -> dict[str, Observation]:
-    """Return the state of each service, by service id. `now` stands in for the time of managers that report none."""
+def observations_of(rows: Sequence[ServiceRow], task_list: TaskList) -> dict[str, Observation]:
+    """Return the state of each service, by service id."""
     tasks: dict[str, list[Task]] = {}
     for task in task_list.tasks:
         tasks.setdefault(task.service_id, []).append(task)
@@ -204,7 +198,7 @@ def observations_of(rows: Sequence[ServiceRow], task_list: TaskList, *, now: flo
             hostnames,
             lost,
             row.health,
-            row.assessed_at or now,
+            row.assessed_at,
             docker_node_ids,
         )
         for row in rows

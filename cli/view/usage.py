@@ -48,7 +48,6 @@ DAEMON_COLUMNS: Final = (
 _REASONS: Final = {
     pb.MISSING_REASON_PENDING: "the first sample from {node} is due",
     pb.MISSING_REASON_NODE_DOWN: "{node} is down",
-    pb.MISSING_REASON_OLD_AGENT: "{node} runs an older version; upgrade it",
     pb.MISSING_REASON_DOCKER_ENGINE: "{node} uses Docker Engine; run `docker stats` there",
     pb.MISSING_REASON_STALE: "{node} is not reporting usage; see its worker's log",
 }
@@ -116,7 +115,7 @@ def daemon_rows(response: pb.GetUsageResponse) -> list[Row]:
 
 def daemon_notes(response: pb.GetUsageResponse) -> list[str]:
     names = [node.hostname for node in response.nodes if node.HasField("usage") and not node.usage.daemons]
-    reason = "pyswarmd does not answer there, or the node runs an older version"
+    reason = "pyswarmd does not answer there"
     return [f"No figures for the daemons of {', '.join(names[:NOTES_MAX])}: {reason}."] if names else []
 
 

@@ -32,8 +32,6 @@ class BackupSource(msgspec.Struct, frozen=True):
 
     cluster_id: str
     target_name: str
-    missing_images: tuple[str, ...] = ()
-    """The images that the backup needs, and that the target lacked when it was made. Releases up to 0.6.0 read this."""
 
 
 class ClusterRepository:

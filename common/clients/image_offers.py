@@ -53,7 +53,7 @@ class ImageOffers:
     async def lookup(self, name: str) -> tuple[pb.ClusterImageStatus | None, pb.ImageOffer | None]:
         """Return the cluster's image with this name, and this node's image unless it was pulled from a registry."""
         cluster_image = offer = None
-        # Older daemons lack these RPCs. Any other failure will also fail the calls that follow.
+        # A failure will also fail the calls that follow, which report it.
         with suppress(SwarmError):
             response = await self._cluster.ListClusterImages(pb.ListClusterImagesRequest(name=name))
             cluster_image = next((image for image in response.images if not image.is_former), None)

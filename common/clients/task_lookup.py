@@ -1,6 +1,6 @@
 """Resolve a name or id to a task by querying the managers, for both the CLI and the Docker API.
 
-Only list calls that every release has are used. The matching itself is in `rules/names/reference_resolution.py`.
+The matching itself is in `rules/names/reference_resolution.py`.
 """
 
 from collections.abc import Awaitable, Callable

@@ -188,9 +188,7 @@ def _spellings(record: ContainerView) -> list[str]:
 
 def _volume(filters: Filters, *_: object) -> _Predicate:
     def test(record: ContainerView) -> bool:
-        # A runtime of the first release reports only the configured mounts.
-        effective = [entry.mount for entry in record.container.mounts] or record.container.config.mounts
-        mounts = (mount for mount in effective if mount.type != types_pb2.TMPFS)
+        mounts = (entry.mount for entry in record.container.mounts if entry.mount.type != types_pb2.TMPFS)
         return filters.exact("volume", *(text for mount in mounts for text in (mount.source, mount.target)))
 
     return test

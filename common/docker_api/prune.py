@@ -93,7 +93,6 @@ def image_removal_request(image: pb.Image) -> pb.RemoveImageRequest:
     return pb.RemoveImageRequest(
         reference=image.id,
         expected=pb.RemoveImageRequest.Names(references=image.references),
-        force=len(image.references) > 1,  # for an older runtime, which ignores `expected`
     )
 
 

@@ -1,7 +1,6 @@
 """`node.json`: this machine's cluster membership. pyswarmd writes it, all daemons read it.
 
-Field names must not change, because daemons started by an older release read it too. Standard library only, to keep
-pyswarmd small. docs/contributing/internal-interfaces.md describes the fields.
+Standard library only, to keep pyswarmd small. docs/contributing/internal-interfaces.md describes the fields.
 """
 
 import json

@@ -1,8 +1,8 @@
 """Load a node's `config.toml`, and fall back to the last valid settings if it has errors.
 
 A machine whose file has an error cannot become a node. An existing node logs the errors and continues with its last
-settings, or with the file's valid keys if it has none yet. A typo, or a key that release 7de8cba ignored, must
-not take its containers down (docs/contributing/decisions/mistakes-in-settings.md).
+settings, or with the file's valid keys if it has none yet. A typo must not take its containers down
+(docs/contributing/decisions/mistakes-in-settings.md).
 """
 
 import json

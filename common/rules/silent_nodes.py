@@ -1,6 +1,6 @@
 """Recognize and describe silent nodes: their heartbeats have timed out, but the leader delays eviction (pure).
 
-The policy is in manager/core/dispatcher/eviction.py. Such a node is stored as UNKNOWN, which every release can read.
+The policy is in manager/core/dispatcher/eviction.py. Such a node is stored as UNKNOWN.
 """
 
 from collections.abc import Iterable

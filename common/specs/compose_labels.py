@@ -1,7 +1,7 @@
 """Make a task look like a container of Compose in Docker's API: its labels, name and exposed ports (pure).
 
-`up` and `migrate` record a container's part of the Compose file in labels of its spec, which every release stores. The
-agent derives the rest for each task. docs/contributing/decisions/compose-containers.md has the reasons.
+`up` and `migrate` record a container's part of the Compose file in labels of its spec. The agent derives the rest for
+each task. docs/contributing/decisions/compose-containers.md has the reasons.
 """
 
 import re

@@ -1,6 +1,6 @@
 """Keep a client that ignores the addresses in a Compose file from opening a loopback port to the network (pure).
 
-`docker stack deploy` and the `stack deploy` of earlier releases send `127.0.0.1:5432:5432` as a public port.
+`docker stack deploy` sends `127.0.0.1:5432:5432` as a public port.
 """
 
 from pyswarm.proto.errors import InvalidArgument

@@ -14,7 +14,6 @@ from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.caller import caller_rights, in_callers_thread, visible_part
 from pyswarm.manager.api.explain.host_folders import found_folders, paths_to_survey
 from pyswarm.manager.api.explain.host_paths import docker_root_warnings, path_checks, warnings_of
-from pyswarm.manager.api.explain.older_agents import unchecked_port_warnings
 from pyswarm.manager.api.explain.privileges import NodePolicies
 from pyswarm.manager.api.explain.unsupported import unsupported_warnings
 from pyswarm.manager.api.explain.volume_warnings import volume_warnings
@@ -42,7 +41,6 @@ class NeedsServicer(needs_pb2_grpc.NeedsServicer):
         volume_texts = await in_callers_thread(volume_warnings, snapshot, specs)
         # These warnings are also returned with `only_volumes`, which Docker's API always sets.
         unsupported = await in_callers_thread(unsupported_warnings, snapshot, specs)
-        unsupported += await in_callers_thread(unchecked_port_warnings, snapshot, specs)
         unsupported += await in_callers_thread(exemption_warnings, self._store.view, specs)
         for feature in self._features:
             if feature.spec_warnings:

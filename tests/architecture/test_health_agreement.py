@@ -9,7 +9,6 @@ from lib.specs.builders import a_revision, a_service_spec, a_task
 from lib.worlds.alert_world import START, AlertWorld
 from msgspec.structs import replace
 
-from pyswarm.cli.client.monitoring.health import with_health
 from pyswarm.cli.dashboard.pages.status import service_status
 from pyswarm.cli.dashboard.records import TaskCounts
 from pyswarm.cli.metrics.exposition import render
@@ -101,12 +100,9 @@ def listed_tasks(world: AlertWorld) -> tuple[Task, ...]:
     return tuple(from_message(to_message(task, types_pb2.Task), Task) for task in world.view.tasks_of_service("web"))
 
 
-async def observations(world: AlertWorld) -> list[Observation]:
-    """Return what a deploy reads from current managers, and from those that make no assessment."""
-    row, tasks = await listed_row(world), TaskList(listed_tasks(world), {}, {}, {})
-    return [
-        observations_of([each], tasks, now=START)["web"] for each in (row, replace(row, health=None, assessed_at=0))
-    ]
+async def observation(world: AlertWorld) -> Observation:
+    """Return what a deploy reads from the managers."""
+    return observations_of([await listed_row(world)], TaskList(listed_tasks(world), {}, {}, {}))["web"]
 
 
 def is_problem(state: str, reason: str) -> bool:
@@ -118,31 +114,30 @@ def is_missing(state: str) -> bool:
 
 
 @each_history
-async def test_service_ls_with_current_and_older_managers(history: History, state: str, reason: str) -> None:
+async def test_service_ls(history: History, state: str, reason: str) -> None:
     world = world_with(history)
     row = await listed_row(world)
     assert (service_row(row)["State"], service_row(row)["Reason"]) == (state, reason)
     assert ("(1/1 completed)" in service_row(row)["Replicas"]) == (state == "completed")
     assert bool(problem_lines([row])) == is_problem(state, reason)
-    assert with_health([replace(row, health=None)], TaskList(listed_tasks(world), {}, {}, {}), now=START) == [row]
 
 
 @each_history
 async def test_up(history: History, state: str, reason: str) -> None:
     is_still_watched = history.state is TaskState.RUNNING and history.seconds < UNCHECKED_SECONDS
-    for before in map(state_of, await observations(world_with(history))):
-        assert (before.health.state, before.health.reason) == (state, reason)
-        assert before.is_settled == (not is_missing(state) and not is_still_watched)
-        assert (before.has_completed, before.has_given_up) == (state == "completed", reason == "given-up")
+    before = state_of(await observation(world_with(history)))
+    assert (before.health.state, before.health.reason) == (state, reason)
+    assert before.is_settled == (not is_missing(state) and not is_still_watched)
+    assert (before.has_completed, before.has_given_up) == (state == "completed", reason == "given-up")
 
 
 @each_history
 async def test_stack_deploy_and_the_service_commands(history: History, state: str, reason: str) -> None:
-    for observation in await observations(world_with(history)):
-        progress = evaluate(Goal("web", "web"), observation, Timers(stable_since=-math.inf), 0.0).progress
-        is_plain_success = progress.outcome is Convergence.CONVERGED and not progress.warning
-        assert is_plain_success != is_missing(state)
-        assert progress.outcome is Convergence.FAILED or reason != "given-up"
+    observed = await observation(world_with(history))
+    progress = evaluate(Goal("web", "web"), observed, Timers(stable_since=-math.inf), 0.0).progress
+    is_plain_success = progress.outcome is Convergence.CONVERGED and not progress.warning
+    assert is_plain_success != is_missing(state)
+    assert progress.outcome is Convergence.FAILED or reason != "given-up"
 
 
 @each_history

@@ -42,7 +42,6 @@ class RoutesClient:
         return RouteOverview(
             reports,
             response.proxy_problem,
-            response.reload_seconds,
             proxy_tasks=tuple(from_message(task, ProxyTaskStatus) for task in response.proxy_tasks),
             generation=response.generation,
             warnings=tuple(response.warnings),
@@ -79,5 +78,5 @@ def _report(status: pb.RouteStatus) -> RouteReport:
         status.is_pending,
         published_port=status.published_port,
         traffic=tuple(from_message(item, RouteTraffic) for item in status.traffic),
-        outage=status.outage if status.HasField("outage") else None,
+        outage=status.outage,
     )

@@ -18,7 +18,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.logs import task_name
 from pyswarm.cli.view.services.project_containers import container_state
 from pyswarm.common.rules.tasks.pausing import is_paused
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, Unavailable
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1.relay_pb2 import RelayRequest
 
@@ -68,13 +68,9 @@ async def _change_all(client: ControlClient, *, selection: Selection, pauses: bo
 async def _change(client: ControlClient, task_id: str, *, pauses: bool) -> None:
     """Return once the managers know of the change, so that the next command sees it."""
     request = RelayRequest(target=task_id, pause=True) if pauses else RelayRequest(target=task_id, unpause=True)
-    try:
-        async with RelayClient(client.channel).open(request) as stream:
-            await anext(stream.outputs(), None)
-    except InvalidArgument as error:
-        raise FailedPrecondition(
-            f"the managers cannot pause tasks: {error.message}", remedy="Upgrade them, or use `pyswarm compose stop`."
-        ) from error
+    async with RelayClient(client.channel).open(request) as stream:
+        await anext(stream.outputs(), None)
+
     while True:
         tasks = (await client.tasks(ids=[task_id])).tasks
         if all(is_paused(task.status) == pauses for task in tasks if task.is_live):

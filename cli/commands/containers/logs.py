@@ -20,7 +20,6 @@ from pyswarm.cli.flags.since import parse_since
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.logs import LogStyle, log_lines, write_chunks
 from pyswarm.common.clock import SYSTEM_CLOCK
-from pyswarm.proto.v1.types_pb2 import LogLines
 
 
 @click.command(cls=Command, help="Fetch the logs of a container.")
@@ -48,9 +47,7 @@ def logs(
         async with connect_containers(settings) as client:
             container_id = (await find_when_started(settings, client, name)).id if follow else name
             async for record in client.logs(container_id, follow=follow, tail=lines, since=start, until=end):
-                single_line = LogLines(timestamp=record.timestamp, stream=record.stream, data=record.data)
-                chunks = record.pieces or [single_line]  # a runtime of an older version sends a line at a time
-                write_chunks((chunk.stream, log_lines(chunk, record.details, "", style)) for chunk in chunks)
+                write_chunks((chunk.stream, log_lines(chunk, record.details, "", style)) for chunk in record.pieces)
 
     def remote(target: str) -> None:
         from pyswarm.cli.commands.services.logs import print_logs

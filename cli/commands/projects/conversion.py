@@ -20,8 +20,6 @@ from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.mounts.volume_names import is_data_volume_name
 from pyswarm.cli.projects.summary import ServiceSummary
 from pyswarm.cli.records import ServiceRow, TaskList
-from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.node_support.agent_features import template_features
 from pyswarm.common.specs.storage.image_mounts import with_converted_copies
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import Mount, Placement, ServiceSpec, mounts_of, named_containers
@@ -100,14 +98,8 @@ async def convert(
     """`volumes` has the ids of the nodes of those that exist. Raises SwarmError."""
     counts = {}
     for conversion in conversions:
-        node = await client.node(conversion.node_id)
-        if not set(template_features(conversion.spec.task_template)).issubset(node.description.features):
-            raise FailedPrecondition(
-                f"service {conversion.spec.name} has its files on node {node_name(node)}, which cannot merge folders",
-                remedy="Nothing was changed. Upgrade that node, and run the command again.",
-            )
         counts[conversion.service_id] = sum(task.count for task in await written_files(client, conversion.service_id))
-    _check_placement(conversions, services)  # only now: the plan places nothing on a node that cannot merge
+    _check_placement(conversions, services)
 
     # The first service decides where a shared folder's volume is, and wins where two have written one file.
     for conversion in sorted(conversions, key=lambda conversion: -counts[conversion.service_id]):

@@ -23,7 +23,6 @@ from pyswarm.cli.projects.summary import (
     Summary,
 )
 from pyswarm.cli.records import ServiceRow, StackDeploy, TaskList
-from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec
 
@@ -122,7 +121,7 @@ class ProjectPlan:
 
 async def read_stack(client: ControlClient, name: str) -> DeployedStack:
     rows, tasks = await asyncio.gather(client.services(stack=name), client.tasks(stack=name))
-    observations = observations_of(rows, tasks, now=SYSTEM_CLOCK.now())
+    observations = observations_of(rows, tasks)
     steps = awaited_steps([row.spec for row in rows])
     states = {
         row.spec.name: state_of(observations[row.service.id], must_complete=row.spec.name in steps) for row in rows

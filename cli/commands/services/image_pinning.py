@@ -57,15 +57,12 @@ async def pin_stack_images(
 ) -> tuple[ServiceSpec, ...]:
     """Like `pin_images`, for a stack whose current services are `rows`.
 
-    Platforms are added to an existing service that has none only if the nodes' platforms differ and all managers are
-    upgraded: an older leader would let older clients remove them again. Nodes report `features` only once all managers
-    are upgraded, so that serves as the test.
+    Platforms are added to an existing service that has none only if the nodes' platforms differ.
     """
     deployed = [row.service.spec for row in rows]
     all_have_platforms = all(spec.task_template.placement.platforms for spec in deployed)
     nodes = () if all_have_platforms or when != ALWAYS else await client.nodes()
     is_mixed = len({node.description.platform for node in nodes}) > 1
-    can_add = is_mixed and any(node.description.features for node in nodes)
     return await pin_images(
         settings,
         client,
@@ -73,7 +70,7 @@ async def pin_stack_images(
         deployed=deployed,
         when=when,
         dry_run=dry_run,
-        adds_platforms=can_add,
+        adds_platforms=is_mixed,
         logins=logins,
         echo=echo,
         on_resolved=on_resolved,

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import click
 
-from pyswarm.cli.client.control import ControlClient, connect
+from pyswarm.cli.client.control import connect
 from pyswarm.cli.client.run import run_query
 from pyswarm.cli.command_classes import Command
 from pyswarm.cli.commands.shared import (
@@ -20,7 +20,6 @@ from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.filters import filter_services
 from pyswarm.cli.view.services.service_rows import SERVICE_COLUMNS, problem_lines, service_row
-from pyswarm.common.clock import SYSTEM_CLOCK
 
 SERVICE_FILTERS = ("id", "name", "label", "mode")
 
@@ -36,22 +35,9 @@ def list_services(settings: Settings, filters: Sequence[str], format_: str, quie
 
     async def find() -> list[ServiceRow]:
         async with connect(settings) as client:
-            return await with_problems_assessed(client, filter_services(await client.services(), criteria))
+            return filter_services(await client.services(), criteria)
 
     echo_services(run_query(find()), format_=format_, quiet=quiet, no_trunc=no_trunc)
-
-
-async def with_problems_assessed(client: ControlClient, rows: list[ServiceRow]) -> list[ServiceRow]:
-    """Older managers report no health. Listing all tasks would be slow, so assess only services that lack some."""
-    if not (short := [row for row in rows if row.health is None and row.running < row.desired]):
-        return rows
-    from pyswarm.cli.client.monitoring.health import (
-        with_health,  # it takes 10 ms to load, and current managers do not need it
-    )
-
-    task_list = await client.tasks(service_ids=[row.service.id for row in short])
-    assessed = {row.service.id: row for row in with_health(short, task_list, now=SYSTEM_CLOCK.now())}
-    return [assessed.get(row.service.id, row) for row in rows]
 
 
 def echo_services(rows: Sequence[ServiceRow], *, format_: str, quiet: bool, no_trunc: bool = False) -> None:

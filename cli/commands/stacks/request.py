@@ -26,7 +26,7 @@ from pyswarm.common.specs.formerly_ignored import loses_profile, parts_of, witho
 from pyswarm.common.specs.storage.volume_options import is_named_volume
 from pyswarm.common.validation.routes import lacks_dns_provider
 from pyswarm.common.values.routes import format_address
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Reason, SwarmError
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, Reason
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.routes import ProxySpec, Route
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec, ServiceSpec, mounts_of
@@ -160,21 +160,11 @@ async def adapt_to_node_policies(client: ControlClient, parsed: StackFile) -> St
     Only keys that earlier versions ignored can be dropped (`common/specs/formerly_ignored.py`); the leader decides
     which. Raises SwarmError; FailedPrecondition if a security profile would be dropped.
     """
-    requested = {spec.name: tuple(parts_of(spec.task_template.container_spec)) for spec in parsed.services}
-    privileged = [spec for spec in parsed.services if requested[spec.name]]
+    privileged = [spec for spec in parsed.services if tuple(parts_of(spec.task_template.container_spec))]
     if not privileged:
         return parsed
-    try:
-        keys, warnings = await passed_over(client, privileged)
-    except SwarmError:
-        if any(node.description.allowance is not None for node in await client.nodes()):
-            raise
-        # The leader's version supports neither this call nor the keys.
-        keys = {spec.name: requested[spec.name] for spec in privileged}
-        warnings = [
-            f"service {name} runs without {', '.join(left_out)}: upgrade all managers, then deploy again."
-            for name, left_out in keys.items()
-        ]
+
+    keys, warnings = await passed_over(client, privileged)
     warning_of = dict(zip(keys, warnings, strict=True))
     for spec in privileged:
         if loses_profile(spec.task_template.container_spec, keys.get(spec.name, ())):

@@ -8,7 +8,7 @@ import click
 from pyswarm.cli.client.control import ControlClient, connect
 from pyswarm.cli.client.run import query_with, run_query
 from pyswarm.cli.command_classes import CommandGroup
-from pyswarm.cli.commands.services.ls import echo_services, with_problems_assessed
+from pyswarm.cli.commands.services.ls import echo_services
 from pyswarm.cli.commands.services.ps import list_tasks, task_list_options
 from pyswarm.cli.commands.shared import (
     echo_list,
@@ -80,7 +80,7 @@ def services_of_stack(settings: Settings, filters: Sequence[str], format_: str, 
 
     async def find() -> list[ServiceRow]:
         async with connect(settings) as client:
-            return await with_problems_assessed(client, filter_services(await _services(client, name), criteria))
+            return filter_services(await _services(client, name), criteria)
 
     echo_services(run_query(find()), format_=format_, quiet=quiet)
 

@@ -37,13 +37,11 @@ def whoami(settings: Settings, format_: str) -> None:
 async def _identity(settings: Settings) -> tuple[UserSpec, Quota | None, str, str, int]:
     """Return the user, the use of the quota, the id of the key, the id of the cluster, and the number of managers."""
     async with connect(settings) as client:
-        if settings.context is None:  # GetInfo, because older managers have no WhoAmI
+        if settings.context is None:
             info = await client.info()
             return _ROOT, None, "", info.cluster_id, info.managers
         stub = service_stub(client.channel, users_pb2, "Users")
-        response = await stub.WhoAmI(users_pb2.WhoAmIRequest(), timeout=CALL_TIMEOUT_SECONDS)
-        if response.user.spec.HasField("quota"):  # an older manager would refuse `with_usage`
-            response = await stub.WhoAmI(users_pb2.WhoAmIRequest(with_usage=True), timeout=CALL_TIMEOUT_SECONDS)
+        response = await stub.WhoAmI(users_pb2.WhoAmIRequest(with_usage=True), timeout=CALL_TIMEOUT_SECONDS)
     cluster, usage = response.cluster, from_message(response.usage, Quota) if response.HasField("usage") else None
     return (
         from_message(response.user.spec, UserSpec),

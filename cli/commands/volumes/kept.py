@@ -112,11 +112,6 @@ def remove_kept(settings: Settings, yes: bool, ids: Sequence[str]) -> None:
 def _query(settings: Settings, filters: Filters) -> tuple[list[_Located], NodeResults]:
     """Return the sets that the user may see, newest first."""
     results = run(query_storage(settings, filters, kept_files=True))
-    if not all(report.HasField("kept_files") for _, report in results.reports):
-        raise FailedPrecondition(
-            "the leader runs an older version, which cannot list kept files",
-            remedy="Upgrade all managers (`pyswarm node ls` shows versions).",
-        )
     sets = [_Located(node, files) for node, report in results.reports for files in report.kept_files.sets]
     return sorted(sets, key=lambda located: -located.files.kept_at), results
 

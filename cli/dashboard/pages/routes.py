@@ -101,7 +101,7 @@ def _routes(view: ClusterView, request: Request, overview: RouteOverview) -> h.N
 
 
 def _backend_problem(report: RouteReport) -> str:
-    return report.port_problem.replace("\n", ". ") or report.outage or ""
+    return report.port_problem.replace("\n", ". ") or report.outage
 
 
 def _row(view: ClusterView, report: RouteReport) -> h.Node:

@@ -57,7 +57,7 @@ class Status(Struct, frozen=True):
 
 def service_status(row: ServiceRow, tasks: TaskCounts) -> Status:
     health, update = row.health, row.service.update_status.state
-    assert health is not None, "the mirror assesses the services of older managers"
+    assert health is not None, "only workers get no assessment"
     label = _LABELS.get(health.reason) or health.state.capitalize()
     if health.reason in (HealthReason.UPDATING, HealthReason.UPDATE_PAUSED):
         label = (_UPDATES | _PAUSES).get(update, label)
@@ -99,7 +99,7 @@ def task_status(task: Task, node: Node | None, restarts: Restarts | None = None)
         return _restart_status(tone, label, restarts, detail) if restarts else Status(tone, label, detail)
     if restarts:
         return _restart_status("bad", "Crash loop" if restarts.is_crash_loop else "Restarting", restarts, detail)
-    # Older managers report no restarts. The state READY only means that the task has been prepared.
+    # The state READY only means that the task has been prepared.
     if task.desired_state is TaskState.READY and task.start_after > task.status.timestamp:
         return Status("warn", "Restarting", detail)
     return Status("warn" if task.status.err else "busy", "Waiting" if state is TaskState.READY else label, detail)

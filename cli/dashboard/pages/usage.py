@@ -17,7 +17,6 @@ _MISSING_REASONS: Final = {
     pb.MISSING_REASON_PENDING: "Waiting for the first sample",
     pb.MISSING_REASON_NODE_DOWN: "No sample: the node is not ready",
     pb.MISSING_REASON_DOCKER_ENGINE: "No sample: the node uses Docker Engine",
-    pb.MISSING_REASON_OLD_AGENT: "No sample: the node runs an older version",
 }
 
 

@@ -51,5 +51,5 @@ async def _status_of(client: ControlClient, stack: str, volume: StackVolume) -> 
         async with time_limit(_ANSWER_SECONDS_MAX):
             return await query_folder(client, stack, volume)
     except (SwarmError, TimeoutError):
-        # The node is down or too old. Unless a deployed mount shows otherwise, its volume is then not overwritten.
+        # The node may be down. Unless a deployed mount shows otherwise, its volume is then not overwritten.
         return None

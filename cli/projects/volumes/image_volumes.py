@@ -204,4 +204,4 @@ async def _declared_paths(
         if not remote.manifest_digest:
             break
         image = pinned(without_digest(image), remote.manifest_digest)
-    raise NotFound("the leader's runtime is too old, or the image has no usable manifest")
+    raise NotFound("the image has no usable manifest")

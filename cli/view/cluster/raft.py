@@ -71,7 +71,7 @@ def _row(member_status: pb.RaftMemberStatus, response: pb.RaftStatusResponse) ->
 
 
 def _election_seconds(report: pb.RaftMemberReport) -> list[float] | None:
-    """Return the current range of the election timeout, which managers of older versions do not report."""
+    """Return the current range of the election timeout, if the manager has reported."""
     if not report.HasField("election_seconds_max"):
         return None
     return [round(report.election_seconds_min, 3), round(report.election_seconds_max, 3)]

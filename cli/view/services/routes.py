@@ -47,8 +47,8 @@ class RouteReport(Struct, frozen=True):
     is_pending: bool = False
     published_port: int = 0
     traffic: tuple[RouteTraffic, ...] = ()
-    outage: str | None = ""
-    """Why no task serves the route. None from managers up to 0.4.0, which do not know."""
+    outage: str = ""
+    """Why no task serves the route."""
 
     @property
     def url(self) -> str:
@@ -58,13 +58,11 @@ class RouteReport(Struct, frozen=True):
 class RouteOverview(Struct, frozen=True):
     """The routes that the caller may see, by host and path. `proxy_problem` says why no proxy serves them.
 
-    `generation` identifies the files that serve the routes as they are now. Older managers report neither it nor
-    `proxy_tasks`, only `reload_seconds`: how much longer the proxy's tasks may take to load its newest files.
+    `generation` identifies the files that serve the routes as they are now.
     """
 
     routes: tuple[RouteReport, ...] = ()
     proxy_problem: str = ""
-    reload_seconds: float = 0.0
     proxy_tasks: tuple[ProxyTaskStatus, ...] = ()
     generation: str = ""
     warnings: tuple[str, ...] = ()
@@ -182,7 +180,7 @@ def route_row(report: RouteReport, now: float) -> Row:
         "Error": certificate.error,
         "Remedy": certificate_remedy(report, now),
         "PortProblem": report.port_problem.partition("\n")[0],
-        "Outage": report.outage or "",
+        "Outage": report.outage,
         "Options": ", ".join(format_options(route.options)),
         **traffic_row(report.traffic),
     }

@@ -10,7 +10,7 @@ from pyswarm.proto.model.volumes import BackupTarget
 
 
 class BackupOverview(Struct, frozen=True):
-    """The managed volumes and the backup targets that the caller may see. Older managers have neither."""
+    """The managed volumes and the backup targets that the caller may see."""
 
     volumes: tuple[VolumeReport, ...] = ()
     targets: tuple[BackupTarget, ...] = ()

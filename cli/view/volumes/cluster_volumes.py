@@ -115,8 +115,8 @@ def pool_warnings(pools: Sequence[PoolStatus], reports: Sequence[VolumeReport]) 
     if not missing:
         return []
     return [
-        f"the list lacks the pools of nodes {', '.join(missing)}: the leader has no report from them, or is too old "
-        "to list pools. `pyswarm node ls` shows their status and version."
+        f"the list lacks the pools of nodes {', '.join(missing)}: the leader has no report from them. "
+        "`pyswarm node ls` shows their status."
     ]
 
 

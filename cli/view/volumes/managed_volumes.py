@@ -61,7 +61,7 @@ class VolumeReport(Struct, frozen=True):
     operation: VolumeOperation | None = None
     cluster_status: ClusterVolumeStatus | None = None
     data_problem: VolumeProblem | None = None
-    """Why the data of a `local` volume cannot be used. Older managers report only `is_node_lost`."""
+    """Why the data of a `local` volume cannot be used."""
 
     @property
     def cluster_info(self) -> ClusterVolumeInfo | None:

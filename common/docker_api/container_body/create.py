@@ -150,7 +150,7 @@ def _container_spec(body: JsonObject, host: JsonObject, version: Version) -> Con
         new_privileges=security.new_privileges is not False,
         confinement=confinement_of(host, security),
         tuning=None if tuning == Tuning() else tuning,
-        # No default applies to a standalone container, and an older worker would refuse "host".
+        # No default applies to a standalone container, so "host" means the same as no value.
         user_namespace=AUTO if host.text("UsernsMode") == AUTO else "",
         layer_limit_bytes=parse_layer_limit(host.text_map("StorageOpt")),
     )

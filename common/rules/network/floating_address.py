@@ -67,6 +67,6 @@ def floating_problem(address: str, nodes: Iterable[Node]) -> FloatingProblem | N
         remedy = "Check `pyswarm node ls`, and /var/log/pyswarm/pyswarm-floating.log on the nodes."
         return FloatingProblem(f"no ready node holds {address}", remedy)
     return FloatingProblem(
-        f"no node holds {address}: the nodes of the routing mesh are down or run an older version, or there are none",
-        "Upgrade the nodes (`pyswarm node ls` shows versions), and check Mesh Nodes in `pyswarm info`.",
+        f"no node holds {address}: the nodes of the routing mesh are down, or there are none",
+        "Check `pyswarm node ls`, and Mesh Nodes in `pyswarm info`.",
     )

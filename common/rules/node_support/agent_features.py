@@ -7,7 +7,6 @@ adds those that depend on a value. Exclusive mounts have their own filter; see m
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
-from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.node_support.kernel_support import LAYER_LIMITS, USER_NAMESPACES
 from pyswarm.common.rules.node_support.windows import has_windows_paths
 from pyswarm.common.specs.storage.in_place_directories import dynamic_directory, has_mounts_in_place
@@ -157,13 +156,6 @@ def unmet_requirements(node: Node, missing: Sequence[str]) -> list[MachineRequir
     """Return the reasons for those of the `missing` features that the node's machine rules out."""
     features = node.description.features
     return [needs for name, needs in MACHINE_REQUIREMENTS.items() if name in missing and f"no-{name}" in features]
-
-
-def older_agents(nodes: Sequence[Node]) -> tuple[str, ...]:
-    """Return the names of the nodes whose agents are too old to report vanished volumes or unserved ports."""
-    if not any(node.description.features for node in nodes):
-        return ()  # features are not stored while a manager is older than 0.3
-    return tuple(node_name(node) for node in nodes if predates(node, LOST_VOLUMES) or predates(node, SERVED_PORTS))
 
 
 def predates(node: Node, feature: str) -> bool:

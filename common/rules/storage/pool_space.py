@@ -34,8 +34,4 @@ class PoolUsage(NamedTuple):
 def pool_usage(report: PoolReport) -> PoolUsage:
     if report.error:
         return PoolUsage()
-    if report.capacity_bytes:
-        return PoolUsage(report.capacity_bytes, report.used_bytes, report.available_bytes)
-    # Older runtimes report no capacity. This estimate omits retained copies and standbys, so it warns later.
-    used_bytes = sum(volume.used_bytes + volume.snapshot_bytes for volume in report.volumes)
-    return PoolUsage(used_bytes + report.available_bytes, used_bytes, report.available_bytes)
+    return PoolUsage(report.capacity_bytes, report.used_bytes, report.available_bytes)

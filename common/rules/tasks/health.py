@@ -1,7 +1,7 @@
 """The one assessment of a service: starting, serving, degraded, crash loop, down or completed, why, and since when.
 
-Pure. The managers apply it to their snapshot (manager/core/health) and report the result. A client applies it to listed
-tasks if its managers are too old to. slot_health.py judges each slot, and has the thresholds.
+Pure. The managers apply it to their snapshot (manager/core/health) and report the result. A deploy applies it to listed
+tasks, for the details of each slot. slot_health.py judges each slot, and has the thresholds.
 """
 
 from collections import Counter, defaultdict

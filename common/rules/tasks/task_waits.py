@@ -90,7 +90,7 @@ def is_retrying(service: Service) -> bool:
 
 
 def blocked_reason(cause: str, *, down_member: str = "") -> StateReason:
-    """Return the reason of a blocked update. `down_member` is an optional argument, which older clients ignore."""
+    """Return the reason of a blocked update. `down_member` is an optional argument that is not part of the text."""
     reason = ReasonCode.UPDATE_BLOCKED.of(cause=cause)
     return StateReason(reason.code, {**reason.args, "down_member": down_member}) if down_member else reason
 

@@ -124,8 +124,8 @@ async def _upload(
         previous: ResticSnapshot | None,
         expire: bool,
     ) -> None:
-        digests, missing = needs.split(missing)
-        source = BackupSource(cluster.id, target.id, tuple(missing))
+        digests, _ = needs.split(missing)
+        source = BackupSource(cluster.id, target.id)
         async with asyncio.timeout(TIMEOUT_SECONDS):
             await repository.upload(directory, source, previous=previous, needs=digests, may_expire=expire)
 

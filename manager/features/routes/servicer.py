@@ -25,7 +25,7 @@ from pyswarm.manager.features.routes.protection import password_problem
 from pyswarm.manager.features.routes.proxy_reports import ProxyReport, QueryPort, ask_proxies, wanted_generation
 from pyswarm.manager.features.routes.request_log import RequestLog
 from pyswarm.manager.features.routes.settings import update_proxy, with_defaults
-from pyswarm.manager.features.routes.status import pending_routes, proxy_problem, reload_seconds
+from pyswarm.manager.features.routes.status import pending_routes, proxy_problem
 from pyswarm.manager.features.routes.table import all_routes, proxy_ports
 from pyswarm.manager.features.routes.task_pools import sticky_problems
 from pyswarm.manager.store.kinds import YES
@@ -109,7 +109,6 @@ def _route_list(
     routes = with_shared_certificates(snapshot, [r for r in all_routes(snapshot) if rights.can_see(r.service)])
     with rights.masking_errors():
         response = pb.ListRoutesResponse(proxy_problem=rights.mask(proxy_problem(snapshot, now=now)) if routes else "")
-    response.reload_seconds = reload_seconds(snapshot, now=now) if routes else 0.0
     for report in reports:
         response.proxy_tasks.append(
             to_message(replace(report.status, error=rights.mask(report.status.error)), pb.ProxyTaskStatus)

@@ -9,7 +9,6 @@ from pyswarm.common.values.human import iso_time
 from pyswarm.common.values.routes import format_address, format_route
 from pyswarm.manager.api.explain.explanation import Explanation
 from pyswarm.manager.core.health.assessor import Assessor
-from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.references.proxy_network import backend_address, has_routes
 from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.routes.certificates.sources import with_shared_certificates
@@ -28,8 +27,6 @@ from pyswarm.proto.model.states import UpdateState
 
 EXPLAINED_ROUTES_MAX: Final = 10
 
-_RELOAD_SECONDS: Final = 3.0
-"""The proxy's container takes up to 2 s to notice new files (haproxy/container.py)."""
 
 _REMEDY: Final = f"See `pyswarm why {PROXY_NAME}`; `pyswarm proxy update` changes its image and constraints."
 
@@ -71,16 +68,6 @@ def pending_routes(snapshot: Snapshot, routes: Sequence[tuple[ServiceRoute, Cert
         if lacks_certificate or not has_target or not has_current_options(maps, route):
             pending.add(route)
     return pending
-
-
-def reload_seconds(snapshot: Snapshot, *, now: float) -> float:
-    """Return how much longer the proxy's tasks may take to load its newest files."""
-    proxy = proxy_service(snapshot)
-    if proxy is None:
-        return 0.0
-    # A task that has just started may have done so with older files.
-    changed_at = max([proxy.updated_at, *(task.status.running_at for task in current_tasks(snapshot, proxy))])
-    return max(0.0, _RELOAD_SECONDS - max(0.0, now - changed_at))
 
 
 def with_route_facts(snapshot: Snapshot, explanation: Explanation, now: float) -> Explanation:

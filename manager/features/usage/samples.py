@@ -110,10 +110,7 @@ def why_node_is_missing(
     if node.status.state in _DOWN:
         return pb.MISSING_REASON_NODE_DOWN
     is_new = min(moment.leading_seconds, moment.wall - node.updated_at) <= moment.recent_seconds
-    if received is None and USAGE_SAMPLES not in node.description.features:
-        if node.description.runtime:
-            return pb.MISSING_REASON_DOCKER_ENGINE
-        # Features are not stored until all managers are upgraded, and an agent may be about to send its first sample.
-        return pb.MISSING_REASON_PENDING if is_new else pb.MISSING_REASON_OLD_AGENT
+    if received is None and node.description.runtime and USAGE_SAMPLES not in node.description.features:
+        return pb.MISSING_REASON_DOCKER_ENGINE
     is_invalid = received is not None and is_usable(node, received, moment)
     return pb.MISSING_REASON_PENDING if is_new and not is_invalid else pb.MISSING_REASON_STALE

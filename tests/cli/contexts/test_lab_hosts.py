@@ -8,7 +8,6 @@ from pathlib import Path
 import msgspec
 import pytest
 from lib.pki.imported_cas import make_ca
-from msgspec.structs import replace
 
 from pyswarm.cli.contexts import store
 from pyswarm.cli.contexts.credentials import Credentials
@@ -69,11 +68,6 @@ def test_no_daemon_is_started_on_the_machine_for_a_hosts_folder(pyswarm, lab: Pa
     for flags in (("--context", "lab"), ("--root", str(lab / "hosts/m1"))):
         assert "pyswarmd on host m1 of the lab does not answer" in pyswarm.fails(*flags, "volume", "create", "data")
     assert list((lab / "hosts/m1").iterdir()) == []
-
-
-def test_the_uplink_of_an_earlier_release_must_be_restarted(pyswarm, uplink) -> None:
-    uplink.status = replace(uplink.status, host_addresses=None)
-    assert "lab up --uplink` restarts it" in pyswarm.fails("--context", "lab", "ps")
 
 
 def test_a_privileged_port_is_not_blamed_on_another_program() -> None:

@@ -9,7 +9,6 @@ import pytest
 from lib.routes.route_samples import sample_routes
 from lib.source_checks.source import ROOT
 from lib.volumes.backup_samples import ALL_VOLUMES
-from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
 from pyswarm.cli.metrics.catalog import METRICS
@@ -94,13 +93,6 @@ def test_each_task_of_the_proxy_has_its_own_request_counters():
     assert values(readings, "route_requests_total", service="shop_web") == [100, 100]
     assert values(readings, "route_response_seconds_bucket", proxy_task="t1", le="0.01") == [94]
     assert values(readings, "route_errors_total", service="blog") == [0, 0]
-
-
-def test_a_route_is_not_called_up_if_the_managers_are_too_old_to_know():
-    overview = sample_routes(1e9)
-    unknown = replace(overview, routes=[replace(report, outage=None) for report in overview.routes])
-    assert set(values(full_readings(), "route_up")) == {1}
-    assert values(full_readings(routes=unknown), "route_up") == []
 
 
 def test_a_host_has_one_certificate_however_many_routes_it_has():

@@ -397,5 +397,5 @@ def test_the_tasks_of_a_global_service_count_separately_on_nodes_with_one_hostna
     nodes = {id: a_node(id, hostname="debian") for id in ("n1", "n2")}
     tasks = tuple(replace(a_task(f"t-{id}", slot=0), node_id=id) for id in nodes)
     row = ServiceRow(a_service("web", replicas=None), running=2, desired=2)
-    observation = observations_of([row], TaskList(tasks, {}, nodes, {}), now=0)["web"]
+    observation = observations_of([row], TaskList(tasks, {}, nodes, {}))["web"]
     assert evaluate(GOAL, observation, NOTHING, 0).progress.done == 2

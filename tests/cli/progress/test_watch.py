@@ -304,7 +304,8 @@ def test_a_service_whose_ports_cannot_be_seen_is_not_taken_for_a_worker() -> Non
 
     node = a_node("n1")
     node = replace(node, description=replace(node.description, runtime=DOCKER_RUNTIME))
-    on_engine = observations_of([ServiceRow(WEB, 1, 1)], TaskList((task,), {}, {"n1": node}, {}), now=START)[WEB.id]
+    row = ServiceRow(WEB, 1, 1, assessed_at=START)
+    on_engine = observations_of([row], TaskList((task,), {}, {"n1": node}, {}))[WEB.id]
 
     for observation in (on_host_network, on_engine):
         watch = state_of(replace(observation, assessed_at=START)).goal.watch

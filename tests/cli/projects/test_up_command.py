@@ -104,9 +104,9 @@ async def wait_for_routes(monkeypatch: pytest.MonkeyPatch, *overviews: RouteOver
 async def test_up_waits_for_the_proxys_reload_but_only_notes_a_public_certificate(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ):
-    overviews = overview(is_pending=True), overview(is_pending=False, reload_seconds=2.5)
+    overviews = overview(is_pending=True), overview(is_pending=False)
     result, pauses = await wait_for_routes(monkeypatch, *overviews, timeout_seconds=60)
-    assert pauses == [deployed.POLL_SECONDS, 2.5]
+    assert pauses == [deployed.POLL_SECONDS]
     deployed.echo_overview(result, quiet=False)
     assert "certificate: being issued" in capsys.readouterr().out
 

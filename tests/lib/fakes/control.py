@@ -6,7 +6,9 @@ one step runs after each client read, so a polling client sees every step, witho
 
 import asyncio
 import contextlib
+import math
 import threading
+import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
@@ -19,6 +21,8 @@ from msgspec.structs import replace
 
 from pyswarm.common.rpc.server import serve_unix
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
+from pyswarm.common.rules.tasks.health import assess
+from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, NotFound, OutOfSequence
 from pyswarm.proto.model.network_views import NetworkViewUpdate
@@ -56,6 +60,7 @@ Step = Callable[["FakeControl"], None]
 
 class FakeControl(control_pb2_grpc.ControlServicer):
     def __init__(self) -> None:
+        self._clock_offset = -math.inf
         self.holds_role_changes = False
         self.cluster = Cluster(
             "cluster1", root_ca=RootCA(join_tokens=JoinTokens("SWMTKN-1-d-worker", "SWMTKN-1-d-manager"))
@@ -190,21 +195,32 @@ class FakeControl(control_pb2_grpc.ControlServicer):
         found = [self._service(name) for name in request.ids] or [
             service for service in self.services.values() if not request.stack or service.stack == request.stack
         ]
-        response = pb.ListServicesResponse()
+        now = self._now()
+        response = pb.ListServicesResponse(assessed_at=now)
         for service in found:
             running = [t for t in self.tasks.values() if t.service_id == service.id and t.is_live and t.state == 512]
             response.services.append(to_message(service, types_pb2.Service))
+            tasks = [task for task in self.tasks.values() if task.service_id == service.id]
+            lost_ids = {id for id, node in self.nodes.items() if is_lost(node)}
+            facts = assess(service, tasks, desired=self._desired(service), lost_node_ids=lost_ids, now=now)
             response.statuses.append(
                 pb.ServiceStatus(
                     service_id=service.id,
                     running=len(running),
                     desired=self._desired(service),
                     completed=self.completed.get(service.id, 0),
+                    health=to_message(facts.health, pb.ServiceHealth),
                 )
             )
         if self._after_list_services:
             self._after_list_services.popleft()(self)
         return response
+
+    def _now(self) -> float:
+        """The clock runs in real time, and jumps forward to the newest write."""
+        written_at = max((each.updated_at for each in (*self.services.values(), *self.tasks.values())), default=0.0)
+        self._clock_offset = max(self._clock_offset, written_at - time.monotonic())
+        return time.monotonic() + self._clock_offset
 
     def _desired(self, service: Service) -> int:
         mode = service.spec.mode

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
+from lib.monitoring.health import with_health
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.client.monitoring.health import with_health
 from pyswarm.cli.dashboard import records
 from pyswarm.cli.dashboard.pages import Request, needs
 from pyswarm.cli.dashboard.records import ClusterView, Result, TaskCounts, Usage

@@ -12,7 +12,6 @@ from pyswarm.manager.api.explain.events import user_events
 from pyswarm.manager.api.explain.explanation import explain_node, explain_service, explain_task
 from pyswarm.manager.api.explain.loss_impact import has_ready_survivor
 from pyswarm.manager.api.explain.node_loss import predict_loss
-from pyswarm.manager.api.explain.older_agents import unchecked_port_warnings
 from pyswarm.manager.api.explain.preview import changed_specs, forecast
 from pyswarm.manager.api.explain.privileges import NodePolicies
 from pyswarm.manager.api.explain.service_facts import unavailable_image
@@ -310,15 +309,6 @@ def _(size: int) -> Work:
 def _(size: int) -> Work:
     spec = a_service_spec(is_global=True, container=ContainerSpec(isolation="hyperv"))
     return partial(unsupported_warnings, snapshot_of(nodes(size)), [spec])
-
-
-@shape(unchecked_port_warnings, "many services with a port are updated beside many older agents")
-def _(size: int) -> Work:
-    places = [replace(node, description=replace(node.description, engine_version="0.3.0")) for node in nodes(size)]
-    services = [a_service(f"s{n:06}", ports=(a_port(8080),)) for n in range(size)]
-    tasks = [task for service in services for task in replicas(service, 1, places)]
-    specs = [a_service_spec(each.id, image="registry.lab:5000/web:2", ports=each.ports) for each in services]
-    return partial(unchecked_port_warnings, snapshot_of(services, places, tasks), specs)
 
 
 @shape(forecast, "another image")

@@ -115,8 +115,8 @@ class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
 
     async def ReadLogs(self, request: pb.ReadLogsRequest, context: Any) -> AsyncIterator[pb.LogRecord]:
         self.calls.append(request)
-        yield pb.LogRecord(timestamp=0, stream="stdout", data=b"out")
-        yield pb.LogRecord(timestamp=1, stream="stderr", data=b"err")
+        yield pb.LogRecord(pieces=[types_pb2.LogLines(timestamp=0, stream="stdout", data=b"out")])
+        yield pb.LogRecord(pieces=[types_pb2.LogLines(timestamp=1, stream="stderr", data=b"err")])
 
     async def ExecContainer(self, inputs: AsyncIterator[pb.ExecInput], context: Any) -> AsyncIterator[pb.ExecOutput]:
         start = (await anext(aiter(inputs))).start
@@ -406,7 +406,8 @@ def test_prune_removes_only_stopped_containers(pyswarm: Any, runtime: FakeRuntim
 def test_ls_shows_sizes_and_filters_by_volume(pyswarm: Any, runtime: FakeRuntime) -> None:
     shown = ("container", "ls", "-a", "--format", "{{.ID}} {{.Size}} {{.Mounts}}")
     data = types_pb2.Mount(type=types_pb2.VOLUME, source="data", target="/data")
-    runtime.containers.append(pb.Container(id="db", config=pb.ContainerConfig(image="db:1", mounts=[data])))
+    config = pb.ContainerConfig(image="db:1", mounts=[data])
+    runtime.containers.append(pb.Container(id="db", config=config, mounts=[pb.EffectiveMount(mount=data)]))
     assert pyswarm.ok(*shown, "-s", "--filter", "before=db") == ""
     assert pyswarm.ok(*shown, "-s", "--filter", "since=db").splitlines() == ["abcdefghijkl 0B ", "abcold 3kB "]
     for volume in ("data", "/data"):

@@ -58,7 +58,7 @@ class FakeNode(runtime_pb2_grpc.RuntimeServicer):
 
     async def ReadLogs(self, request: Any, context: Any) -> AsyncIterator[pb.LogRecord]:
         self._must_run()
-        yield pb.LogRecord(stream="stdout", data=b"0")
+        yield pb.LogRecord(pieces=[{"stream": "stdout", "data": b"0"}])
 
     async def WaitContainer(self, request: Any, context: Any) -> pb.Container:
         self._must_run()

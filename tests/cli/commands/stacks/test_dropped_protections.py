@@ -1,12 +1,16 @@
 """A deploy is refused where the cluster would run a service without a restriction that its file asks for."""
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.fakes.control import FakeControl
 from lib.fakes.live_manager import live_manager
 from lib.specs.builders import a_node, with_overlay
+from msgspec.structs import replace
+
+from pyswarm.manager.store.changes import Create
+from pyswarm.proto.model.confinement import Allowance
 
 DEPLOY = ("stack", "deploy", "-d", "--resolve-image", "never", "-c")
 
@@ -17,17 +21,25 @@ def deploy(pyswarm: Any, tmp_path: Path, keys: str, top: str = "") -> Any:
     return pyswarm.run(*DEPLOY, str(tmp_path / "s.yaml"), "s")
 
 
+@pytest.fixture
+def strict_node(pyswarm: Any) -> Iterator[None]:
+    """A cluster whose only node has the default policy, which allows no security options."""
+    node = with_overlay(a_node("n1"))
+    with live_manager(pyswarm.paths.manager_socket, serves_needs=True) as live:
+        live.upgrade()
+        live.write(Create(replace(node, version=0, description=replace(node.description, allowance=Allowance()))))
+        yield
+
+
 @pytest.mark.parametrize("option", ["seccomp=strict.json", "apparmor=strict"])
-def test_a_profile_is_not_left_out(pyswarm: Any, control: FakeControl, tmp_path: Path, option: str) -> None:
-    control.add(with_overlay(a_node("n1")))
+def test_a_profile_is_not_left_out(pyswarm: Any, strict_node: None, tmp_path: Path, option: str) -> None:
     result = deploy(pyswarm, tmp_path, f"security_opt: [{option}]")
     assert result.status == 1
     assert "s_web would run without its seccomp or AppArmor profile" in result.err
-    assert "upgrade all managers" in result.err
+    assert "config.toml of n1" in result.err
 
 
-def test_an_option_that_lifts_a_restriction_is_left_out(pyswarm: Any, control: FakeControl, tmp_path: Path) -> None:
-    control.add(with_overlay(a_node("n1")))
+def test_an_option_that_lifts_a_restriction_is_left_out(pyswarm: Any, strict_node: None, tmp_path: Path) -> None:
     result = deploy(pyswarm, tmp_path, "security_opt: [seccomp=unconfined]")
     assert result.status == 0
     assert "s_web runs without security_opt" in result.err

@@ -127,13 +127,12 @@ async def test_a_backup_succeeds_only_once_its_image_is_saved_intact(leader: Lea
         assert await leader.back_up(), "the state is saved anyway"
     assert not leader.target.cluster_backup.succeeded_at
     assert f"lacks the image {IMAGE.id}: from the leader: layer" in leader.target.cluster_backup.error
-    assert (await leader.repository.download(tmp_path / "state"))[1].missing_images == (IMAGE.id,)
 
     async with leader.holding(LAYER):
         await leader.back_up()
     assert (leader.target.cluster_backup.succeeded_at, leader.target.cluster_backup.error) == (leader.clock.now(), "")
-    backup, source = await leader.repository.download(tmp_path / "state")
-    assert (list(backup.needed_digests), source.missing_images) == ([IMAGE.digest], ())
+    backup, _ = await leader.repository.download(tmp_path / "state")
+    assert list(backup.needed_digests) == [IMAGE.digest]
 
 
 async def test_the_state_is_saved_although_the_repository_of_images_is_damaged(leader: Leader) -> None:

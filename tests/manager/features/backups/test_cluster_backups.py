@@ -112,7 +112,7 @@ async def test_the_state_is_backed_up_during_a_long_upload_of_images(monkeypatch
         return {}
 
     async def upload(_: object, source: BackupSource, *, previous: object, **__: object) -> None:
-        backups.append((versions[-1], source.missing_images, previous is not None))
+        backups.append((versions[-1], bool(stored), previous is not None))
 
     async def inline(function: Callable[..., object], *arguments: object) -> object:
         return function(*arguments)
@@ -129,7 +129,7 @@ async def test_the_state_is_backed_up_during_a_long_upload_of_images(monkeypatch
         backup_targets.target_named(store.view, "nas"), store, writer, clock, NO_HOLDERS
     )
     # Only the last one may prune: it would delete the drafts of the upload.
-    assert backups == [(before, (image.id,), False), (before + 1, (image.id,), False), (before + 1, (), True)]
+    assert backups == [(before, False, False), (before + 1, False, False), (before + 1, True, True)]
     assert not backup_targets.target_named(store.view, "nas").cluster_backup.error
 
 

@@ -12,7 +12,6 @@ from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.audit.operations import describe_write
 from pyswarm.manager.api.explain.events import user_events
 from pyswarm.manager.core.tasks.managed_objects import PROXY_LABEL
-from pyswarm.manager.features.routes.status import reload_seconds
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, PermissionDenied
 from pyswarm.proto.model.objects import Task, TaskStatus
@@ -70,9 +69,6 @@ async def test_a_route_is_pending_until_a_running_proxy_has_it_and_its_certifica
     assert await pending() == ["local.test", "public.example.com"]
     await api.reconcile()
     assert await pending() == ["local.test"]  # nothing signs its certificate here
-
-    updated_at = api.service(PROXY_NAME).updated_at
-    assert [reload_seconds(api.store.view, now=updated_at + age) for age in (-100, 1, 100)] == [3, 2, 0]
 
 
 async def test_the_proxy_can_be_restarted() -> None:

@@ -149,7 +149,7 @@ async def test_a_missing_sample_has_a_reason_and_is_never_zero():
             ("web.1", False),
         ]
         reasons = {node.hostname: node.missing_reason for node in response.nodes if not node.HasField("usage")}
-        assert reasons == {"n1": pb.MISSING_REASON_STALE, "n3": pb.MISSING_REASON_OLD_AGENT}
+        assert reasons == {"n1": pb.MISSING_REASON_STALE, "n3": pb.MISSING_REASON_STALE}
         assert [(each.hostname, each.tasks) for each in response.missing] == [("n1", 2)]
         (db,) = (await cluster.history(services=["db"])).services
         assert (db.cpu_cores[0], math.isnan(db.cpu_cores[1]), db.running_tasks) == (0, True, [1, 1])

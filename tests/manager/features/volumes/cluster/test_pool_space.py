@@ -80,13 +80,6 @@ def test_the_figures_of_a_node_that_is_down_raise_no_problem():
     assert [pool.is_node_lost for pool in listed(world).pools] == [True, False, False]
 
 
-def test_the_pool_of_an_older_agent_is_estimated_from_its_volumes():
-    world = running()
-    report = PoolReport(available_bytes=2 << 20, volumes=world.pools["n1"].report(world.now).volumes)
-    world.reports.add(world.snapshot, "n1", report, now=world.now)
-    assert (world.status().pool.capacity_bytes, world.status().problems[0].kind) == (12 << 20, "space")
-
-
 def test_a_node_without_a_pool_is_not_listed():
     world = running()
     world.reports.add(world.snapshot, "n3", PoolReport(), now=world.now)

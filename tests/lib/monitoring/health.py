@@ -1,4 +1,4 @@
-"""Assess listed services on the client, with the managers' rule. Managers up to 0.4.0 report no health."""
+"""Assess listed services as the managers do, for tests that have no manager."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -12,7 +12,7 @@ from pyswarm.proto.model.states import NodeState
 
 
 def with_health(rows: Sequence[ServiceRow], task_list: TaskList, *, now: float) -> list[ServiceRow]:
-    """Fill in the `health` that rows lack. `task_list` has all tasks of their services."""
+    """Fill in the `health` of the rows. `task_list` has all tasks of their services."""
     tasks: defaultdict[str, list[Task]] = defaultdict(list)
     for task in task_list.tasks:
         tasks[task.service_id].append(task)
@@ -22,4 +22,4 @@ def with_health(rows: Sequence[ServiceRow], task_list: TaskList, *, now: float) 
         assessment = assess(row.service, tasks[row.service.id], desired=row.desired, lost_node_ids=lost, now=now)
         return replace(row, health=assessment.health, assessed_at=now)
 
-    return [assessed(row) if row.health is None else row for row in rows]
+    return [assessed(row) for row in rows]
