@@ -132,7 +132,7 @@ class _RateLimitRetries(Retries):
         self.cause = Cause.OTHER
         """The cause of the failure that was left to the caller."""
 
-    async def wait_or_raise(self, error: SwarmError, cause: Cause) -> None:
+    async def wait_or_raise(self, error: SwarmError, cause: Cause = Cause.OUTAGE) -> None:
         if cause is not Cause.RATE_LIMIT:
             self.cause = cause
             raise error

@@ -230,7 +230,7 @@ class _TokenPolicy(SansIOHTTPPolicy[HttpRequest, Any]):
             request.http_request.headers["Authorization"] = f"Bearer {self._client.token(audience)}"
 
 
-class _Transport(RequestsTransport):
+class _Transport(RequestsTransport):  # type: ignore[misc] # azure-core exports it lazily, without a type
     """Trusts the system's CAs, and limits the pause that a Retry-After header can cause."""
 
     def __init__(self, pause: Callable[[float], None]) -> None:
