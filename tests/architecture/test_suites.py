@@ -17,7 +17,14 @@ _NOT_SUITES = {
     "test-compose-projects",  # needs projects that are checked out by hand
     "test-prerequisites", "dev", "docs", "screenshot", "help",
 }  # fmt: skip
-_BENCHMARK_PARTS = {"consensus_api", "consensus_member", "operations_client", "peers_floor"}
+_BENCHMARK_PARTS = {
+    "consensus_api",
+    "consensus_member",
+    "image_peers",
+    "operations_client",
+    "shared_base",
+    "usage_cost",
+}
 """Programs that a benchmark starts."""
 _OTHER_FEATURES = {
     "services", "networks", "secrets", "jobs", "images", "exec", "users", "root rotation", "autolock", "failover",

@@ -1,25 +1,17 @@
 """Count the network round trips of commands that reach a manager through a context, TCP and TLS included.
 
-    python tests/bench/cli_round_trips.py [--rounds 5] [--delay-ms 50] [--pyswarm PROGRAM]
-
 The manager runs in this process, behind a TCP relay on loopback. The relay counts the longest chain of exchanges
 in which each was sent after the reply to the one before had arrived. A slow process can only raise that count, so the
 lowest of all runs is reported. The context has a valid certificate. `cli.py` includes this measurement.
 """
 
-import argparse
 import asyncio
-import json
 import os
 import subprocess
-import sys
 import tempfile
 import time
 from contextlib import closing, suppress
-from pathlib import Path
 from unittest import mock
-
-sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.managers.user_cluster import UserCluster, user_cluster
 from lib.specs.builders import a_service_spec
@@ -113,18 +105,3 @@ def _run(command: list[str], relay: DelayingRelay) -> tuple[float, int]:
     began = time.monotonic()
     subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=60)
     return 1000 * (time.monotonic() - began), relay.round_trips
-
-
-def main() -> None:
-    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--rounds", type=int, default=5)
-    options.add_argument("--delay-ms", type=float, default=DELAY_MS, help="the time of one round trip")
-    options.add_argument("--pyswarm", default=str(Path(sys.executable).with_name("pyswarm")), help="our command's path")
-    chosen = options.parse_args()
-    if chosen.rounds < 1 or chosen.delay_ms <= 0:
-        options.error("--rounds and --delay-ms must be positive")
-    print(json.dumps(measure(chosen.pyswarm, rounds=chosen.rounds, delay_ms=chosen.delay_ms)))
-
-
-if __name__ == "__main__":
-    main()

@@ -1,21 +1,15 @@
 """Benchmark the extra cost of attaching a container to a network, beyond its link to the gateway.
 
-    python tests/bench/network_joining.py
-
 The node is a network namespace, and its containers are namespaces without a process. Measures the CPU time of the
-worker's part, including the kernel's work for it. Prints one JSON object. Needs root.
+worker's part, including the kernel's work for it. `network.py` includes this measurement.
 """
 
 import asyncio
-import json
 import statistics
-import sys
 import tempfile
 import time
 from pathlib import Path
 from unittest.mock import patch
-
-sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.network.machine import Machine
 
@@ -72,8 +66,3 @@ async def _seconds(paths: NodePaths) -> list[tuple[float, float]]:
         await networks.remove_everything()
         await networks.close()
     return pairs
-
-
-if __name__ == "__main__":
-    with_network, without = joining_ms()
-    print(json.dumps({"join_ms": round(with_network - without, 3), "without_network_ms": round(without, 3)}))

@@ -1,22 +1,16 @@
 """Benchmark one backend change in the load balancer rules of a node with 1,000 services of 10 backends each.
 
-    python tests/bench/network_rules.py
-
 The node is a network namespace. The time runs from the managers' decoded message, through the views, until the kernel
-has applied the change. The baseline is rules alone, with a chain and a map for each service, as in kube-proxy. Prints
-one JSON object. Needs root.
+has applied the change. The baseline is rules alone, with a chain and a map for each service, as in kube-proxy.
+`network.py` includes this measurement.
 """
 
-import json
 import statistics
-import sys
 import tempfile
 import time
 from contextlib import closing
 from ipaddress import IPv4Address
 from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lib.network.overlay_nodes import Node, Nodes, endpoint
 
@@ -93,7 +87,3 @@ def _seconds_of_chains() -> list[float]:
                 rules.run(script)
                 taken.append(time.perf_counter() - began)
     return taken
-
-
-if __name__ == "__main__":
-    print(json.dumps({"change_ms": round(change_ms(), 3), "change_of_a_chain_ms": round(change_of_a_chain_ms(), 3)}))

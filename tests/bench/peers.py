@@ -10,8 +10,7 @@ With one server and real workers, against Nomad only:
 - start: from submitting a service until all its replicas run on one worker.
 - loss: from a worker's power cut until its tasks run on another, and how many tasks a pause of 3 s moves.
 
-`nomad-tuned` notices a lost node as soon as pyswarm does; it has only the rows that this changes. `floor` is the
-idle CPU time of pyswarm's managers without nodes, plus that of gRPC alone for the heartbeats. Each measurement has a
+`nomad-tuned` notices a lost node as soon as pyswarm does; it has only the rows that this changes. Each measurement has a
 new cluster, in namespaces without a route out. docs/reference/performance.md says how the sides differ. Prints a
 table, and as its last line one JSON object. A ratio is the peer's figure over pyswarm's: above 1, pyswarm is ahead.
 """
@@ -50,7 +49,6 @@ ROWS_OF_SIDE = {
     "nomad": ROWS,
     "nomad-tuned": ("footprint", "loss"),
     "kubernetes": ("placement", "footprint"),
-    "floor": ("footprint",),
 }
 LOSS_REPLICAS = 4
 SETUP_SECONDS = 180.0
