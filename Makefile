@@ -1,5 +1,5 @@
 # `make lab` brings up a five-host cluster on this machine; `make test` runs the tests. Both install what is missing.
-# `make help` lists the other targets.
+# `make help` lists the everyday targets.
 SHELL := /bin/bash
 VENV ?= .venv
 # Prefer the distribution's interpreter: it has optimisations that a self-compiled one usually lacks, which make the
@@ -27,7 +27,7 @@ endif
 endif
 
 # An ordinary user can run these: deploy/install-prerequisites.sh then names missing packages and continues.
-dev docs-site package update-pins test-quick $(if $(IS_ROOT),,lab lab-down test): export PREREQUISITES ?= optional
+dev docs-site package update-pins $(if $(IS_ROOT),,lab lab-down test): export PREREQUISITES ?= optional
 
 # For steps of a few seconds that Ctrl-C would end with a traceback, or with incomplete files that look up to date.
 UNINTERRUPTED = trap '' INT;
@@ -38,17 +38,17 @@ PIP_INSTALL = $(PY) -m pip install --quiet --disable-pip-version-check --no-deps
 # $(call beside,BACKGROUND,COMMAND) runs both at once and waits for both, also after Ctrl-C. It has the status of COMMAND.
 beside = trap : INT; $(1) & $(2); status=$$?; trap '' INT; wait; exit $$status
 
+# Install what a node needs into .venv.
 .PHONY: build
-build: $(VENV)/.ready  ## Install what a node needs into .venv
+build: $(VENV)/.ready
 	@deploy/turn-off-services.sh
 	@$(UNINTERRUPTED) $(PY) proto/generate.py
 	@$(UNINTERRUPTED) $(PY) -m compileall -q toplevel $(TOP_LEVEL_PACKAGES)
 
 .PHONY: help
-help:  ## List these targets
-	@sed -n 's/^\([a-z0-9%-]*\):.*## /\1\t/p' Makefile | sed 's/%/NAME/' | expand -t 18
-	@echo; echo 'Suites for one subject (docs/contributing/testing.md):'
-	@sed -n 's/^\.PHONY: //p' tests/suites.mk | sed 's/$$(DIRECTORY_SUITES)/$(DIRECTORY_SUITES)/' | xargs | fold -s -w 100
+help:
+	@sed -n 's/^\([a-z0-9%-]*\):.*## /\1\t/p' Makefile | sed 's/%/NAME/' | expand -t 16
+	@echo; echo 'CONTRIBUTING.md has the targets for releases, and docs/contributing/testing.md the other suites.'
 
 # Created again when it no longer works, as when its Python was removed. It names the interpreter by its real path, so that
 # an upgrade of the distribution does not change the Python of a running node.
@@ -88,7 +88,7 @@ xterm: build
 
 # `build` installs what a node and a lab need. This adds what tests, benchmarks and lint need.
 .PHONY: dev
-dev: build $(VENV)/.ready-for-tests  ## Also install what tests and lint need
+dev: build $(VENV)/.ready-for-tests  ## Install pyswarm into .venv, with what tests and lint need
 	@$(UNINTERRUPTED) $(PY) proto/generate.py
 	@$(UNINTERRUPTED) $(PY) -m compileall -q tests
 	@$(XTERM) --optional
@@ -120,12 +120,14 @@ WHEELS = 3.11 3.12
 package: build  ## Build the .deb files, tarballs and wheels in dist/; ARCH=amd64 selects one architecture
 	@$(PY) -m pyswarm.deploy.package --windows $(ARCH:%=--arch %) $(WHEELS:%=--wheel %)
 
-update-pins: build  ## Pin the newest Python, OpenSSL and restic for the packages
+# Pin the newest Python, OpenSSL and restic for the packages.
+update-pins: build
 	@$(PY) -m pyswarm.deploy.package.bundle.update_pins
 
 # Needs RELEASE_URL and SIGNING_KEY: docs/contributing/releasing.md.
 .PHONY: release
-release:  ## Build and sign a release of this commit in dist/VERSION
+# Build and sign a release of this commit in dist/VERSION.
+release:
 	@release/build.sh
 
 # --- a lab cluster on this machine: three managers, two workers, a registry, the example stack
@@ -163,15 +165,15 @@ PYTEST = $(PY) tests/run_with_cleanup.py $(PY) -m pytest
 TEST_WORKERS ?= $(shell cores=$$(nproc); echo $$((cores < 4 ? 2 * cores : 8)))
 PARALLEL = -n $(TEST_WORKERS) --dist loadgroup
 # Each worker collects and runs only its own files: tests/lib/harness/sharding_plugin.py.
-test test-quick: PARALLEL = -n $(TEST_WORKERS) --dist each --max-worker-restart 0
+test: PARALLEL = -n $(TEST_WORKERS) --dist each --max-worker-restart 0
 
-# For all suites and benchmarks but `test` and `test-quick`.
+# For all suites and benchmarks but `test`.
 .PHONY: test-prerequisites
 test-prerequisites: dev
 	@deploy/install-prerequisites.sh --node --lab --tests --long-tests
 
 TESTS ?= tests
-.PHONY: test test-long test-quick lint
+.PHONY: test test-long test-all lint
 test: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests and one journey on a lab; TESTS=PATH selects some
 	@deploy/install-prerequisites.sh --node --lab --tests
 	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m quick
@@ -180,22 +182,10 @@ test: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests and one journ
 test-long: long-prerequisites prepare-migration  ## Run the slower tests, which CI runs too
 	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m "long or (quick and hypothesis)"
 
-# Skips the tests whose programs are not installed.
-test-quick: build $(VENV)/.ready-for-quick-tests  ## Run the quick tests that need no root
-	@$(PYTEST) -q -rfE $(PARALLEL) $(TESTS) -m "quick and not kernel and not e2e"
-
-.PHONY: test-thorough test-cgroup2
-test-thorough: long-prerequisites  ## Run the tests that are too slow for CI
-	@$(PYTEST) -q $(PARALLEL) $(TESTS) -m thorough
-
-# A machine with cgroup v1 boots user-mode Linux, which it builds once. One pytest for all files would be too large there.
-CGROUP2_MARKERS ?= kernel and (quick or long) and not e2e
-CGROUP2_PACKAGES = bc bison flex mmdebstrap
-test-cgroup2: long-prerequisites  ## Run the kernel tests on cgroup v2 alone
-	@deploy/install-prerequisites.sh $(CGROUP2_PACKAGES)
-	@$(PY) -m pytest --collect-only -qq $(TESTS) -m "$(CGROUP2_MARKERS)" > build/cgroup2-tests || { cat build/cgroup2-tests; exit 1; }
-	@sed -i -n 's/: [0-9]*$$//p' build/cgroup2-tests
-	@$(PY) tests/run_on_cgroup2.py xargs --arg-file build/cgroup2-tests --max-args 20 $(PYTEST) -q -m "$(CGROUP2_MARKERS)" $(OPTIONS)
+# One test at a time. tests/suites.mk installs what some folders need besides.
+test-all: long-prerequisites  ## Run the tests of all tiers in TESTS=PATH; OPTIONS go to pytest
+	$(if $(filter tests tests/,$(TESTS)),$(error All tests together take days. Name some, as in TESTS=tests/e2e/routes))
+	@$(PYTEST) -q $(TESTS) $(OPTIONS)
 
 # The two tables of tests/suites.toml. OPTIONS=--help lists the options. The release check installs everything first:
 # the guest of test-cgroup2 runs on this machine's files, which must not change meanwhile.
@@ -206,37 +196,14 @@ release-check: long-prerequisites  ## Run what a release must pass besides CI; c
 	@deploy/install-prerequisites.sh $(CGROUP2_PACKAGES) $(VM_PACKAGES)
 	@$(RUN_SUITES) release-check --jobs $$(nproc) $(SUITE_OPTIONS)
 
-test-nightly: long-prerequisites  ## Run the long suites in full; ONLY=NAME selects some
+# Run the long suites in full; ONLY=NAME selects some.
+test-nightly: long-prerequisites
 	@$(RUN_SUITES) nightly $(SUITE_OPTIONS)
-
-# Measured code is slower, so a test that fails does not keep the report from being written.
-# coverage.py itself imports what test_idle_memory.py forbids.
-COVERAGE_MARKERS ?= quick or long
-.PHONY: coverage
-coverage: long-prerequisites  ## Report branch coverage by package; TESTS=PATH selects tests
-	@rm -rf build/coverage && mkdir -p -m 1777 build/coverage
-	@$(PY) tests/run_with_cleanup.py $(PY) -m coverage run -m pytest -p lib.harness.coverage_plugin -q $(PARALLEL) $(TESTS) \
-	  --deselect tests/architecture/test_idle_memory.py -m "$(COVERAGE_MARKERS)"; \
-	  status=$$?; $(PY) tests/coverage_report.py $(OPTIONS) && exit $$status
-
-# Seeded sequences of commands and faults around a site with PostgreSQL: 1,000 steps.
-.PHONY: test-lifecycle
-test-lifecycle: test-prerequisites  ## Check a site through 1,000 random commands and faults
-	@$(PY) tests/run_with_cleanup.py $(PY) tests/e2e/lifecycle.py $(OPTIONS)
-
-# A year of a cluster's life on five hosts, after which nothing may have grown. The short form has one host.
-.PHONY: test-soak test-soak-short
-test-soak: test-prerequisites  ## Check that nothing grows in a simulated year; takes an hour or more
-	@$(PY) tests/e2e/soak.py $(OPTIONS)
-
-test-soak-short: test-prerequisites
-	@$(PY) tests/e2e/soak.py --short $(OPTIONS)
 
 # A node in a virtual machine with Debian, systemd and cgroup v2 alone: docs/contributing/virtual-machine.md. Not part of `make test`.
 VM_PACKAGES = drbd-utils kmod mmdebstrap qemu-system-x86 qemu-system-arm
 .PHONY: vm-test
-vm-test: test-prerequisites  ## Test a node under systemd in a virtual machine
-	@deploy/install-prerequisites.sh $(VM_PACKAGES)
+vm-test: prepare-vm  ## Test a node under systemd in a virtual machine
 	@$(PYTEST) -q $(TESTS) -m vm $(OPTIONS)
 
 # An sdist has no tests.
@@ -256,8 +223,9 @@ docs: dev  ## Regenerate the reference pages
 	@$(PY) docs/generate.py
 	@$(PY) tests/peers/docker_api/fields.py --write-page
 
+# The documentation site, in build/site/html.
 .PHONY: docs-site
-docs-site: $(VENV)/.ready-for-docs  ## Build the documentation site in build/site/html
+docs-site: $(VENV)/.ready-for-docs
 	@command -v npm > /dev/null || deploy/install-prerequisites.sh npm
 	@$(PY) docs/build_site.py
 
@@ -278,7 +246,8 @@ bench-%: test-prerequisites FORCE  ## Run the benchmark tests/bench/NAME.py, suc
 	@$(PY) tests/run_with_cleanup.py $(PY) tests/bench/$(subst -,_,$*).py $(OPTIONS)
 
 .PHONY: lock
-lock: $(VENV)/pyvenv.cfg  ## Update requirements.lock from pyproject.toml
+# Update requirements.lock from pyproject.toml.
+lock: $(VENV)/pyvenv.cfg
 	@$(PY) -m pip install --quiet pip-tools
 	@pip-compile --quiet --all-extras --generate-hashes --no-emit-index-url --no-emit-trusted-host \
 	  --no-emit-find-links --allow-unsafe --strip-extras -o requirements.lock pyproject.toml

@@ -89,7 +89,7 @@ long_tests=(
   user-mode-linux     # a kernel with cgroup v2
   wireguard-tools     # shows the tunnels of encrypted networks
 )
-# Only `make test-projects` needs these. It copies them into the images of its example projects.
+# Only tests/e2e/projects needs these. It copies them into the images of its example projects.
 projects=(
   apache2 libapache2-mod-php mariadb-server php-gd php-mysql prometheus-redis-exporter python3-django python3-psycopg2
   python3-redis rabbitmq-server wordpress

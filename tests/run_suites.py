@@ -32,7 +32,7 @@ PREPARED = ("build", "dev", "xterm", "test-prerequisites", "long-prerequisites")
 
 _NARROWING = {
     "MAKEFLAGS", "MFLAGS", "MAKELEVEL", "ONLY", "OPTIONS", "TESTS", "PYTEST_ADDOPTS", "SUITES", "ROUNDS", "SEEDS",
-    "SEED", "FAULTS", "EXAMPLES", "MANAGERS",
+    "SEED", "FAULTS", "MANAGERS",
 }  # fmt: skip
 """Variables that would make a suite run only in part."""
 
@@ -48,18 +48,26 @@ class Suite:
     name: str
     minutes: float
     target: str = ""
+    tests: str = ""
     options: str = ""
     variables: Sequence[str] = ()
-    contains: Sequence[str] = ()
     alone: bool = False
 
     def make_arguments(self, seed: int) -> list[str]:
         prepared = [f"--old-file={target}" for target in PREPARED]
-        return [*prepared, self.target or self.name, f"SEED={seed}", f"OPTIONS={self.options}", *self.variables]
+        return [*prepared, self.make_target, f"SEED={seed}", f"OPTIONS={self.options}", *self._variables]
+
+    @property
+    def make_target(self) -> str:
+        return self.target or ("test-all" if self.tests else self.name)
+
+    @property
+    def _variables(self) -> list[str]:
+        return [f"TESTS={self.tests}", *self.variables] if self.tests else list(self.variables)
 
     def describe(self, seed: int) -> str:
         """Return what narrows the suite to a sample."""
-        return " ".join([*self.variables, self.options.replace("$(SEED)", str(seed))]).strip()
+        return " ".join([*self._variables, self.options]).replace("$(SEED)", str(seed)).strip()
 
 
 def load_tables(root: Path) -> dict[str, list[Suite]]:

@@ -12,10 +12,10 @@ def make(*arguments: str) -> str:
     return subprocess.run(["make", *arguments], cwd=ROOT, capture_output=True, text=True, check=True).stdout
 
 
-def test_help_describes_about_twenty_targets():
+def test_help_describes_about_a_dozen_targets():
     described = re.findall(r"^(\S+) {2,}\S", make("--no-print-directory", "help"), re.MULTILINE)
     assert {"lab", "test", "lint", "bench-NAME"} <= set(described)
-    assert len(described) <= 25
+    assert len(described) <= 13
 
 
 def test_every_target_that_the_docs_name_exists():
@@ -25,7 +25,7 @@ def test_every_target_that_the_docs_name_exists():
     assert benchmarks
     scripts = {"bench-" + script.stem.replace("_", "-") for script in (ROOT / "tests/bench").glob("*.py")}
     assert benchmarks - scripts == set()
-    make("--dry-run", *(named - benchmarks))
+    make("--dry-run", *(named - benchmarks), "TESTS=tests/e2e")
 
 
 @pytest.mark.long

@@ -13,7 +13,7 @@ from run_suites import load_tables
 _TABLES = load_tables(ROOT)
 _SUITES = [suite for table in _TABLES.values() for suite in table]
 _NOT_SUITES = {
-    "release-check", "test-nightly", "coverage", "test-quick",  # they run other targets' tests
+    "release-check", "test-nightly", "coverage",  # they run other targets' tests
     "test-compose-projects",  # needs projects that are checked out by hand
     "test-prerequisites", "dev", "docs", "screenshot", "help",
 }  # fmt: skip
@@ -43,10 +43,27 @@ def make(*arguments: str) -> str:
 def test_every_test_target_is_in_ci_or_in_a_suite():
     rules = re.findall(r"^([a-z][a-z0-9-]*):(?!=).*\n((?:[#\t].*\n)*)", make("--print-data-base", "help"), re.MULTILINE)
     targets = {name for name, recipe in rules if "test" in name or re.search(r"\t.*(PYTEST|MAKE\b|tests/)", recipe)}
-    assert {"kills", "lint", "vm-test"} <= targets
-    listed = {target for suite in _SUITES for target in (suite.target or suite.name, *suite.contains)}
+    assert {"nemesis", "lint", "vm-test"} <= targets
+    listed = {suite.make_target for suite in _SUITES}
     in_ci = set(re.findall(r"^step (\S+)", (ROOT / ".ci/run").read_text(), re.MULTILINE))
     assert targets - listed - in_ci - _NOT_SUITES == set()
+
+
+def test_every_suite_names_a_target_and_tests_that_exist():
+    make(*{suite.make_target for suite in _SUITES}, "TESTS=tests/e2e")
+    assert [path for suite in _SUITES for path in suite.tests.split() if not (ROOT / path).exists()] == []
+
+
+@pytest.mark.parametrize(
+    ("tests", "program", "is_prepared"),
+    [
+        ("tests/e2e/volumes/test_stores.py", "backup_stores.py", True),
+        ("tests/cloud", "qemu-system-x86", True),
+        ("tests/worker/volumes", "backup_stores.py", False),
+    ],
+)
+def test_a_folders_own_prerequisites_are_installed_only_for_it(tests: str, program: str, is_prepared: bool):
+    assert (program in make("test-all", f"TESTS={tests}")) == is_prepared
 
 
 def test_every_script_that_may_mount_runs_in_a_mount_namespace_of_its_own():

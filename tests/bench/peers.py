@@ -10,8 +10,8 @@ With one server and real workers, against Nomad only:
 - start: from submitting a service until all its replicas run on one worker.
 - loss: from a worker's power cut until its tasks run on another, and how many tasks a pause of 3 s moves.
 
-`nomad-tuned` notices a lost node as soon as pyswarm does; it has only the rows that this changes. Each measurement has a
-new cluster, in namespaces without a route out. docs/reference/performance.md says how the sides differ. Prints a
+`nomad-tuned` notices a lost node as soon as pyswarm does; it has only the rows that this changes. Each measurement has
+a new cluster, in namespaces without a route out. docs/reference/performance.md says how the sides differ. Prints a
 table, and as its last line one JSON object. A ratio is the peer's figure over pyswarm's: above 1, pyswarm is ahead.
 """
 

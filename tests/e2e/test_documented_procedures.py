@@ -1,7 +1,7 @@
 """Run the documented procedures: those of docs/guides/managers.md, and the first guides' commands.
 
 The procedures run after 120 days without power, on reinstalled disks and on full ones. Each test has its own lab and
-takes a minute or two, so they have a separate target: `make walks`.
+takes a minute or two.
 """
 
 import re

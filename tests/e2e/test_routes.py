@@ -1,4 +1,4 @@
-"""From one line in a stack file to HTTPS, and back to nothing. `make test-routes` runs the longer scenarios."""
+"""From one line in a stack file to HTTPS, and back to nothing. tests/e2e/routes has the longer scenarios."""
 
 import os
 from collections.abc import Iterator

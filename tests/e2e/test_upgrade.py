@@ -1,7 +1,4 @@
-"""A cluster of each release is upgraded node by node under load, and used by both command lines at every stage.
-
-make test-upgrade      some minutes; its name keeps it out of `make test`
-"""
+"""A cluster of each release is upgraded node by node under load, and used by both command lines at every stage."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""A few seeds of `make sim-defaults`, and managers that lack one protection each, which those seeds must find."""
+"""A few seeds of `run_cluster.py --defaults`, and managers that lack one protection each, which they must find."""
 
 from functools import partial
 from typing import Any, NamedTuple

@@ -1,4 +1,4 @@
-"""A few seeds of `make sim-node-loss`, and predictions with known defects, which it must find."""
+"""A few seeds of `run_cluster.py --node-loss`, and predictions with known defects, which it must find."""
 
 import subprocess
 import sys

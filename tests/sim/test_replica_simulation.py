@@ -1,4 +1,4 @@
-"""A few seeds of `make sim-replicas` and `make sim-history`, and managers with known defects, which they must find."""
+"""A few seeds of `run_cluster.py --replicas` and `--history`, and managers with known defects, which they must find."""
 
 import subprocess
 import sys

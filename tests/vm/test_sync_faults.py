@@ -1,4 +1,4 @@
-"""PostgreSQL on a volume with `standby: sync` loses no acknowledged row in random faults: `make test-sync-faults`.
+"""PostgreSQL on a volume with `standby: sync` loses no acknowledged row in random faults.
 
 `FAULTS` and `SEED` in the environment choose the faults. A line for each is printed when it is over.
 """

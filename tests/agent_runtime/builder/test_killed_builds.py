@@ -1,6 +1,6 @@
 """A runtime killed during a build, a commit or a prune leaves no partial state, and its cache stays correct.
 
-`make kills-build` kills it at every step that changes anything; here it is killed at a few.
+With KILL_PLACES=0 it is killed at every step that changes anything; otherwise at a few.
 """
 
 import asyncio

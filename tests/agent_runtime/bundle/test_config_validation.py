@@ -1,6 +1,6 @@
 """Any config.json is either decoded and compiled, or rejected with the name of the invalid field.
 
-`make fuzz EXAMPLES=n` tries many more of them than `make test`.
+FUZZ_EXAMPLES=n tries many more of them than `make test`.
 """
 
 import copy

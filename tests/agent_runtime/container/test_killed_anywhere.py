@@ -1,6 +1,6 @@
 """Kill the daemon at each lifecycle step, and the spawner at random: a container is either adopted or gone.
 
-`make kills` kills the daemon once at each step. With fewer rounds than steps, as in CI, they are spread over the steps,
+The daemon is killed once at each step. With fewer KILL_ROUNDS than steps, as in CI, they are spread over the steps,
 with a different offset each time.
 """
 

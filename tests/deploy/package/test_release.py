@@ -1,4 +1,4 @@
-"""`make release` refuses bad input before it builds anything. `make test-release` tests what it builds."""
+"""`make release` refuses bad input before it builds anything. tests/release tests what it builds."""
 
 import os
 import shutil

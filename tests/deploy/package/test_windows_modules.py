@@ -1,4 +1,4 @@
-"""Which modules go into the Windows archive. `make test-windows` builds the archive and runs it."""
+"""Which modules go into the Windows archive. tests/e2e/windows builds the archive and runs it."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Root rotation on a lab, with Debian's cfssl and Docker's CLI: `make test-identity`. The tests share one lab."""
+"""Root rotation on a lab, with Debian's cfssl and Docker's CLI. The tests share one lab."""
 
 import shutil
 from collections.abc import Iterator

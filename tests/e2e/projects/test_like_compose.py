@@ -1,6 +1,6 @@
 """The same random steps under Docker Compose and under pyswarm leave the containers the same files, owners and modes.
 
-    COMPARE_SEEDS=10-19 COMPARE_STEPS=200 make test-projects OPTIONS='-k like_compose'
+    COMPARE_SEEDS=10-19 COMPARE_STEPS=200 make test-all TESTS=tests/e2e/projects/test_like_compose.py
 
 With one author, two services share a writable folder: `./site` for even seeds, and the project's own for odd ones. The
 steps leave out what differs on purpose: conflicts, the deletion of an untracked file in a git repository, untracked

@@ -43,7 +43,7 @@ with_each_store = pytest.mark.parametrize(("restic", "store"), STORES, indirect=
 @pytest.fixture(params=["debian", "recent"])
 def restic(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """The link that is found as `restic`."""
-    assert NEW_RESTIC.exists(), "run tests/lib/volumes/backup_stores.py first, as `make test-volumes` does"
+    assert NEW_RESTIC.exists(), "run tests/lib/volumes/backup_stores.py first, as `make test-all` does"
     (link := tmp_path / "bin/restic").parent.mkdir()
     link.symlink_to(NEW_RESTIC if request.param == "recent" else shutil.which("restic"))
     monkeypatch.setenv("PATH", str(link.parent), prepend=":")

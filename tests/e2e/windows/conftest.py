@@ -1,4 +1,4 @@
-"""Fixtures of `make test-windows`."""
+"""Fixtures of the tests of workers that use Docker Engine, on Linux and under Wine."""
 
 from pathlib import Path
 

@@ -12,7 +12,7 @@ from lib.labs.cluster import Cluster
 from lib.util.threads import in_background
 
 _VERSION = max((int(server.parts[-3]) for server in Path("/usr/lib/postgresql").glob("*/bin/postgres")), default=0)
-"""Each Debian release has another one. `make test-quick` imports this module where there is none."""
+"""Each Debian release has another one. `make test` imports this module where there is none."""
 BIN = f"/usr/lib/postgresql/{_VERSION}/bin"
 DATA = "/data"
 PORT = 5432

@@ -1,8 +1,8 @@
 """A pytest plugin: tests use only declared programs, and skip only for what the kernel lacks.
 
-Outside CI, tests may also skip for a missing privilege. `make test-quick`, and `make test` for an ordinary user,
-install no programs and set PREREQUISITES=optional. Then a test is skipped if it fails after it has tried to start a
-missing program, or if a program that its `needs` marker names is missing.
+Outside CI, tests may also skip for a missing privilege. For an ordinary user, `make test` installs no programs and
+sets PREREQUISITES=optional. Then a test is skipped if it fails after it has tried to start a missing program, or if a
+program that its `needs` marker names is missing.
 """
 
 import os

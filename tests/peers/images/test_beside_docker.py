@@ -1,6 +1,6 @@
 """Images beside Debian's dockerd, podman, skopeo and docker-registry: equal builds, and each takes the others' images.
 
-`make test-images` runs all of it; without ALL_IMAGES in the environment it is a few builds and one way with each tool.
+ALL_IMAGES=1 runs all of it; otherwise it is a few builds and one way with each tool.
 """
 
 import hashlib

@@ -1,6 +1,6 @@
 """Archives of random damage: they are extracted or refused, never anything else, and touch nothing around.
 
-`make fuzz EXAMPLES=n` runs many more of them than `make test`.
+FUZZ_EXAMPLES=n runs many more of them than `make test`.
 """
 
 import io
