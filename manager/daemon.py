@@ -63,7 +63,6 @@ from pyswarm.manager.core.leader.leadership import during_leadership, follow_add
 from pyswarm.manager.core.leader.offload import DecisionThread
 from pyswarm.manager.core.leader.root_rotation import drive_root_rotation
 from pyswarm.manager.core.leader.runner import Loop, run_loops
-from pyswarm.manager.core.leader.upgrade import raise_format
 from pyswarm.manager.features.catalogue import all_features
 from pyswarm.manager.features.parts import ManagerParts
 from pyswarm.manager.member.admission import Admission
@@ -75,7 +74,8 @@ from pyswarm.manager.member.initial_objects import initial_objects_file, read_in
 from pyswarm.manager.member.leaders_ca import LeaderCAClient
 from pyswarm.manager.member.recover import undo_interrupted_replace
 from pyswarm.manager.member.root_trust import ManagerTrust
-from pyswarm.manager.migrations.loop import migrate
+from pyswarm.manager.migrations.leader import Migrator
+from pyswarm.manager.migrations.previous_format import FORMAT_7
 from pyswarm.manager.raft.engine import RaftEngine
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.tls import raft_ssl_contexts
@@ -120,7 +120,7 @@ class ManagerDaemon:
             agents=lambda: self._dispatcher.nodes.clocks if self._dispatcher is not None else None,
         )
         audit_logs = AuditLogs(config.paths)
-        self._store = Store(clock=self._clock, audit=audit_logs.replicated)
+        self._store = Store(clock=self._clock, audit=audit_logs.replicated, conversion=FORMAT_7)
         self._auditor = Auditor(store=self._store, logs=audit_logs, clock=self._clock, node_id=config.node_id)
         self._broker = LogBroker(store=self._store, entropy=SYSTEM_ENTROPY)
         self._failure_log = FailureLog(self._clock)
@@ -478,7 +478,18 @@ class ManagerDaemon:
     # -- leading
 
     async def _lead(self, engine: RaftEngine, writer: Writer, term: int, after_outage: bool) -> None:
-        """Run the leader's loops until cancelled."""
+        migrator = Migrator(
+            store=self._store,
+            writer=writer,
+            consensus=engine,
+            clock=self._clock,
+            failure_log=self._failure_log,
+            ping=self._ping,
+        )
+        await migrator.lead_when_migrated(partial(self._run_leader_loops, engine, writer, term, after_outage))
+
+    async def _run_leader_loops(self, engine: RaftEngine, writer: Writer, term: int, after_outage: bool) -> None:
+        """Run the leader's loops until cancelled. This manager serves requests as the leader only meanwhile."""
         log.info("leading", term=term)
         common: dict[str, Any] = {"store": self._store, "writer": writer, "clock": self._clock}
         dispatcher = self._dispatcher = Dispatcher(
@@ -490,8 +501,6 @@ class ManagerDaemon:
             Loop("dispatcher", lambda _: dispatcher.run(self._failure_log), is_vital=True),
             Loop("manager-addresses", lambda _: follow_addresses(engine.watch_members(), writer)),
             Loop("dead-nodes", partial(remove_dead_nodes, store, writer, engine, clock)),
-            Loop("store-format", lambda _: raise_format(engine, store, writer, ping=self._ping)),
-            Loop("store-format", lambda _: migrate(store, writer)),
             Loop("root-rotation", lambda _: drive_root_rotation(store, writer, SYSTEM_ENTROPY)),
         ]
         for feature in self._features:

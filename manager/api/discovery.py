@@ -14,7 +14,6 @@ from pyswarm.manager.api.listing import ServiceListEncoder, with_reachability
 from pyswarm.manager.api.public import public
 from pyswarm.manager.api.selection import find_nodes
 from pyswarm.manager.raft.port import Consensus
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import to_message
@@ -86,9 +85,6 @@ class DiscoveryServicer(control_pb2_grpc.DiscoveryServicer):
 
 def _check_worker_reads_allowed(snapshot: Snapshot) -> None:
     cluster = require_cluster(snapshot)
-    # In an older format, the administrator could not turn worker reads off.
-    if not can_store(snapshot, "ClusterSpec.hidden_from_workers"):
-        raise PermissionDenied("workers cannot list services yet", remedy="Upgrade all managers first.")
     if cluster.spec.hidden_from_workers:
         raise PermissionDenied(
             "workers are not allowed to list services in this cluster",

@@ -23,7 +23,6 @@ from pyswarm.manager.core.dispatcher.networks.views import full_network_update
 from pyswarm.manager.core.operations.attachments import connect, connect_standalone, disconnect, disconnect_standalone
 from pyswarm.manager.core.operations.network_removal import is_used, prune_networks, remove_network
 from pyswarm.manager.core.operations.networks import create_network
-from pyswarm.manager.core.references.networks import awaits_upgrade, check_networks_supported
 from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message, to_message
@@ -65,9 +64,7 @@ class NetworksServicer(StoreServicer, networks_pb2_grpc.NetworksServicer):
         # This scans the networks' tasks, which is too slow for the event loop.
         networks, used_ids, views = await in_callers_thread(scan_networks)
         return await encode_in_batches(
-            pb.ListNetworksResponse(
-                used_ids=used_ids, awaits_upgrade=awaits_upgrade(snapshot), version=snapshot.version
-            ),
+            pb.ListNetworksResponse(used_ids=used_ids, version=snapshot.version),
             networks=(to_message(rights.redact(network), types_pb2.Network) for network in networks),
             views=(to_message(view, pb.NetworkViewUpdate) for view in views),
         )
@@ -96,7 +93,6 @@ class NetworksServicer(StoreServicer, networks_pb2_grpc.NetworksServicer):
         worker_id, node_id = _calling_worker(), current_caller().node_id
 
         def decide(snapshot: Snapshot) -> tuple[Plan, None]:
-            check_networks_supported(snapshot)
             if request.name:
                 return _connect_standalone(snapshot, request, node_id, worker_id), None
             network, task = _network_and_task(snapshot, request.network, request.container_id, worker_id)

@@ -176,8 +176,7 @@ def _node(snapshot: Snapshot, member: Member) -> Node:
 
 def _as_manager(snapshot: Snapshot, member: Member) -> Plan:
     node = _node(snapshot, member)
-    raft_port = member.custom_raft_port if formats.can_store(snapshot, "ManagerStatus.raft_port") else 0
-    status = ManagerStatus(member.raft_id, member.api_addr, Reachability.REACHABLE, raft_port=raft_port)
+    status = ManagerStatus(member.raft_id, member.api_addr, Reachability.REACHABLE, raft_port=member.custom_raft_port)
     changed = replace(node, manager_status=status, role=Role.MANAGER)
     return Plan(() if changed == node else (Update(changed),), why="it joined the consensus group")
 

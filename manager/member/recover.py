@@ -25,13 +25,13 @@ from pyswarm.manager.features.volumes.inventory.progress import expect_inventori
 from pyswarm.manager.features.volumes.recovery import end_after_cluster_restore
 from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
+from pyswarm.manager.migrations.offline import migrate_offline
 from pyswarm.manager.raft.disk.recovery import replay_state, write_initial_state
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import open_sealer
-from pyswarm.manager.store.apply import Applied, Entry, decode_outcome, encode_entry
-from pyswarm.manager.store.changes import Change
 from pyswarm.manager.store.store import Store
-from pyswarm.proto.errors import FailedPrecondition, Internal
+from pyswarm.manager.store.unreplicated import write_entry
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import ManagerStatus
 from pyswarm.proto.model.states import Reachability
 from pyswarm.proto.paths import NodePaths
@@ -66,6 +66,7 @@ def recover(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
     # The new state is a snapshot, so records that the audit log still lacks could not be replayed later.
     store = Store(audit=AuditLogs(paths).replicated)
     last_index, term = replay_state(directory, sealer=sealer, machine=store)
+    migrate_offline(store, now=clock.now(), entropy=entropy)
     index = last_index + REVISION_BUMP
     address = str(options.get("advertise_addr") or node.advertise_addr)
     host = str(options.get("advertise_name") or options.get("advertise_addr") or node.advertised_host)
@@ -94,13 +95,6 @@ def make_only_manager(store: Store, member: Member, *, index: int, clock: Clock,
 
     removed = [node for node in snapshot.nodes() if store.view.node(node.id) is None]
     return sorted(node.description.hostname or node.id for node in removed)
-
-
-def write_entry(store: Store, changes: tuple[Change, ...], *, index: int, entropy: Entropy) -> None:
-    """Apply changes as the entry at `index` of an unreplicated log. Raises Internal if they do not apply."""
-    outcome = decode_outcome(store.apply(index, encode_entry(Entry(entropy.new_id(), 1, 1, changes))))
-    if not isinstance(outcome, Applied):
-        raise Internal(f"failed to rewrite the cluster state: {outcome}")
 
 
 def replace_state(directory: Path, write: Any, *, keep_backup: bool = False) -> None:

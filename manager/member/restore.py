@@ -31,11 +31,12 @@ from pyswarm.manager.config import join_host_port
 from pyswarm.manager.core.ca.lifetimes import with_certificate_until
 from pyswarm.manager.features.backups.targets import pause_targets
 from pyswarm.manager.member.first_manager import certify_first_manager
-from pyswarm.manager.member.recover import REVISION_BUMP, make_only_manager, replace_state, write_entry
+from pyswarm.manager.member.recover import REVISION_BUMP, make_only_manager, replace_state
 from pyswarm.manager.member.restored_automation import automation_in_use, pause_automation
 from pyswarm.manager.member.restored_images import prepare_rollbacks
 from pyswarm.manager.member.state_lock import lock_state
 from pyswarm.manager.member.stranded_volumes import stranded_volumes
+from pyswarm.manager.migrations.offline import migrate_offline
 from pyswarm.manager.raft.disk.recovery import write_initial_state
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.sealing.keys import Kek, create_key_file
@@ -43,6 +44,7 @@ from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.snapshot_codec import SnapshotDamaged
 from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.unreplicated import write_entry
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import Cluster, Node, NodeStatus
 from pyswarm.proto.model.spec import NodeSpec
@@ -67,6 +69,7 @@ def restore(paths: NodePaths, options: dict[str, Any], clock: Clock, entropy: En
             "this machine is already part of a cluster", remedy="Leave the cluster first: `pyswarm leave`."
         )
     store, version = _load_backup(Path(options["file"]), parse_key(str(options["key"])))
+    migrate_offline(store, now=clock.now(), entropy=entropy)
     index = version + REVISION_BUMP
     automation = automation_in_use(store.view)
     rollbacks, without_images = _prepare_rollbacks(store.view, options, now=clock.now())

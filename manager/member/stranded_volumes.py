@@ -7,7 +7,6 @@ from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.manager.core.tasks.task_data import data_node
 from pyswarm.manager.core.volumes.locations import (
     is_pinned_to_data,
-    location_records,
     reattach_command,
     services_needing,
 )
@@ -25,7 +24,7 @@ def stranded_volumes(snapshot: Snapshot, paths: NodePaths, own_node_id: str) -> 
     hostnames: dict[str, str] = {}
     services: dict[str, set[str]] = {}
     volumes: dict[str, set[str]] = {}
-    for location in location_records(snapshot).all(DataLocation):
+    for location in snapshot.all(DataLocation):
         if location.storage.kind is not StorageKind.VOLUME or data_node(snapshot, location.node_id) is not None:
             continue
         for service, _ in services_needing(snapshot, location):

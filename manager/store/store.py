@@ -28,6 +28,7 @@ from pyswarm.manager.store.apply import (
     state_objects,
 )
 from pyswarm.manager.store.checkpoints import CHECKPOINTS_MAX, Checkpoint, Checkpoints
+from pyswarm.manager.store.conversion import NO_CONVERSION, Conversion
 from pyswarm.manager.store.digest import schema_hash, tally
 from pyswarm.manager.store.fanout import Fanout, Selector, select
 from pyswarm.manager.store.gc_tuning import collect_young, split_for_freeing
@@ -67,11 +68,19 @@ class Store:
     """Implements `manager.raft.port.StateMachine`. Consensus may call it from another thread."""
 
     def __init__(
-        self, *, history_events: int = HISTORY_EVENTS, clock: Clock = SYSTEM_CLOCK, audit: AuditSink | None = None
+        self,
+        *,
+        history_events: int = HISTORY_EVENTS,
+        clock: Clock = SYSTEM_CLOCK,
+        audit: AuditSink | None = None,
+        conversion: Conversion = NO_CONVERSION,
     ) -> None:
+        self.conversion = conversion
         self._clock = clock
         self._audit = audit
         self._state: State = EMPTY
+        self._view = EMPTY.view
+        """That of `_state`, except during a rolling upgrade (conversion.py)."""
         # Held for microseconds, to make taking a snapshot and subscribing atomic against an apply in another thread.
         # Never held across an await or a proposal.
         self._lock = threading.Lock()
@@ -85,7 +94,7 @@ class Store:
     @property
     def view(self) -> Snapshot:
         """This manager's current snapshot, at no cost. On a follower it may lag behind the leader's."""
-        return self._state.view
+        return self._view
 
     @property
     def audit_count(self) -> int:
@@ -107,7 +116,7 @@ class Store:
         """
         all_selectors = _selectors(kinds, selectors)
         with self._lock:
-            view = self._state.view
+            view = self._view
             subscription = Subscription(after=view.version, limit=limit, on_close=self._unsubscribe)
             self._fanout.add(subscription, all_selectors)
             return view, subscription
@@ -218,8 +227,9 @@ class Store:
             if self._tally.unhashed_count > UNHASHED_MAX or self._tally.pending_checkpoints > CHECKPOINTS_MAX:
                 # Process twice as many as were added, so that the backlog shrinks.
                 self._hash_pending(2 * len(events))
+            self._view, events = self.conversion.after_entry(self._view, state.view, events)
             if events:
-                commit = Commit(index, events, state.view, self._clock.now())
+                commit = Commit(index, events, self._view, self._clock.now())
                 self._history.append(commit)
                 self._fanout.deliver(commit)
         if isinstance(outcome, Invalid):
@@ -256,10 +266,11 @@ class Store:
         self._sync_audit()
         state = decode_state_chunks(index, chunks)
         objects_tally = tally(state_objects(state))
+        view = self.conversion.view_of(state.view)
         # The commits in the history hold snapshots too.
         garbage = [*split_for_freeing(self._state.view.tables), *self.history()]
         with self._lock:
-            self._state = state
+            self._state, self._view = state, view
             self._tally = RunningTally(objects_tally)
             self._history = History(state.view.version, events_max=self._history_events)
             self._checkpoints.clear()

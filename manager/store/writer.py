@@ -162,9 +162,10 @@ class Writer:
         if not part.changes:
             return snapshot.version
         if has_older_managers(snapshot):
-            check_writable(part.changes, snapshot)
+            stored = self._store.conversion.to_store(part.changes)
+            check_writable(stored, snapshot)
             # They stop at the name of a new field, whatever its value.
-            part = encoded(with_default_objects(part.changes))
+            part = encoded(with_default_objects(stored))
         audit = self._auditor.describe(snapshot, writes or (part.changes,)) if self._auditor is not None else None
         return await self._write_entry(part, audit, timeout_seconds)
 

@@ -50,6 +50,7 @@ NOT_SENT: Final[Mapping[str, frozenset[str]]] = {
             "restored_at",
             "is_floating_address_paused",
             "has_data_locations",
+            "is_migrating",
             "takes_inventories",
         }
     ),

@@ -173,8 +173,8 @@ class Service(Struct, frozen=True, omit_defaults=True, gc=False, tag="service"):
     """For as long: the slots that were removed after a later version had written their data, with that version."""
     identities: tuple[Identity, ...] = ()
     """Those of its persistent replicas, by slot. The service holds their addresses."""
-    keeps: Keeps | None = None
-    """Decided with each spec. None until the store has format 8, so read it with `keeps_of`."""
+    keeps: Keeps = Keeps()
+    """Decided with each spec."""
     deferred_defaults: tuple[str, ...] = ()
     """The new defaults that an upgrade has left to its next deploy (manager/core/tasks/deferred_defaults.py)."""
     renewed_version: int = 0
@@ -676,7 +676,9 @@ class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
     default_user_namespace: str = ""
     """AUTO if services get a user namespace unless they opt out. Not in `spec`, like `floating_address`."""
     has_data_locations: bool = False
-    """Whether the `DataLocation` records are complete. After an upgrade to format 7, storing them takes many writes."""
+    """For manager/migrations: the `DataLocation` records are complete."""
+    is_migrating: bool = False
+    """For manager/migrations: `format` is raised, but not all objects are converted yet. Set together with it."""
     takes_inventories: bool = False
     """The managers were restored from an older state, so each node is asked once what it has (`Node.inventory`)."""
 

@@ -159,5 +159,10 @@ Why = StateReason | str
 """A reason, or text that no code reads. `str()` gives the sentence in both cases."""
 
 
+def structured(why: Why | None) -> StateReason | None:
+    """Return what is stored beside the sentence: None for plain text."""
+    return why if isinstance(why, StateReason) else None
+
+
 def as_wait(why: Why) -> StateReason:
     return why if isinstance(why, StateReason) else ReasonCode.WAITING.of(what=why)

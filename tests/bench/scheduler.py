@@ -32,14 +32,12 @@ import scheduler_swarmkit as swarmkit
 from lib.managers.strict_failures import StrictFailureLog
 from lib.raft.single_node import SingleNodeConsensus
 from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
-from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.leader.scheduler_loop import SchedulerLoop
 from pyswarm.manager.store.changes import Change, Create
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.gc_tuning import set_up_collector
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -87,7 +85,7 @@ async def _load(writer: Writer, changes: list[Change]) -> None:
 
 async def _fill(writer: Writer, nodes: int, tasks: int, is_constrained: bool) -> None:
     # Like a cluster that is not being upgraded: during an upgrade, every write is scanned for new features.
-    await _load(writer, [Create(replace(a_cluster(version=0), format=FORMAT))])
+    await _load(writer, [Create(a_cluster(version=0))])
     # A third of the nodes has what a quarter of the tasks needs.
     labels = [{"fast": "yes"} if n % 3 == 0 else {} for n in range(nodes)]
     await _load(writer, [Create(a_node(f"n{n:06}", labels=labels[n], version=0)) for n in range(nodes)])

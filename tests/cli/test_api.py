@@ -29,7 +29,6 @@ IMAGE = f"localhost/web@sha256:{'0' * 64}"
 def manager(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[LiveManager]:
     monkeypatch.setenv("PYSWARM_ROOT", str(pyswarm.paths.root))
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         live.add(with_overlay(a_node("n1")))
         yield live
 

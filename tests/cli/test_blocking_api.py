@@ -34,7 +34,6 @@ PROJECT = {"services": {"web": {"image": IMAGE}}}
 def manager(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[LiveManager]:
     monkeypatch.setenv("PYSWARM_ROOT", str(pyswarm.paths.root))
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         live.add(with_overlay(a_node("n1")))
         yield live
 

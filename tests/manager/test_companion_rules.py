@@ -2,7 +2,7 @@
 
 import pytest
 from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
-from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
+from lib.specs.builders import a_cluster, a_location, a_node, a_revision, a_service, a_service_spec, a_task
 from lib.specs.companion_specs import SIDECAR_IMAGE, a_sidecar, an_init_container, moved_to_sidecar, with_companions
 from lib.specs.elevated import container
 from msgspec.structs import replace
@@ -27,7 +27,6 @@ from pyswarm.manager.core.operations.secret_rotation import prune_payloads
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Create, Plan, Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.confinement import GPU, Allowance, Confinement, Device, DeviceRequest
@@ -53,7 +52,7 @@ from pyswarm.proto.model.users import User
 from pyswarm.proto.v1 import control_pb2 as pb
 from pyswarm.worker.agent.describe import describe_node
 
-CLUSTER = replace(a_cluster(), format=FORMAT)
+CLUSTER = a_cluster()
 FEATURES = describe_node().features
 DIGEST = "sha256:" + "a" * 64
 GIB = 1024**3
@@ -131,9 +130,8 @@ def test_containers_that_run_together_get_different_gpus() -> None:
 
 def test_a_slot_returns_to_the_volume_of_its_sidecar() -> None:
     spec = with_companions(a_sidecar(mounts=(Mount(MountType.VOLUME, "data", "/data"),)))
-    earlier = a_task("old", slot=1, node="z", state=TaskState.FAILED, desired=TaskState.SHUTDOWN)
-    earlier = replace(earlier, status=replace(earlier.status, running_at=0.5))
-    assert placed(spec, node("a"), node("z"), earlier, count=1)[0].node_id == "z"
+    location = a_location("data", "z", service=spec.name)
+    assert placed(spec, node("a"), node("z"), location, count=1)[0].node_id == "z"
     assert placed(with_companions(a_sidecar()), node("a"), node("z"), count=1)[0].node_id == "a"
 
 

@@ -45,7 +45,6 @@ PLANNERS = {
     "root-rotation": "core.leader.root_rotation:_is_rotating",
     "routes": "features.routes.loop:plan_proxy",
     "scheduler": "core.leader.scheduler_loop:schedule",
-    "store-format": "core.leader.upgrade:formats",
     "usage": "features.usage.collector:summarize",
     "volume-owners": "core.leader.volume_owners:record_owners",
     "volumes": "features.volumes.loop:plan_schedule",

@@ -39,7 +39,7 @@ from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.dedicated_task import run_together
 from pyswarm.common.concurrency.timeouts import time_limit
-from pyswarm.common.rules.storage.persistence import keeps_of
+from pyswarm.common.rules.storage.persistence import is_persistent
 from pyswarm.common.rules.tasks.renewal import stale_files_remedy
 from pyswarm.common.specs.storage.image_mounts import merges_of
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError
@@ -289,7 +289,7 @@ class Rollout:
             return failure
 
         service = next(service for service in plan.deployed.services if service.spec.name == name)
-        if not keeps_of(service).files:
+        if not is_persistent(service.spec):
             return failure
         return replace(failure, remedy=f"{failure.remedy}\n{stale_files_remedy(service)}".lstrip())
 

@@ -14,7 +14,7 @@ from pyswarm.common.rules.storage.mount_claims import claims_of, has_exclusive_m
 from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.replica_volumes import replica_volumes_of
 from pyswarm.proto.model.keeps import Keeps
-from pyswarm.proto.model.objects import PROJECT_LABEL, Service
+from pyswarm.proto.model.objects import PROJECT_LABEL
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 from pyswarm.proto.model.states import Persistence, UpdateOrder
 
@@ -23,11 +23,6 @@ PERSISTENT_VALUES: Final = {"true": Persistence.PERSISTENT, "false": Persistence
 
 _LABEL_CHARACTERS_MAX: Final = 63
 _HOSTNAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?", re.IGNORECASE)
-
-
-def keeps_of(service: Service) -> Keeps:
-    """Return the stored value, or during an upgrade the one that will be stored."""
-    return service.keeps or decide_keeps(service.spec)
 
 
 def decide_keeps(spec: ServiceSpec) -> Keeps:

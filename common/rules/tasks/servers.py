@@ -12,15 +12,15 @@ from pyswarm.proto.model.objects import Service, Task, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import TaskState
 
+SERVERS_ONLY: Final = "restart-servers-only"
+"""This rule's name in `Service.deferred_defaults`."""
+
 NO_SERVER: Final = "it has no `restart:` setting, and has neither passed a health check nor listened on a port"
 
 
 def has_failed_for_good(service: Service, task: Task) -> bool:
-    """Whether the task's program has failed, and is not restarted because nothing shows that it is a server.
-
-    Until the service is converted to format 8, nobody has recorded whether it is one.
-    """
-    if service.keeps is None or not is_inferred(service.spec, RESTART_LABEL):
+    """Whether the task's program has failed, and is not restarted because nothing shows that it is a server."""
+    if SERVERS_ONLY in service.deferred_defaults or not is_inferred(service.spec, RESTART_LABEL):
         return False
     return _has_program_failed(task) and not has_served(task)
 

@@ -17,7 +17,6 @@ from pyswarm.common.specs.quotas import FIGURES
 from pyswarm.common.specs.refusals import Refusal, raise_refusals
 from pyswarm.common.specs.storage.cluster_volumes import cluster_options
 from pyswarm.manager.api.access.scope import Labelled
-from pyswarm.manager.core.legacy.tasks import with_working_version
 from pyswarm.manager.core.operations.defaults import restricting_users
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.revisions import fallback_versions
@@ -206,7 +205,7 @@ def _usage(snapshot: Snapshot, obj: Object | None) -> Usage:
 def _fallback_usage(snapshot: Snapshot, service: Service) -> Usage:
     """If an update pauses, every slot may get an earlier version, also a slot that is added with the update."""
     usage: Usage = Counter()
-    for version in fallback_versions(snapshot, with_working_version(snapshot, service)):
+    for version in fallback_versions(snapshot, service):
         if (revision := snapshot.revision(revision_id(service.id, version))) is not None:
             usage |= _task_usage(snapshot, replace(service.spec, task_template=revision.task_template))
     return usage

@@ -23,7 +23,6 @@ from pyswarm.manager.api.access.rights import Rights, storable_as_sent
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.access.volumes import VolumeRules
 from pyswarm.manager.core.allocator.network_usage import may_still_run
-from pyswarm.manager.core.legacy.tasks import with_working_version
 from pyswarm.manager.core.operations.renewals import with_counters_of
 from pyswarm.manager.core.operations.services import IN_PROGRESS
 from pyswarm.manager.core.ownership.dependents import Dependents
@@ -168,7 +167,7 @@ class ServiceRules:
         tasks = self._snapshot.tasks_of_service(service.id)
         if any(task.spec_version == spec_version and may_still_run(self._snapshot, task) for task in tasks):
             return "tasks that still run"
-        versions = fallback_versions(self._snapshot, with_working_version(self._snapshot, service))
+        versions = fallback_versions(self._snapshot, service)
         return "a version that new tasks may still get" if spec_version in versions else ""
 
     def _rollback_refusals(self, service: Service) -> Iterator[Refusal]:

@@ -5,14 +5,12 @@ from the objects that are known to be visible: a new kind is absent until it is 
 """
 
 from collections.abc import Iterator, Sequence
-from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
-from pyswarm.manager.core.legacy.volume_homes import visible_homes
 from pyswarm.manager.core.ownership.references import spec_of_revision
 from pyswarm.manager.store.kinds import Kind
 from pyswarm.manager.store.snapshot import Snapshot
@@ -65,7 +63,6 @@ def _visible_objects(snapshot: Snapshot, scope: Scope) -> Iterator[Object]:
     yield from filter(scope.can_see, snapshot.configs())
     yield from filter(scope.can_see, snapshot.all(Network))
     yield from (stack for stack in snapshot.stacks() if scope.has_stack(stack.id))
-    yield from visible_homes(snapshot, partial(scope.has_service, snapshot), scope.has_stack)
     yield from _visible_locations(snapshot, scope)
     yield from (volume for volume in snapshot.all(ManagedVolume) if scope.has_volume(snapshot, volume.name))
     yield from (attachment for attachment in snapshot.all(Attachment) if attachment.container_id in tasks)

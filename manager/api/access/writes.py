@@ -16,7 +16,6 @@ from pyswarm.manager.api.access.networks import network_refusals
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Labelled, is_reserved_stack, stack_of
 from pyswarm.manager.api.access.services import ServiceRules
-from pyswarm.manager.core.legacy.volume_homes import edit_of_home
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.core.references.payloads import Payload
 from pyswarm.manager.core.tasks.managed_objects import is_managed
@@ -128,8 +127,6 @@ class PlanCheck:
             case DataLocation() as before, None if self._owns_copy(before):
                 pass
             case (DataLocation() | None) as before, DataLocation() as after if self._adopts_volume(before, after):
-                pass
-            case _ if kind == "home" and self._owns(*edit_of_home(old, new)):
                 pass
             case (ManagedVolume() | None) as before, ManagedVolume() as after if self._edits_copies(before, after):
                 pass

@@ -25,7 +25,6 @@ from pyswarm.manager.api.audit.refusal_limit import RefusalLimit
 from pyswarm.manager.api.audit.requests import describe_request
 from pyswarm.manager.store.apply import UNREADABLE, AuditPayload
 from pyswarm.manager.store.changes import Change
-from pyswarm.manager.store.formats import AUDIT_FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import SwarmError
@@ -75,10 +74,6 @@ def note_key(key_id: str) -> None:
         call.key_id = key_id
 
 
-def can_replicate_records(snapshot: Snapshot) -> bool:
-    return snapshot.cluster is None or snapshot.cluster.format >= AUDIT_FORMAT
-
-
 class Auditor:
     """Implements `manager.store.writer.WriteAuditor`. Used on the event loop."""
 
@@ -93,7 +88,7 @@ class Auditor:
 
     def describe(self, snapshot: Snapshot, writes: Sequence[Sequence[Change]]) -> AuditPayload | None:
         call = current_call.get()
-        if call is None or call.method.startswith(_NODE_TRAFFIC) or not can_replicate_records(snapshot):
+        if call is None or call.method.startswith(_NODE_TRAFFIC):
             return None
         # A worker writes only for its own containers.
         if current_caller().role is Role.WORKER:

@@ -10,13 +10,12 @@ import msgspec
 from pyswarm.common.audit_record import Operation
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.identity import CALLER_KEY, FORWARDED_KEY, current_caller
-from pyswarm.manager.api.audit.auditor import Auditor, can_replicate_records
+from pyswarm.manager.api.audit.auditor import Auditor
 from pyswarm.manager.raft.port import Consensus
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import (
     DISK_FULL_REMEDY,
-    FailedPrecondition,
     NoLeader,
     ResourceExhausted,
     SwarmError,
@@ -42,15 +41,14 @@ class Recorder:
         self._open_channel = open_channel
 
     async def record(self, action: str, object: str = "") -> None:
-        """Commit a record of the current caller. Without a quorum, or during an upgrade, sync it to this disk instead.
+        """Commit a record of the current caller. Without a quorum, sync it to this disk instead.
 
         An administrator needs `--host` most when the quorum is lost. Raises ResourceExhausted if neither works.
         """
-        if can_replicate_records(self._store.view):
-            try:
-                return await self._commit_on_leader(action, object)
-            except SwarmError as error:
-                log.warning("failed to commit an audit record; storing it locally", action=action, reason=error.message)
+        try:
+            return await self._commit_on_leader(action, object)
+        except SwarmError as error:
+            log.warning("failed to commit an audit record; storing it locally", action=action, reason=error.message)
         local = self._auditor.logs.local
         local.append(self._auditor.records_of([Operation(action, object)]))
         await asyncio.to_thread(local.sync)
@@ -67,8 +65,6 @@ class Recorder:
 
     async def commit(self, action: str, object: str) -> None:
         """Commit a record of the current caller on this manager, the leader. Raises like `Writer.write`."""
-        if not can_replicate_records(self._store.view):
-            raise FailedPrecondition("audit records are not replicated until all managers are upgraded")
         records = self._auditor.records_of([Operation(action, object)])
         await self._writer.write_audit(records, timeout_seconds=COMMIT_SECONDS)
 

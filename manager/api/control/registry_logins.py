@@ -39,10 +39,9 @@ class RegistryLoginMethods(StoreServicer):
 
     async def SetRegistryLogin(self, request: pb.SetRegistryLoginRequest, context: Any) -> pb.SetRegistryLoginResponse:
         ((registry, login),) = logins_in({request.registry: request.login}).items()
-        decide.check_can_store_logins(self._store.view)
         is_verified = await self._verify(registry, login)
         await self._writer.update(
-            lambda view: decide.set_cluster_login(view, require_cluster(view), registry, login, now=self._clock.now())
+            lambda view: decide.set_cluster_login(require_cluster(view), registry, login, now=self._clock.now())
         )
         log.info("stored the cluster's registry login", registry=registry)
         return pb.SetRegistryLoginResponse(is_verified=is_verified)

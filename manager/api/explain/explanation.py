@@ -10,7 +10,6 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.renewal import stale_files_remedy, was_only_renewed
 from pyswarm.common.rules.tasks.slot_history import slot_key
@@ -261,7 +260,7 @@ def _failure_remedies(snapshot: Snapshot, service: Service, health: ServiceHealt
         advice += host_path_remedies(snapshot, service, failed)
     if is_update_retrying or has_unreplaced_failures or keeps_crashing:
         advice.append(f"Read its output: `pyswarm service logs {service.spec.name}`.")
-    if keeps_crashing and keeps_of(service).files:
+    if keeps_crashing and service.keeps.files:
         advice.append(stale_files_remedy(service))
     return advice
 

@@ -16,7 +16,6 @@ from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.core.tasks.revisions import spec_of_revision
 from pyswarm.manager.core.volumes.host_folders import StackFolders, stack_folders
 from pyswarm.manager.core.volumes.locations import VolumeLocations, locations_of_service, name_list, reattach_command
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.objects import HostFolder, Node, Service, Task
@@ -30,7 +29,7 @@ from pyswarm.proto.v1 import types_pb2
 def paths_to_survey(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> dict[str, set[str]]:
     """Return the paths to ask each node about, by its id. A drained node is asked too, since it may have the data."""
     paths_of: dict[str, set[str]] = {}
-    for spec in specs if can_store(snapshot, "TaskStatus.folders") else ():
+    for spec in specs:
         nodes = (node for node in _nodes_of(snapshot, spec) if HOST_FOLDERS in node.description.features)
         for node in islice(nodes, NODES_QUERIED_MAX):
             paths_of.setdefault(node.id, set()).update(_paths_of(spec))

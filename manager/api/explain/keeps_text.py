@@ -1,6 +1,5 @@
 """Say what a service's replicas keep, and what that costs, for plans and `why` (pure)."""
 
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import is_node_local_volume
 from pyswarm.proto.model.keeps import Keeps
@@ -13,7 +12,7 @@ def describe_keeps(service: Service, *, is_new: bool = False) -> str:
 
     No node has looked at the image of a service that `is_new`.
     """
-    keeps = keeps_of(service)
+    keeps = service.keeps
     clauses = [f"keeps {_listed(kept)}"] if (kept := _kept(service, keeps, is_new=is_new)) else []
     if cost := _failover_cost(service, keeps):
         clauses.append(f"{cost}, unless `deploy.failover: always`")

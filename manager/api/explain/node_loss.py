@@ -101,7 +101,7 @@ def _with_changed_nodes(
     changes = []
     for node in filter(None, map(snapshot.node, sorted(lost_ids | specs.keys()))):
         if node.id in lost_ids:
-            changed = updated_node(snapshot, node, NodeState.DOWN, now=now) or node
+            changed = updated_node(node, NodeState.DOWN, now=now) or node
         else:
             changed = _with_spec(node, specs[node.id], now)
         changes.append(Update(changed))

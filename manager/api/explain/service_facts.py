@@ -17,7 +17,6 @@ from pyswarm.manager.api.explain.history import enum_text, update_step_text
 from pyswarm.manager.api.explain.keeps_text import describe_keeps
 from pyswarm.manager.api.explain.placement_advice import needs_node
 from pyswarm.manager.api.explain.restarts import EmptySlot
-from pyswarm.manager.core.legacy.tasks import with_working_version
 from pyswarm.manager.core.operations.cluster_images import is_up, may_be_in_registry
 from pyswarm.manager.core.orchestrator.members import MemberGate
 from pyswarm.manager.core.orchestrator.moves.drain import disruption_budget, starts_first
@@ -98,7 +97,6 @@ def discarded_file_facts(tasks: Sequence[Task]) -> list[str]:
 
 
 def working_version_facts(snapshot: Snapshot, service: Service, tasks: Sequence[Task]) -> list[str]:
-    service = with_working_version(snapshot, service)
     fallback = fallback_revision(snapshot, service)
     if fallback is None:
         return []

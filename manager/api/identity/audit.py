@@ -11,7 +11,7 @@ import grpc.aio
 from pyswarm.common.audit_record import Operation
 from pyswarm.common.clock import Clock
 from pyswarm.common.rpc.identity import current_caller, current_user
-from pyswarm.manager.api.audit.auditor import Auditor, can_replicate_records
+from pyswarm.manager.api.audit.auditor import Auditor
 from pyswarm.manager.api.audit.merge import select_spans
 from pyswarm.manager.api.audit.operations import ENGINE_PREFIX, name_of_node, shorten
 from pyswarm.manager.api.audit.query import AuditQuery, LogSource
@@ -58,8 +58,6 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
         async with AsyncExitStack() as stack:
             while True:
                 is_last = not request.follow or 0 < request.filter.until <= self._clock.now()
-                if not can_replicate_records(self._store.view):
-                    query.warn("changes are not recorded until all managers are upgraded")
                 async with aclosing(query.read_new(await self._sources(channels, stack))) as responses:
                     async for response in responses:
                         yield response

@@ -31,7 +31,6 @@ from pyswarm.manager.core.ca.signer import Signer
 from pyswarm.manager.core.ca.tokens import role_of_token
 from pyswarm.manager.core.dispatcher.serving.descriptions import description_in
 from pyswarm.manager.store.changes import Create, Expect, Plan
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -127,7 +126,7 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
         return pb.GetRootCertificateResponse(
             certificate_pem=self._cluster().root_ca.bundle_pem,
             time=self._clock.now(),
-            admits_engine_nodes=can_store(self._store.view, "NodeDescription.runtime"),
+            admits_engine_nodes=True,
         )
 
     async def IssueNodeCertificate(

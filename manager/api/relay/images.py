@@ -24,7 +24,6 @@ from pyswarm.manager.core.dispatcher.serving.image_watch import ImageWatch
 from pyswarm.manager.core.operations.cluster_images import BuildOrigin, current_image, images_named, name_of, push_image
 from pyswarm.manager.core.operations.name_collisions import check_image_name
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NoLeader, PermissionDenied
 from pyswarm.proto.model.objects import ClusterImage, Node
@@ -55,8 +54,6 @@ class RelayedImages(StoreServicer):
                 "the build's inputs digest is not valid",
                 remedy=f"Use at most {INPUTS_DIGEST_LENGTH_MAX} printable characters.",
             )
-        if not can_store(snapshot, "ClusterImage.stack"):
-            raise NotUpgradedYet("images cannot be built or loaded through a manager until all managers are upgraded")
         owners = {name: owner_of(rights, snapshot, name, build.stack) for name in names}
         try:
             _check_may_write(rights, snapshot, owners)

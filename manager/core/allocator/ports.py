@@ -9,10 +9,8 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from pyswarm.common.values.ports import is_chosen_by_node
 from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.hidden_names import mask_names
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.kinds import INGRESS
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, ResourceExhausted
@@ -53,11 +51,6 @@ def allocate_ports(snapshot: Snapshot, spec: ServiceSpec, service: Service | Non
         return ()
     service_id = service.id if service is not None else ""
     check_ports(snapshot, spec, service_id)
-    if any(map(is_chosen_by_node, spec.endpoint_spec.ports)) and not can_store(snapshot, "TaskStatus.host_ports"):
-        raise NotUpgradedYet(
-            f"service {spec.name}: a host-mode port needs a published port until all managers are upgraded",
-            remedy="Set the published port, use ingress mode, or upgrade the remaining managers.",
-        )
     old_ports = service.ports if service is not None else ()
     previous = {(p.target_port, p.protocol): p.published_port for p in old_ports}
     used = {(p.published_port, p.protocol) for p in spec.endpoint_spec.ports if p.published_port}

@@ -5,7 +5,6 @@ from msgspec.structs import replace
 from pyswarm.common.rules.storage.persistence import is_addressed_directly
 from pyswarm.manager.core.allocator.hosts import NETWORK_FULL_REMEDY, address_for, no_address_reason
 from pyswarm.manager.core.allocator.network_usage import networks_being_left, networks_of
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import ResourceExhausted
 from pyswarm.proto.model.networks import VirtualAddress, virtual_address_key
@@ -48,7 +47,6 @@ def reserved_address(network: Network, service_name: str) -> str:
 
 def _new_address(snapshot: Snapshot, network: Network, spec: ServiceSpec) -> str:
     reserved = reserved_address(network, spec.name)
-    is_for_replica = is_addressed_directly(spec) and can_store(snapshot, "Service.identities")
-    if reserved and not is_for_replica and not snapshot.holder_of(reserved):
+    if reserved and not is_addressed_directly(spec) and not snapshot.holder_of(reserved):
         return reserved
     return address_for(snapshot, network, spec.name)

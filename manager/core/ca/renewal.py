@@ -15,7 +15,6 @@ from pyswarm.common.pki.trust import REJOIN_REMEDY, is_trusted
 from pyswarm.common.rpc.identity import Caller
 from pyswarm.manager.core.ca.root import BACKDATE_SECONDS
 from pyswarm.manager.store.changes import Expect, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import (
     RESET_MANAGER_REMEDY,
@@ -42,11 +41,10 @@ def renewal(snapshot: Snapshot, caller: Caller, role: Role, *, now: float) -> Pl
     if role is not caller.role:
         since = issued_at if role is Role.MANAGER else 0.0
     field = "manager_certificate_since" if role is Role.MANAGER else "agent_certificate_since"
-    is_storable = snapshot.cluster is not None and can_store(snapshot, f"Node.{field}")
     why = "its certificate is renewed"
     # If clocks were set back, the certificate issued now must still count as current.
     since = min(max(since, valid_since(node, role)), issued_at)
-    if not is_storable or since == valid_since(node, role):
+    if since == valid_since(node, role):
         return Plan((Expect("node", node.id, node.version),), why=why)
     return Plan((Update(replace(node, **{field: since})),), why=why)
 

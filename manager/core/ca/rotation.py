@@ -18,7 +18,7 @@ from pyswarm.common.rules.node_support.agent_features import ROOT_ROTATION
 from pyswarm.common.rules.rotation_waits import can_skip, describe_phase, display_name, is_down, rotation_waits
 from pyswarm.manager.core.ca.tokens import make_join_tokens, tokens_for_digest
 from pyswarm.manager.store.changes import Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
+from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import Cluster, Node, RootCA, RootRotation
@@ -34,7 +34,7 @@ def start(snapshot: Snapshot, new_ca: RootCA, *, ticket_key_pem: str, force: boo
     `ticket_key_pem` is used if the cluster still signs image tickets with its root key.
 
     Raises:
-        NotUpgradedYet: a manager or node could not take part.
+        NotUpgradedYet: a node could not take part.
         FailedPrecondition: another rotation is in progress.
         InvalidArgument: `new_ca` is another certificate for the current key.
     """
@@ -140,8 +140,6 @@ def target_certificate(root_ca: RootCA) -> str:
 
 
 def _check_upgraded(snapshot: Snapshot, skipped_ids: tuple[str, ...]) -> None:
-    if not can_store(snapshot, "RootCA.rotation"):
-        raise NotUpgradedYet("the root CA cannot be changed until all managers are upgraded")
     skipped = frozenset(skipped_ids)
     outdated = [
         node

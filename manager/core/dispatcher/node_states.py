@@ -4,14 +4,12 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.silent_nodes import is_silent
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.store.reasons import storable
-from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, structured
 from pyswarm.proto.model.states import NodeState
 
 
-def updated_node(snapshot: Snapshot, node: Node, state: NodeState, *, now: float) -> Node | None:
+def updated_node(node: Node, state: NodeState, *, now: float) -> Node | None:
     """Return the node in `state`, or None if it needs no write."""
     if state is NodeState.DOWN:
         return None if node.status.state is state else in_state(node, state, "heartbeat failure", now=now)
@@ -20,7 +18,7 @@ def updated_node(snapshot: Snapshot, node: Node, state: NodeState, *, now: float
     reason = ReasonCode.SILENT.of() if state is NodeState.UNKNOWN else ""
     changed = in_state(node, state, str(reason), now=now)
     # The session goes on, so the agent will not report its network problems again.
-    status = replace(changed.status, reason=storable(snapshot, reason), network_troubles=node.status.network_troubles)
+    status = replace(changed.status, reason=structured(reason), network_troubles=node.status.network_troubles)
     return replace(changed, status=status)
 
 

@@ -19,14 +19,12 @@ from pyswarm.common.rules.tasks.slot_health import is_ready
 from pyswarm.common.specs.storage.image_mounts import WRITTEN_PATHS_MAX
 from pyswarm.common.specs.storage.replica_volumes import without_added_volumes
 from pyswarm.common.values.ports import is_chosen_by_node
-from pyswarm.manager.core.dispatcher.networks.data_paths import can_store_network_fields
 from pyswarm.manager.core.dispatcher.prefetch import pull_id, reported_task_id, with_pull_status
 from pyswarm.manager.core.tasks.dependencies import dependency_graph
 from pyswarm.manager.core.tasks.task_data import folders_of_slot, name_on_node
 from pyswarm.manager.core.tasks.transitions import Actor, may_change
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.formats import can_store
-from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import HostFolder, Listeners, Task, TaskStatus, WrittenFiles
@@ -135,20 +133,18 @@ def _storable_status(snapshot: Snapshot, task: Task, reported: TaskStatus) -> Ta
     if (shows_server(task.status) or shows_server(status)) and can_store(snapshot, "TaskStatus.has_served"):
         status = replace(status, has_served=True)
 
-    if status.is_shut and not (status.state is TaskState.RUNNING and can_store_network_fields(snapshot)):
+    if status.is_shut and status.state is not TaskState.RUNNING:
         status = replace(status, is_shut=False)
     if status.node_condition:
-        status = replace(status, node_condition=_blamed_condition(snapshot, status))
+        status = replace(status, node_condition=_blamed_condition(status))
     if status.host_ports:
         status = replace(status, host_ports=_valid_host_ports(snapshot, task, status.host_ports))
-    if status.listeners is not None and not _can_store_listeners(snapshot, status.listeners):
+    if status.listeners is not None and not _are_valid(status.listeners):
         status = replace(status, listeners=None)
-    if status.is_checked and not can_store(snapshot, "TaskStatus.is_checked"):
-        status = replace(status, is_checked=False)
     if status.discarded_files is not None:
-        status = replace(status, discarded_files=_storable_files(snapshot, status.discarded_files))
+        status = replace(status, discarded_files=_bounded_files(status.discarded_files))
     if status.reason is not None:
-        status = replace(status, reason=storable(snapshot, _bounded(status.reason)))
+        status = replace(status, reason=_bounded(status.reason))
 
     # A report without folders keeps those of an earlier one.
     folders = status.folders or task.status.folders
@@ -159,12 +155,10 @@ def _storable_status(snapshot: Snapshot, task: Task, reported: TaskStatus) -> Ta
     return status
 
 
-def _blamed_condition(snapshot: Snapshot, status: TaskStatus) -> str:
+def _blamed_condition(status: TaskStatus) -> str:
     """A failure is blamed on the node only if the task never ran. Otherwise its restart policy decides."""
     failed_before_start = status.state.is_failure and not status.running_at
-    if failed_before_start and can_store(snapshot, "TaskStatus.node_condition"):
-        return status.node_condition[:ID_MAX]
-    return ""
+    return status.node_condition[:ID_MAX] if failed_before_start else ""
 
 
 def _valid_host_ports(snapshot: Snapshot, task: Task, numbers: tuple[int, ...]) -> tuple[int, ...]:
@@ -174,15 +168,14 @@ def _valid_host_ports(snapshot: Snapshot, task: Task, numbers: tuple[int, ...]) 
     return numbers if len(numbers) == expected and all(0 < number <= 65535 for number in numbers) else ()
 
 
-def _can_store_listeners(snapshot: Snapshot, listeners: Listeners) -> bool:
+def _are_valid(listeners: Listeners) -> bool:
     ports = (*listeners.ports, *listeners.loopback_ports)
-    is_valid = len(ports) <= LISTENERS_MAX and all(0 < port <= 65535 for port in ports)
-    return is_valid and can_store(snapshot, "TaskStatus.listeners")
+    return len(ports) <= LISTENERS_MAX and all(0 < port <= 65535 for port in ports)
 
 
 def _storable_folders(snapshot: Snapshot, task: Task, folders: Sequence[HostFolder]) -> tuple[HostFolder, ...]:
     """Return one report for each folder that the task mounts."""
-    revision = snapshot.revision_of(task) if can_store(snapshot, "TaskStatus.folders") else None
+    revision = snapshot.revision_of(task)
     if revision is None:
         return ()
     id_length_max = ID_MAX if can_store(snapshot, "HostFolder.disk_id") else 0
@@ -212,11 +205,9 @@ def _valid_volumes(snapshot: Snapshot, task: Task, reported: TaskStatus) -> tupl
     return tuple(volume for volume in allowed if volume in volumes)
 
 
-def _storable_files(snapshot: Snapshot, files: WrittenFiles) -> WrittenFiles | None:
+def _bounded_files(files: WrittenFiles) -> WrittenFiles:
     paths = tuple(path[:_PATH_MAX] for path in files.paths[:WRITTEN_PATHS_MAX])
-    is_kept = files.is_kept and can_store(snapshot, "WrittenFiles.is_kept")
-    bounded = WrittenFiles(paths, max(files.count, len(paths)), files.error[:TEXT_MAX], is_kept)
-    return bounded if can_store(snapshot, "TaskStatus.discarded_files") else None
+    return WrittenFiles(paths, max(files.count, len(paths)), files.error[:TEXT_MAX], files.is_kept)
 
 
 def _truncated(status: TaskStatus) -> TaskStatus:

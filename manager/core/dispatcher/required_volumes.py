@@ -14,8 +14,6 @@ from pyswarm.common.rules.storage.host_folders import protected_folders
 from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.template.placeholders import has_placeholder
 from pyswarm.common.values.required_volume import RequiredVolume
-from pyswarm.manager.core.legacy.volume_homes import nodes_of_homes
-from pyswarm.manager.core.legacy.volumes import are_locations_stored
 from pyswarm.manager.core.tasks.revisions import spec_of_revision
 from pyswarm.manager.core.tasks.task_data import (
     MountReader,
@@ -34,7 +32,6 @@ from pyswarm.manager.core.volumes.locations import (
     services_needing,
     waits_for_data,
 )
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, location_id
@@ -57,7 +54,7 @@ def required_volumes_on(snapshot: Snapshot, node_id: str) -> dict[str, RequiredV
 
 
 def _must_exist(snapshot: Snapshot, service: Service, use: DataUse, storage: Storage) -> bool:
-    if not use.has_run or use.is_read_only or service.spec.mode.is_per_node or not waits_for_data(snapshot, service):
+    if not use.has_run or use.is_read_only or service.spec.mode.is_per_node or not waits_for_data(service):
         return False
     sources = (source for template in templates_in_use(snapshot, service) for source in written_directories(template))
     return any(name_in_slot(source, use.service_name, use.slot) == storage.name for source in sources)
@@ -67,7 +64,7 @@ def unrecorded_task_ids(snapshot: Snapshot, node_id: str, tasks: Iterable[Task])
     """Return the newly assigned tasks that the node must not get yet, because their data would be on no record."""
     missing: defaultdict[Storage, set[str]] = defaultdict(set)
     mounts = MountReader(snapshot)
-    for task in tasks if are_locations_stored(snapshot) else ():
+    for task in tasks:
         if task.state is TaskState.ASSIGNED and task.is_wanted:
             for storage, _ in mounts.of_task(task):
                 missing[storage].add(task.id)
@@ -85,7 +82,7 @@ def with_required_folders(snapshot: Snapshot, task: Task, revision: Revision) ->
         return task
     service = snapshot.service(task.service_id)
     spec = None if service is None else spec_of_revision(service, revision)
-    if spec is None or not protected_folders(spec) or not can_store(snapshot, "TaskStatus.folders"):
+    if spec is None or not protected_folders(spec):
         return task
     node = snapshot.node(task.node_id)
     if node is None or HOST_FOLDERS not in node.description.features:
@@ -100,8 +97,6 @@ def nodes_with_changed_requirements(event: Event, snapshot: Snapshot) -> set[str
     """Return the nodes that must learn of an event although none of their tasks may change."""
     if isinstance(event.object, DataLocation):
         return {data_node_id(snapshot, event.object.node_id)}
-    if event.kind == "home":
-        return nodes_of_homes(event.old, event.object)
 
     old, new = event.old if event.action == "update" else event.object, event.object
     if not isinstance(old, Service) or not isinstance(new, Service):

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from pyswarm.common.pki.join_token import root_digest
 from pyswarm.manager.store.changes import Expect, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, NodeTrust, RootCA
 from pyswarm.proto.model.states import Reachability, Role
@@ -57,7 +56,7 @@ def record_report(snapshot: Snapshot, node: Node, role: Role, report: TrustRepor
     """
     cluster = snapshot.cluster
     assert cluster is not None, "a node belongs to a cluster"
-    if (cluster.root_ca.rotation is None and node.trust is None) or not can_store(snapshot, "Node.trust"):
+    if cluster.root_ca.rotation is None and node.trust is None:
         return Plan()
     trusted_digests = [root_digest(root) for root in cluster.root_ca.trusted_pems]
     bundle = (

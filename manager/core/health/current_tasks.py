@@ -3,16 +3,10 @@
 from collections.abc import Collection
 
 from pyswarm.common.rules.tasks.slot_history import without_history
-from pyswarm.manager.core.legacy.tasks import with_earlier_attempts
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
 
 
 def current_tasks(snapshot: Snapshot, service: Service) -> Collection[Task]:
     """Return them by slot, then age."""
-    return current_among(service, snapshot.tasks_of_service(service.id))
-
-
-def current_among(service: Service, tasks: Collection[Task]) -> Collection[Task]:
-    """`tasks` must have all tasks of their slots. Their order is kept."""
-    return without_history(service, with_earlier_attempts(service, tasks))
+    return without_history(service, snapshot.tasks_of_service(service.id))

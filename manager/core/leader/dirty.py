@@ -164,10 +164,8 @@ class DirtySet:
 
 
 def _affects_all_services(old: object, new: Cluster) -> bool:
-    def fields(cluster: Cluster) -> tuple[object, ...]:
-        return cluster.spec.task_history_retention_limit, cluster.has_data_locations
-
-    return isinstance(old, Cluster) and fields(old) != fields(new)
+    limit = new.spec.task_history_retention_limit
+    return isinstance(old, Cluster) and old.spec.task_history_retention_limit != limit
 
 
 def _has_data(snapshot: Snapshot, service_id: str) -> bool:

@@ -15,7 +15,6 @@ from pyswarm.manager.core.leader.offload import Offload, run_inline
 from pyswarm.manager.core.leader.roles import RoleChanges
 from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.core.leader.scheduler_loop import SchedulerLoop
-from pyswarm.manager.core.leader.upgrade import store_data_locations
 from pyswarm.manager.core.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.core.operations.nodes import sync_manager_addresses
 from pyswarm.manager.raft.port import Consensus, Leadership, Member
@@ -84,7 +83,6 @@ async def lead(
         Loop("networks", lambda _: clean_up_networks(store, writer)),
         Loop("orchestrator", orchestrator.run),
         Loop("volume-owners", lambda _: maintain_volume_owners(store, writer, offload)),
-        Loop("store-format", lambda _: store_data_locations(store, writer, offload)),
         Loop("scheduler", schedule),
     ]
     await run_loops([*core_loops, *extra_loops], failure_log)

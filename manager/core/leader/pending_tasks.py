@@ -10,7 +10,6 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from operator import attrgetter
 
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.slot_health import PAUSED_UPDATES
 from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.manager.core.leader.dirty import placement_fields
@@ -335,7 +334,7 @@ def _creates_part_of_service(commit: Commit) -> bool:
 
 def _failover_rules(service: Service) -> tuple[bool, bool]:
     """These change without a new revision, and decide whether the service's tasks wait."""
-    return always_fails_over(service.spec), keeps_of(service).is_sole_writer
+    return always_fails_over(service.spec), service.keeps.is_sole_writer
 
 
 def _is_pending(task: Task) -> bool:

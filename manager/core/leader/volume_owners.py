@@ -8,7 +8,7 @@ from pyswarm.manager.core.ownership.volume_owners import record_owners
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.transition import Event
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.model.objects import Cluster, Service
+from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import mounts_of
 
 
@@ -19,7 +19,7 @@ async def maintain_volume_owners(store: Store, writer: Writer, offload: Offload)
 
 async def _follow(store: Store, writer: Writer, offload: Offload) -> None:
     """Check all services, then those that change. Returns when all must be checked again."""
-    snapshot, commits = store.view_and_watch(("service", "cluster"))
+    snapshot, commits = store.view_and_watch(["service"])
     with commits:
         services: Iterable[Service] = snapshot.services()
         count = snapshot.count("service")
@@ -29,15 +29,8 @@ async def _follow(store: Store, writer: Writer, offload: Offload) -> None:
                 if plan.changes and (await writer.write_batch(plan.changes)).conflicted_parts:
                     return
             events = [event for commit in await commits.next_batch() for event in commit.events]
-            if any(map(_changes_store_format, events)):
-                return
             services = [service for event in events for service in _with_changed_spec(event)]
             count = len(services)
-
-
-def _changes_store_format(event: Event) -> bool:
-    new, old = event.object, event.old
-    return isinstance(new, Cluster) and isinstance(old, Cluster) and new.format != old.format
 
 
 def _with_changed_spec(event: Event) -> Iterator[Service]:

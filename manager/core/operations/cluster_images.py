@@ -16,12 +16,10 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.storage.image_mounts import without_seeds
 from pyswarm.common.values.image_reference import parse_reference, pinned
-from pyswarm.manager.core.legacy.tasks import with_working_version
 from pyswarm.manager.core.tasks.conditions import is_short_of_space
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.revisions import active_fallback_revision, revisions_in_use
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
 from pyswarm.proto.model.objects import ClusterImage, Node, Revision, Service
@@ -143,10 +141,8 @@ def push_image(
         pushed_at=now,
         former_since=0.0,
         orphaned_since=0.0,
-        has_no_registry=has_no_registry and can_store(snapshot, "ClusterImage.has_no_registry"),
-        architecture=architecture[:_ARCHITECTURE_LENGTH_MAX]
-        if can_store(snapshot, "ClusterImage.architecture")
-        else "",
+        has_no_registry=has_no_registry,
+        architecture=architecture[:_ARCHITECTURE_LENGTH_MAX],
     )
     image = _with_assigned_nodes(snapshot, image, _node_chooser(snapshot, serving))
     changes: list[Change] = [Create(image) if existing is None else Update(image)]
@@ -256,7 +252,7 @@ def is_up(node: Node | None) -> bool:
 def _is_built_for_removed_stack(snapshot: Snapshot, image: ClusterImage) -> bool:
     """Only such an image can be made again: one that was loaded or pushed may be the only copy."""
     is_built = bool(image.stack and image.inputs_digest)
-    return is_built and snapshot.stack(image.stack) is None and can_store(snapshot, "ClusterImage.orphaned_since")
+    return is_built and snapshot.stack(image.stack) is None
 
 
 def _tags_among(references: Iterable[str]) -> set[str]:
@@ -338,7 +334,7 @@ def _images_in_use(snapshot: Snapshot, *, with_rollbacks: bool) -> dict[str, str
 def _startable_revisions(snapshot: Snapshot, service: Service) -> Collection[Revision]:
     """Leave out the revisions that only dead tasks have. A service with a single one needs no scan of its tasks."""
     revisions = snapshot.revisions_of_service(service.id)
-    return revisions if len(revisions) == 1 else revisions_in_use(snapshot, with_working_version(snapshot, service))
+    return revisions if len(revisions) == 1 else revisions_in_use(snapshot, service)
 
 
 def _familiar(image: str) -> str:

@@ -6,18 +6,16 @@ from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
 from pyswarm.common.rules.state_reasons import node_reason
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.manager.core.operations.nodes import remove_node, volume_operation_on
 from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data, locations_on, services_needing
 from pyswarm.manager.store.changes import Plan, Update
-from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import StorageKind
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.reasons import ReasonCode, Why
+from pyswarm.proto.model.reasons import ReasonCode, Why, structured
 from pyswarm.proto.model.states import Role
 
 NEVER_JOINED_SECONDS = 2 * STARTUP_SECONDS_MAX
@@ -65,7 +63,7 @@ def remove_if_dead(
             return replace(remove_node(snapshot, node.id, force=False, now=now), why=f"it was down for {limit:g} s")
     elif limit:
         return Plan()  # an earlier leader's message stays until this leader has waited the full time
-    changed = replace(node.status, message=str(why), reason=storable(snapshot, why))
+    changed = replace(node.status, message=str(why), reason=structured(why))
     return Plan() if changed == node.status else Plan((Update(replace(node, status=changed)),), why=changed.message)
 
 
@@ -91,7 +89,7 @@ def _sole_writer_on(snapshot: Snapshot, node: Node) -> str:
     """Return the name of a service that would get a second writer if the node were only cut off; or ""."""
     service_ids = {task.service_id for task in snapshot.tasks_of_node(node.id) if not task.state.is_terminal}
     services = filter(None, map(snapshot.service, service_ids))
-    return min((service.spec.name for service in services if keeps_of(service).is_sole_writer), default="")
+    return min((service.spec.name for service in services if service.keeps.is_sole_writer), default="")
 
 
 def _relocated_volume_on(snapshot: Snapshot, node: Node) -> str:

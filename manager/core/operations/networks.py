@@ -10,7 +10,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.manager.core.allocator.subnets import SubnetAllocator
-from pyswarm.manager.core.references.networks import check_networks_supported
 from pyswarm.manager.store.changes import Change, Create, NewId, Plan, Update
 from pyswarm.manager.store.kinds import YES, name_key
 from pyswarm.manager.store.snapshot import Snapshot
@@ -45,11 +44,10 @@ def create_network(snapshot: Snapshot, spec: NetworkSpec, *, new_id: NewId) -> t
 def new_networks(snapshot: Snapshot, requested: Sequence[NetworkSpec], *, new_id: NewId) -> list[NetworkStep]:
     """Return a step for each network. A network that is being removed is restored if it has the same spec.
 
-    The names must be free. Raises NotUpgradedYet, NotFound for a missing config network, and allocation errors.
+    The names must be free. Raises NotFound for a missing config network, and allocation errors.
     """
     if not requested:
         return []
-    check_networks_supported(snapshot)
     specs = [with_config_network(snapshot, request) for request in requested]
     removed: dict[str, list[Network]] = {}
     for network in snapshot.found_by(Network, "going", YES):

@@ -14,7 +14,6 @@ from pyswarm.manager.core.volumes.cluster_users import cluster_volumes_on
 from pyswarm.manager.core.volumes.data_sources import recovery_remedy
 from pyswarm.manager.core.volumes.locations import name_list
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, no_such_object
 from pyswarm.proto.model.objects import Cluster, ManagerStatus, Node
@@ -108,7 +107,7 @@ def sync_manager_addresses(
     snapshot: Snapshot, addresses: Mapping[str, str], raft_ports: Mapping[str, int] | None = None
 ) -> Plan:
     """Store the managers' API addresses and Raft ports in their node objects; both are keyed by raft id."""
-    if raft_ports is None or not can_store(snapshot, "ManagerStatus.raft_port"):
+    if raft_ports is None:
         raft_ports = {}
     changes: list[Change] = []
     for node in snapshot.managers():

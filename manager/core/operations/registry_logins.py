@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.manager.core.tasks.revisions import revisions_in_use
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidReference, NotFound, ResourceExhausted
 from pyswarm.proto.model.logins import Login, StoredLogin
@@ -57,10 +56,8 @@ def with_service_logins(
 ) -> Plan:
     """Return the plan with `logins`, by registry, stored in the services that a request names.
 
-    Services that the plan writes also lose the logins that they no longer need. Raises NotUpgradedYet.
+    Services that the plan writes also lose the logins that they no longer need.
     """
-    if logins:
-        check_can_store_logins(snapshot)
     changes: list[Change] = []
     written: set[str] = set()
     for change in plan.changes:
@@ -97,9 +94,8 @@ def _images_of(snapshot: Snapshot, service: Service) -> set[str]:
     return {image for template in templates for image in images_of(template)}
 
 
-def set_cluster_login(snapshot: Snapshot, cluster: Cluster, registry: str, login: Login, *, now: float) -> Plan:
-    """Raises NotUpgradedYet, and ResourceExhausted if the cluster has too many logins."""
-    check_can_store_logins(snapshot)
+def set_cluster_login(cluster: Cluster, registry: str, login: Login, *, now: float) -> Plan:
+    """Raises ResourceExhausted if the cluster has too many logins."""
     others = _without_registry(cluster.logins, registry)
     if len(others) >= CLUSTER_LOGINS_MAX:
         raise ResourceExhausted(
@@ -122,9 +118,3 @@ def remove_cluster_login(cluster: Cluster, registry: str) -> Plan:
 
 def _without_registry(logins: tuple[StoredLogin, ...], registry: str) -> tuple[StoredLogin, ...]:
     return tuple([stored for stored in logins if stored.registry != registry])
-
-
-def check_can_store_logins(snapshot: Snapshot) -> None:
-    """Raise NotUpgradedYet while a manager runs a version that cannot read logins."""
-    if not can_store(snapshot, "Service.logins"):
-        raise NotUpgradedYet("the cluster cannot store registry logins until all managers are upgraded")

@@ -6,9 +6,8 @@ discards them. A job has no container to keep, so either runs it again; only an 
 
 from msgspec.structs import replace
 
-from pyswarm.manager.core.legacy.restart_steps import is_restart_step
 from pyswarm.proto.model.objects import Service
-from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 
 
 def restarted(spec: ServiceSpec) -> ServiceSpec:
@@ -29,10 +28,15 @@ def with_counters_of(spec: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
 
 def spec_of_update(service: Service, requested: ServiceSpec, *, is_restart: bool) -> ServiceSpec:
     """Return the spec that an update asks for. Clients send `force_update`, but never see `restarts`."""
-    if is_restart or is_restart_step(service, requested.task_template):
+    if is_restart or _is_restart_step(service, requested.task_template):
         return restarted(with_counters_of(requested, service.spec))
     return _with_counters(requested, restarts=service.spec.task_template.restarts)
 
 
 def _with_counters(spec: ServiceSpec, **counters: int) -> ServiceSpec:
     return replace(spec, task_template=replace(spec.task_template, **counters))
+
+
+def _is_restart_step(service: Service, requested: TaskSpec) -> bool:
+    """Whether an update is a restart as the previous release's clients send it."""
+    return service.keeps.files and requested.force_update == service.spec.task_template.force_update + 1_000_000

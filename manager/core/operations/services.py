@@ -8,7 +8,6 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.node_support.agent_features import SPEC_TEMPLATES, template_features
 from pyswarm.common.rules.node_support.platforms import has_same_images
 from pyswarm.common.rules.node_support.rootless import is_rootless_cluster, needs_root, root_requirements
 from pyswarm.common.rules.node_support.windows import check_windows_settings
@@ -43,12 +42,11 @@ from pyswarm.manager.core.references.proxy_network import (
     with_proxy_network,
     without_proxy_network,
 )
-from pyswarm.manager.core.tasks.keeps import with_first_keeps, with_keeps
+from pyswarm.manager.core.tasks.keeps import with_keeps
 from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
 from pyswarm.manager.core.tasks.removals import record_removals
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import (
     AlreadyExists,
@@ -89,7 +87,7 @@ def create_service(
     check_storage_changes(snapshot, None, spec)
     (spec,) = with_shared_volumes(snapshot, [spec])
     pending, network = prepare_proxy_network(snapshot, (spec,))
-    service = replace(new_service(pending, spec, new_id), as_sent=_storable(snapshot, as_sent))
+    service = replace(new_service(pending, spec, new_id), as_sent=_storable(as_sent))
     changes = _completed(snapshot, (*created_service(snapshot, service), *network), hooks)
     return Plan(changes, why=f"service {spec.name} was created")
 
@@ -97,7 +95,6 @@ def create_service(
 def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service:
     """Return a service of this spec, with its ports and addresses; `created_service` writes it."""
     check_windows_settings(spec)
-    _check_format(snapshot, spec)
     _check_root(snapshot, spec)
     _check_backup_targets(snapshot, spec, None)
     check_database_mounts(spec, None)
@@ -113,7 +110,7 @@ def new_service(snapshot: Snapshot, spec: ServiceSpec, new_id: NewId) -> Service
         hold=Hold() if spec.depends_on else None,
         virtual_addresses=allocate_virtual_ips(snapshot, spec, None),
     )
-    return with_first_keeps(snapshot, service)
+    return with_keeps(service)
 
 
 def created_service(snapshot: Snapshot, service: Service) -> tuple[Change, ...]:
@@ -168,7 +165,7 @@ def update_service(
             return record_repeated_update(snapshot, service.id, version, is_repeated=True)
         return Plan((Update(started(service)),) if service.is_stopped else (), why=f"service {spec.name} is unchanged")
     pending, network = prepare_proxy_network(snapshot, (spec,))
-    as_sent = _storable(snapshot, as_sent)
+    as_sent = _storable(as_sent)
     runs_now = not rollback and _is_run_request(service, spec)
     changed = changed_service(pending, started(service), spec, rollback=rollback, as_sent=as_sent, runs_now=runs_now)
     return Plan(_completed(snapshot, (*changed, *restored, *network), hooks), why=f"service {spec.name} was updated")
@@ -210,29 +207,11 @@ def _completed(snapshot: Snapshot, changes: Sequence[Change], hooks: Sequence[Ho
     return with_preconditions(snapshot, (*changes, *resources))
 
 
-def _storable(snapshot: Snapshot, as_sent: AsSent | None) -> AsSent | None:
+def _storable(as_sent: AsSent | None) -> AsSent | None:
     """Return the record of the client's original spec if it can be stored. Without it, inspect shows the defaults."""
     if as_sent is None or len(as_sent.kept) + len(as_sent.spec_hash) > AS_SENT_BYTES_MAX:
         return None
-    return as_sent if can_store(snapshot, "Service.as_sent") else None
-
-
-def _check_format(snapshot: Snapshot, spec: ServiceSpec) -> None:
-    """Raise NotUpgradedYet if the spec uses something that not all managers support."""
-    if spec.autoscale is not None and not can_store(snapshot, "ServiceSpec.autoscale"):
-        raise NotUpgradedYet(f"service {spec.name}: autoscaling is not available until all managers are upgraded")
-    # Without the nodes' features no node is eligible, and an older leader might choose an agent that is too old.
-    features = () if can_store(snapshot, "NodeDescription.features") else template_features(spec.task_template)
-    if features == (SPEC_TEMPLATES,):
-        raise NotUpgradedYet(
-            f"service {spec.name}: Go templates are not available until all managers are upgraded",
-            remedy="Use plain placeholders such as {{.Task.Slot}}, or upgrade the remaining managers.",
-        )
-    if features:
-        raise NotUpgradedYet(
-            f"service {spec.name} needs features that are not available until all managers are upgraded: "
-            f"{', '.join(features)}"
-        )
+    return as_sent
 
 
 def _check_root(snapshot: Snapshot, spec: ServiceSpec) -> None:
@@ -301,7 +280,7 @@ def record_repeated_update(snapshot: Snapshot, service_id: str, version: int, *,
     service = _require_service(snapshot, service_id, version)
     check_unmanaged(service)
     is_rolling_out = service.update_status.state in (*PAUSES, *RESUMES)
-    is_recorded = can_store(snapshot, "Service.is_update_repeated") and not (is_repeated and is_rolling_out)
+    is_recorded = not (is_repeated and is_rolling_out)
     changes = (Update(replace(service, is_update_repeated=is_repeated)),) if is_recorded else ()
     return Plan(changes, why=f"service {service.spec.name} is unchanged")
 
@@ -363,7 +342,6 @@ def changed_service(
     A scheduled job gets the spec with its next run, which `runs_now` begins at once.
     """
     check_windows_settings(spec)
-    _check_format(snapshot, spec)
     _check_root(snapshot, spec)
     if not rollback:
         _check_backup_targets(snapshot, spec, service)

@@ -64,7 +64,6 @@ from pyswarm.manager.core.tasks.removals import record_removals
 from pyswarm.manager.core.tasks.replica_count import desired_replicas, with_current_count
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.networks import NetworkSpec
@@ -129,9 +128,6 @@ def apply_stack(
     """
     if not name:
         raise InvalidArgument("the stack has no name", remedy="Name it: `pyswarm stack deploy -c FILE NAME`.")
-    if not can_store(snapshot, "ServiceSpec.depends_on"):
-        # While older managers remain, all services start at once.
-        specs = [replace(spec, depends_on=()) for spec in specs]
     specs = [with_defaults(snapshot, _with_stable_platforms(snapshot, spec)) for spec in specs]
     if not leaves_networks:
         check_no_implicit_detach(snapshot, name, specs)
@@ -173,7 +169,7 @@ def apply_stack(
         stack,
         name,
         with_retained(stack, deployment, options.retained_services),
-        is_undoable=options.is_undoable and can_store(snapshot, "Stack.earlier"),
+        is_undoable=options.is_undoable,
         amends=options.amends,
     )
     if options.is_undoable:

@@ -8,7 +8,7 @@ import posixpath
 
 from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
 from pyswarm.common.rules.storage.mount_claims import writes_data
-from pyswarm.common.rules.storage.persistence import keeps_of, requested_persistence
+from pyswarm.common.rules.storage.persistence import requested_persistence
 from pyswarm.common.specs.storage.replica_volumes import first_generation
 from pyswarm.common.specs.storage.volume_options import LOCAL, is_cluster_mount, is_named_volume
 from pyswarm.manager.core.tasks.task_data import name_in_slot
@@ -84,7 +84,7 @@ def _check_keeps_anonymous_data(snapshot: Snapshot, service: Service, spec: Serv
     if requested_persistence(spec) is Persistence.DISPOSABLE:
         return
 
-    for location in locations_of_service(snapshot, spec.name) if keeps_of(service).named_volumes else ():
+    for location in locations_of_service(snapshot, spec.name) if service.keeps.named_volumes else ():
         for kept in _mounted_replica_volumes(service, location):
             mount = _mount_in_place_of(kept, spec)
             if mount is not None and _starts_empty(snapshot, mount, spec.name):
@@ -106,7 +106,7 @@ def _mount_in_place_of(kept: ReplicaVolume, spec: ServiceSpec) -> Mount | None:
 
 def _mounted_replica_volumes(service: Service, location: DataLocation) -> list[ReplicaVolume]:
     """Return those of the service's kept anonymous volumes whose data is in this copy."""
-    name, kept = service.spec.name, keeps_of(service).named_volumes
+    name, kept = service.spec.name, service.keeps.named_volumes
     slots = [use.slot for use in location.slots if use.service_name == name and use.has_run]
     return [each for each in kept if any(name_in_slot(each.source, name, n) == location.storage.name for n in slots)]
 

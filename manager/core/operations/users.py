@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from pyswarm.common.validation.users import validate_user_spec
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import (
     AlreadyExists,
@@ -55,8 +54,6 @@ def holder_of(snapshot: Snapshot, digest: str) -> User | None:
 
 
 def create_user(snapshot: Snapshot, spec: UserSpec, grant: Grant, *, user_id: str, now: float) -> Plan:
-    if not can_store(snapshot, "User"):
-        raise NotUpgradedYet("users are not available until all managers are upgraded")
     validate_user_spec(spec)
     _check_expiry_in_future(spec, now)
     if snapshot.named(User, spec.name) is not None:
@@ -127,11 +124,10 @@ def revoke_keys(user: User, reference: str) -> Plan:
 
 def remove_user(snapshot: Snapshot, user: User) -> Plan:
     changes: list[Change] = [Delete("user", user.id, user.version)]
-    if can_store(snapshot, RemovedUser.__name__):
-        changes.append(Create(RemovedUser(user.id, name=user.spec.name, key_ids=tuple(key.id for key in user.keys))))
-        if (excess := snapshot.count("removed_user") + 1 - REMOVED_MAX) > 0:
-            oldest = sorted(snapshot.all(RemovedUser), key=lambda removed: removed.created_at)[:excess]
-            changes += (Delete("removed_user", removed.id) for removed in oldest)
+    changes.append(Create(RemovedUser(user.id, name=user.spec.name, key_ids=tuple(key.id for key in user.keys))))
+    if (excess := snapshot.count("removed_user") + 1 - REMOVED_MAX) > 0:
+        oldest = sorted(snapshot.all(RemovedUser), key=lambda removed: removed.created_at)[:excess]
+        changes += (Delete("removed_user", removed.id) for removed in oldest)
     return Plan(tuple(changes), why="a user is removed")
 
 

@@ -9,7 +9,6 @@ from collections.abc import Collection, Iterator, Sequence
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.container_files import has_started, is_discard_requested, leaves_task_volumes
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.slot_history import attempts_by_slot
 from pyswarm.common.rules.tasks.task_ends import was_evicted
@@ -28,8 +27,8 @@ def settle_files(snapshot: Snapshot, service: Service, tasks: Collection[Task]) 
 
     revisions = snapshot.revisions_of_service(service.id)
     current = snapshot.revision(revision_id(service.id, service.spec_version))
-    recreated = {old.spec_version for old in revisions if current is not None and is_recreation(service, old, current)}
-    leaves_files = keeps_of(service).sets_files_aside or any(leaves_task_volumes(r.task_template) for r in revisions)
+    recreated = {old.spec_version for old in revisions if current is not None and is_recreation(old, current)}
+    leaves_files = service.keeps.sets_files_aside or any(leaves_task_volumes(r.task_template) for r in revisions)
     if not leaves_files and not recreated and not any(task.sets_files_aside for task in tasks):
         return []
     if not any(map(_is_undecided, tasks)):
@@ -94,7 +93,7 @@ def _fate_after(snapshot: Snapshot, service: Service, task: Task, later: Sequenc
 
     old, revisions = snapshot.revision_of(task), filter(None, map(snapshot.revision_of, started))
     if was_evicted(task) or any(runs_same_containers(service, old, new) for new in revisions):
-        is_unique = task.sets_files_aside or keeps_of(service).sets_files_aside
+        is_unique = task.sets_files_aside or service.keeps.sets_files_aside
         return FilesFate.SET_ASIDE if is_unique else FilesFate.DISCARD
 
     may_go_back = service.update_status.state in (

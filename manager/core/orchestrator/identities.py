@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.storage.persistence import keeps_of, replica_hostname
+from pyswarm.common.rules.storage.persistence import replica_hostname
 from pyswarm.common.rules.tasks.slot_history import attempts_by_slot
 from pyswarm.manager.core.allocator.hosts import address_for
 from pyswarm.manager.core.allocator.network_usage import networks_of
@@ -19,7 +19,6 @@ from pyswarm.manager.core.health.current_tasks import current_tasks
 from pyswarm.manager.core.tasks.network_support import addressed_network_ids
 from pyswarm.manager.core.tasks.revisions import revisions_in_use
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID, Identity
 from pyswarm.proto.model.objects import Network, Service, Task
@@ -35,7 +34,7 @@ _DEFAULT_HOSTNAME_LENGTH: Final = 12
 
 def adopt_identities(snapshot: Snapshot, service: Service) -> Plan:
     """Make the present host name and addresses of each slot its identity, if it has none. No task restarts for this."""
-    if not _assigns_identities(snapshot, service):
+    if not service.keeps.identity:
         return Plan()
 
     identities = {identity.slot: identity for identity in service.identities}
@@ -64,7 +63,7 @@ def adopt_identities(snapshot: Snapshot, service: Service) -> Plan:
 
 def apply_identities(snapshot: Snapshot, service: Service, plan: Plan) -> Plan:
     """Return a service's plan with identities for its new tasks, and without the addresses that nothing needs."""
-    if not (service.identities or _assigns_identities(snapshot, service)):
+    if not (service.identities or service.keeps.identity):
         return plan
     planned = next(filter(None, map(_updated_service, plan.changes)), service)
     if planned.spec_version != service.spec_version:
@@ -93,7 +92,7 @@ class _IdentityTable:
     def assign(self, change: Change) -> Change:
         """Give a task that is being created its slot's identity, with an address on each of its networks."""
         task = change.object if isinstance(change, Create) else None
-        if not isinstance(task, Task) or not _assigns_identities(self._snapshot, self._service):
+        if not isinstance(task, Task) or not self._service.keeps.identity:
             return change
         identity = self._by_slot.get(task.slot) or self._new_identity(task.slot)
 
@@ -111,7 +110,7 @@ class _IdentityTable:
         """A slot that was scaled away keeps only a host name that it could not get again."""
         snapshot, service = self._snapshot, self._service
         tasks = current_tasks(snapshot, service)
-        if keeps_of(service).identity:
+        if service.keeps.identity:
             slots = {task.slot for task in tasks}
         else:
             slots = {task.slot for task in tasks if task.identity is not None and not task.state.is_terminal}
@@ -122,7 +121,7 @@ class _IdentityTable:
             if slot in slots:
                 addresses = {id: address for id, address in identity.addresses.items() if id in network_ids}
                 self._by_slot[slot] = replace(identity, addresses=addresses)
-            elif keeps_of(service).identity and identity.hostname != self._new_identity(slot).hostname:
+            elif service.keeps.identity and identity.hostname != self._new_identity(slot).hostname:
                 self._by_slot[slot] = replace(identity, addresses={})
             else:
                 del self._by_slot[slot]
@@ -145,10 +144,6 @@ class _IdentityTable:
         else:
             self._full_network_ids.add(network.id)
         return address
-
-
-def _assigns_identities(snapshot: Snapshot, service: Service) -> bool:
-    return keeps_of(service).identity and can_store(snapshot, "Service.identities")
 
 
 def _needs_adoption(service: Service, tasks: Sequence[Task], *, has_identity: bool) -> bool:

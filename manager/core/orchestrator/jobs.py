@@ -45,10 +45,9 @@ from pyswarm.manager.core.tasks.run_guard import (
 )
 from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
-from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import JobStatus, Node, Service, Task, TaskStatus
-from pyswarm.proto.model.reasons import ReasonCode, StateReason
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, structured
 from pyswarm.proto.model.spec import EndpointSpec
 from pyswarm.proto.model.states import JobState, TaskState
 
@@ -123,7 +122,7 @@ def plan_run(
     `all_tasks` are those of all runs.
     """
     if has_timed_out(service):
-        return _plan_timeout(snapshot, service, tasks, service.job_status)
+        return _plan_timeout(service, tasks, service.job_status)
 
     earlier = unfinished_earlier_tasks(snapshot, service, all_tasks)
     plan = _plan_slots(snapshot, service, tasks, earlier, now, new_id)
@@ -135,7 +134,7 @@ def plan_run(
     if now < deadline:
         return replace(plan, recheck_at=min(deadline, plan.recheck_at or deadline))
     failed = replace(plan.status, state=JobState.FAILED, ended_at=now, message=str(timeout_reason(service)))
-    return _plan_timeout(snapshot, service, tasks, failed)
+    return _plan_timeout(service, tasks, failed)
 
 
 def has_timed_out(service: Service) -> bool:
@@ -148,10 +147,10 @@ def timeout_reason(service: Service) -> StateReason:
     return ReasonCode.TIME_LIMIT.of(limit=format_duration(service.spec.time_limit_seconds))
 
 
-def _plan_timeout(snapshot: Snapshot, service: Service, tasks: Mapping[str, Task], status: JobStatus) -> RunPlan:
+def _plan_timeout(service: Service, tasks: Mapping[str, Task], status: JobStatus) -> RunPlan:
     reason = timeout_reason(service)
     changes = tuple(
-        Update(with_desired_state(task, TaskState.SHUTDOWN, str(reason), storable(snapshot, reason)))
+        Update(with_desired_state(task, TaskState.SHUTDOWN, str(reason), reason))
         for _, task in sorted(tasks.items())
         if task.is_wanted and task.state is not TaskState.COMPLETE
     )
@@ -212,13 +211,13 @@ def _reconciled_task(snapshot: Snapshot, service: Service, task: Task, condition
 
     may_be_held = has_operations(snapshot) or has_cluster_mount(service.spec.task_template)
     if may_be_held and (hold := stopping_hold(snapshot, task)):
-        return with_desired_state(task, TaskState.SHUTDOWN, str(hold.stop_reason), storable(snapshot, hold.stop_reason))
+        return with_desired_state(task, TaskState.SHUTDOWN, str(hold.stop_reason), hold.stop_reason)
 
     task = with_current_version(snapshot, service, task)
     revision = snapshot.revision_of(task)
     template = revision.task_template if revision is not None else service.spec.task_template
     if reason := reason_to_leave(task, snapshot.node(task.node_id), template.placement):
-        return with_desired_state(task, TaskState.SHUTDOWN, str(reason), storable(snapshot, reason))
+        return with_desired_state(task, TaskState.SHUTDOWN, str(reason), structured(reason))
     return conditions.withdrawn(task) or task
 
 

@@ -83,7 +83,7 @@ def awaits_names(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _tasks(snapshot: Snapshot, service: Service) -> Sequence[Task]:
-    return snapshot.tasks_of_service(service.id) if names_volumes(service) else ()
+    return snapshot.tasks_of_service(service.id) if names_volumes(snapshot, service) else ()
 
 
 def _has_unknown_volumes(snapshot: Snapshot, task: Task) -> bool:

@@ -12,10 +12,8 @@ from math import inf
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.slot_history import SlotKey, age_key, history_ids, is_dead, is_job_result, slot_key
-from pyswarm.manager.core.legacy import tasks as legacy
 from pyswarm.manager.core.orchestrator.ended_files import settle_files
 from pyswarm.manager.core.orchestrator.timestamps import past_timestamp
 from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
@@ -41,7 +39,7 @@ DEPENDENTS_RECHECK_SECONDS = 0.1
 def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
     """Return the deletions for one service, whether it still exists or not."""
     service = snapshot.service(service_id)
-    if (preparation := _before_deletions(snapshot, service_id, service, now)) is not None:
+    if service is None and (preparation := _before_deletions(snapshot, service_id, now)) is not None:
         return preparation
 
     tasks = snapshot.tasks_of_service(service_id)
@@ -64,12 +62,8 @@ def reap(snapshot: Snapshot, service_id: str, *, now: float) -> Plan:
     return Plan(tuple(changes), _next_node_gone_at(snapshot, on_lost_nodes, patience_seconds, now), why)
 
 
-def _before_deletions(snapshot: Snapshot, service_id: str, service: Service | None, now: float) -> Plan | None:
-    """Return what must be written or awaited before any task is deleted; None if there is nothing."""
-    if service is not None:
-        upgrade = legacy.store_derived_facts(snapshot, service)
-        return Plan(upgrade, why="storing what an earlier format left to the task history") if upgrade else None
-
+def _before_deletions(snapshot: Snapshot, service_id: str, now: float) -> Plan | None:
+    """Return what must be written or awaited before a removed service's tasks are deleted; None if there is nothing."""
     if locations := record_data_locations(snapshot, service_id):
         return Plan(locations, why="recording the data of a removed service")
 
@@ -123,7 +117,7 @@ def _next_node_gone_at(snapshot: Snapshot, tasks: Iterable[Task], patience_secon
 
 def _patience_seconds(service: Service | None) -> float:
     """Return how long a node of the service's tasks may be down before it counts as permanently gone."""
-    return inf if service is not None and keeps_of(service).is_sole_writer else NODE_GONE_SECONDS
+    return inf if service is not None and service.keeps.is_sole_writer else NODE_GONE_SECONDS
 
 
 def _gone_at(node: Node, patience_seconds: float) -> float:
@@ -177,7 +171,6 @@ def _beyond_history(snapshot: Snapshot, service: Service, tasks: Collection[Task
     limit = (snapshot.cluster.spec if snapshot.cluster is not None else ClusterSpec()).task_history_retention_limit
     if limit < 0:
         return []
-    limit = max(limit, legacy.history_needed(snapshot, service))
 
     dead: defaultdict[SlotKey, list[Task]] = defaultdict(list)
     for task in tasks:

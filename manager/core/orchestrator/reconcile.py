@@ -21,7 +21,7 @@ from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.rules.storage.host_folders import has_created_folder
 from pyswarm.common.rules.storage.mount_claims import has_writable_mount
 from pyswarm.common.rules.tasks.slot_health import PAUSED_UPDATES
-from pyswarm.common.rules.tasks.slot_history import SlotKey, slot_key
+from pyswarm.common.rules.tasks.slot_history import SlotKey, slot_key, without_history
 from pyswarm.common.rules.tasks.task_ends import (
     is_node_fault,
     was_evicted,
@@ -33,9 +33,7 @@ from pyswarm.common.rules.tasks.task_waits import blocked_reason
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.common.values.human import plural
 from pyswarm.manager.core.allocator.virtual_ips import with_retained_virtual_ips
-from pyswarm.manager.core.health.current_tasks import current_among
 from pyswarm.manager.core.hooks import Hooks
-from pyswarm.manager.core.legacy import tasks as legacy
 from pyswarm.manager.core.orchestrator.bookings import hand_over_room, keeps_room_for_reboot
 from pyswarm.manager.core.orchestrator.cron import reconcile_scheduled
 from pyswarm.manager.core.orchestrator.identities import adopt_identities, apply_identities
@@ -115,11 +113,9 @@ from pyswarm.manager.core.tasks.transitions import with_desired_state
 from pyswarm.manager.core.volumes.cluster_users import is_fenced
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
-from pyswarm.manager.store.formats import can_store
-from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Prefetch, Scale, Service, Task, TaskStatus
-from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why, structured
 from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
 from pyswarm.proto.model.states import TaskState
 
@@ -143,7 +139,6 @@ def reconcile(snapshot: Snapshot, service: Service, *, now: float, new_id: NewId
         plan = apply_identities(snapshot, service, plan)
     if not plan.changes:  # otherwise it could name the volumes of slots that are about to be removed
         plan += ask_for_names(snapshot, service)
-    plan = legacy.storable_plan(snapshot, plan)
     location_changes = record_data_locations(snapshot, service.id)
     return replace(plan, changes=(*plan.changes, *location_changes)) if location_changes else plan
 
@@ -153,7 +148,7 @@ def _plan_tasks(snapshot: Snapshot, service: Service, now: float, new_id: NewId,
         return reconcile_scheduled(snapshot, service, now=now, new_id=new_id)
     if service.spec.mode.is_job:
         return reconcile_job(snapshot, service, now=now, new_id=new_id)
-    decision = _Pass(snapshot, legacy.with_working_version(snapshot, service), now, new_id, hooks)
+    decision = _Pass(snapshot, service, now, new_id, hooks)
     plan = decision.plan()
     decision.table.free()
     return plan
@@ -173,7 +168,7 @@ class _Pass:
         self.has_cluster_volumes = any(map(has_cluster_mount, templates_in_use(snapshot, service)))
 
         # The tasks by id: as stored, as changed so far, and the new ones. `table` has the last two by slot.
-        self.stored = {task.id: task for task in current_among(service, snapshot.tasks_by_id(service.id).values())}
+        self.stored = {task.id: task for task in without_history(service, snapshot.tasks_by_id(service.id).values())}
         self.tasks = dict(self.stored)
         self.created: dict[str, Task] = {}
         self.table = SlotTable(service, self.stored.values())
@@ -677,7 +672,7 @@ class _Pass:
 
     def _with_version_records(self, service: Service) -> Service:
         """Return the service with its `removed_slots` and `working_version` as they must be after this pass."""
-        if self.removed_slots and can_store(self.snapshot, "Service.removed_slots"):
+        if self.removed_slots:
             service = replace(service, removed_slots={**service.removed_slots, **self.removed_slots})
         service = without_spent_fallback(self.snapshot, service, self._slots())
 
@@ -782,8 +777,6 @@ class _Pass:
                 status = with_reason(status, blocked)
             elif update_reason(status).code == ReasonCode.UPDATE_BLOCKED:
                 status = with_reason(status, in_progress(status.state))
-        if status.reason is not None:
-            status = replace(status, reason=storable(self.snapshot, status.reason))
 
         ready = tuple(slot for slot in step.replace if slot.key not in waiting and slot.key not in member_waits)
         return replace(step, service=replace(step.service, update_status=status), replace=ready)
@@ -856,7 +849,7 @@ class _Pass:
     def _hand_over_rooms(self) -> None:
         needs_room = any(map(room_of, self.snapshot.revisions_of_service(self.service.id)))
         has_booking = any(task.booking for task in self.stored.values())
-        if not (needs_room or has_booking) or not can_store(self.snapshot, "Task.booking"):
+        if not (needs_room or has_booking):
             return
 
         for slot in self._slots().values():
@@ -905,7 +898,7 @@ class _Pass:
     def _set_desired_state(self, task: Task, state: TaskState, why: Why = "") -> None:
         current = self.tasks.get(task.id) or self.created.get(task.id)
         if current is not None:
-            self._put(with_desired_state(current, state, str(why), storable(self.snapshot, why)))
+            self._put(with_desired_state(current, state, str(why), structured(why)))
 
     def _stop_replaced(self, slot: Slot, task: Task, why: str) -> None:
         """Stop a task; if another one of its slot runs, possibly only after its connections have closed."""

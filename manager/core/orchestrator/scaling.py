@@ -13,7 +13,6 @@ from itertools import islice
 
 from msgspec import Struct
 
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.slot_history import SlotKey
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.orchestrator.slots import Slot
@@ -57,7 +56,7 @@ def slot_being_removed(snapshot: Snapshot, tasks: Iterable[Task], slots: Mapping
 def _slots_with_data(snapshot: Snapshot, service: Service) -> list[int]:
     """An only replica need not have had the first slot, and its anonymous volumes are named after its number."""
     name = service.spec.name
-    if service.spec.stable_slots or not keeps_of(service).named_volumes:
+    if service.spec.stable_slots or not service.keeps.named_volumes:
         return []
     uses = (use for location in locations_of_service(snapshot, name) for use in location.slots)
     return [use.slot for use in uses if use.service_name == name and use.replica_volume and use.slot]
@@ -75,7 +74,7 @@ def _scale_down(service: Service, slots: Mapping[SlotKey, Slot], desired: int) -
     surplus = len(slots) - desired
     if not surplus:
         return ScalingStep()
-    if has_cluster_mount(service.spec.task_template) or keeps_of(service).named_volumes:
+    if has_cluster_mount(service.spec.task_template) or service.keeps.named_volumes:
         return ScalingStep(remove=tuple(slots.values())[desired:])  # so that users can predict which volumes stay
     return ScalingStep(remove=tuple(slots_to_remove(slots, surplus)))
 

@@ -9,8 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 
 from pyswarm.common.rules.tasks.slot_health import is_ready
-from pyswarm.common.rules.tasks.slot_history import SlotKey, age_key
-from pyswarm.manager.core.health.current_tasks import current_among
+from pyswarm.common.rules.tasks.slot_history import SlotKey, age_key, without_history
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState
 
@@ -50,7 +49,7 @@ def slot_of(key: SlotKey, tasks: tuple[Task, ...]) -> Slot:
 
 def slots_of(service: Service, tasks: Iterable[Task]) -> Mapping[SlotKey, Slot]:
     """Return the kept slots of a service by key, in ascending order, without their history."""
-    return SlotTable(service, current_among(service, list(tasks))).slots
+    return SlotTable(service, without_history(service, list(tasks))).slots
 
 
 class SlotTable:

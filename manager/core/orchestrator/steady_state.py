@@ -9,7 +9,6 @@ compares `is_steady` with the full decision in every round.
 from collections.abc import Sequence
 from typing import Final
 
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.manager.core.orchestrator.named_volumes import awaits_names
 from pyswarm.manager.core.tasks.placement import is_eligible
 from pyswarm.manager.core.tasks.replica_count import desired_replicas
@@ -94,7 +93,7 @@ def _needs_full_reconcile(service: Service) -> bool:
         or spec.move_config.rebalances
         or follows_volumes(spec.task_template)
         or bool(mounted_storage(spec, spec.task_template, 1))
-        or keeps_of(service).identity
+        or service.keeps.identity
         or bool(service.identities)
         or service.hold is not None
         or service.is_stopped

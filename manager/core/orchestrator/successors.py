@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.container_files import has_had_files, has_started, leaves_task_volumes
 from pyswarm.common.rules.storage.mount_claims import data_mounts
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.served_ports import runs_as_worker
 from pyswarm.common.rules.tasks.servers import has_served
@@ -26,12 +25,12 @@ from pyswarm.proto.model.states import TaskState
 
 def as_successor(snapshot: Snapshot, service: Service, task: Task, others: Collection[Task]) -> Task:
     """`others` are the slot's current tasks, as they will be in the commit that creates `task`."""
-    keeps = keeps_of(service)
-    if keeps.files and can_store(snapshot, "Task.keeps_files"):
+    keeps = service.keeps
+    if keeps.files:
         task = replace(task, keeps_files=True)
     if keeps.sets_files_aside and can_store(snapshot, "Task.sets_files_aside"):
         task = replace(task, sets_files_aside=True)
-    if names_volumes(service):
+    if names_volumes(snapshot, service):
         task = replace(task, keeps_volumes=True)
     if not others:
         return task

@@ -10,8 +10,6 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from pyswarm.manager.core.legacy.volume_homes import record_homes
-from pyswarm.manager.core.legacy.volumes import are_locations_stored
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.task_data import has_used, may_have_written
 from pyswarm.manager.core.volumes.location_draft import DraftLocation, LocationDraft
@@ -31,9 +29,7 @@ class _ListedTask(NamedTuple):
 
 def record_data_locations(snapshot: Snapshot, service_id: str) -> tuple[Change, ...]:
     """Return the writes for a service, which may have been removed. They must precede the deletion of its tasks."""
-    service, revisions = snapshot.service(service_id), snapshot.revisions_of_service(service_id)
-    if not are_locations_stored(snapshot):
-        return () if service is None else tuple(record_homes(snapshot, service))
+    revisions = snapshot.revisions_of_service(service_id)
     if not revisions:
         return ()
 

@@ -13,9 +13,8 @@ from msgspec.structs import replace
 from pyswarm.common.rules.storage.host_folders import project_stack
 from pyswarm.manager.core.ownership.volume_names import VolumeUse, volumes_used
 from pyswarm.manager.core.volumes.cluster_users import is_created
-from pyswarm.manager.core.volumes.locations import location_records, locations_of_volume
+from pyswarm.manager.core.volumes.locations import locations_of_volume
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, StorageKind
 from pyswarm.proto.model.objects import STACK_LABEL, Revision, Service
@@ -78,7 +77,7 @@ def possible_stacks(snapshot: Snapshot, name: str) -> set[str]:
 def known_names(snapshot: Snapshot) -> set[str]:
     """Return the names of all volumes that have an owner or data. Some have placeholders."""
     names = {obj.id for obj in snapshot.all(VolumeOwner)} | {obj.name for obj in snapshot.all(ManagedVolume)}
-    storage = (location.storage for location in location_records(snapshot).all(DataLocation))
+    storage = (location.storage for location in snapshot.all(DataLocation))
     return names | {each.name for each in storage if each.kind is StorageKind.VOLUME}
 
 
@@ -95,8 +94,6 @@ def _volume_use(name: str) -> VolumeUse:
 
 def record_owners(snapshot: Snapshot, services: Iterable[Service]) -> Plan:
     """Update the records of the volumes that these services mount, or mounted before they changed."""
-    if not can_store(snapshot, VolumeOwner.__name__):
-        return Plan()
     touched: defaultdict[str, set[str]] = defaultdict(set)
     for service in services:
         for use in volumes_used(service.spec):

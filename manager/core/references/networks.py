@@ -8,7 +8,6 @@ from pyswarm.manager.core.allocator.network_usage import networks_of, present_ne
 from pyswarm.manager.core.references.proxy_network import joins_proxy_network, with_proxy_network, without_proxy_network
 from pyswarm.manager.core.tasks.revisions import revisions_in_use
 from pyswarm.manager.store.changes import Change, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.networks import BUILT_IN, PROXY_NETWORK_ID, NetworkReference
@@ -19,21 +18,10 @@ SHORT_ID_LENGTH: Final = 12
 """The length of ids in listings. Anything shorter is a name, so that a missing network cannot match another's id."""
 
 
-def awaits_upgrade(snapshot: Snapshot) -> bool:
-    """Whether any manager is still too old to read networks."""
-    return not can_store(snapshot, "Network")
-
-
-def check_networks_supported(snapshot: Snapshot) -> None:
-    """Raise NotUpgradedYet while `awaits_upgrade`."""
-    if awaits_upgrade(snapshot):
-        raise NotUpgradedYet("networks are not available until all managers are upgraded")
-
-
 def with_networks(snapshot: Snapshot, spec: ServiceSpec, *, is_rollback: bool = False) -> ServiceSpec:
     """Return the spec with the ids and names of its networks, sorted by name, and then the proxy's if it has routes.
 
-    Raises NotFound, FailedPrecondition for a rollback whose network is gone, InvalidArgument, NotUpgradedYet.
+    Raises NotFound, FailedPrecondition for a rollback whose network is gone, InvalidArgument.
     """
     if joins_proxy_network(spec):
         return with_proxy_network(_with_own_networks(snapshot, without_proxy_network(spec), is_rollback=is_rollback))
@@ -44,7 +32,6 @@ def _with_own_networks(snapshot: Snapshot, spec: ServiceSpec, *, is_rollback: bo
     template = spec.task_template
     if not template.networks:
         return spec
-    check_networks_supported(snapshot)
     references: dict[str, NetworkReference] = {}
     for requested in template.networks:
         reference = _resolve(snapshot, spec.name, requested, is_rollback=is_rollback)

@@ -15,7 +15,6 @@ from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.network_support import NetworkRequirement, why_unsupported
 from pyswarm.manager.store.changes import Change, Create, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.kinds import YES, name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
@@ -125,8 +124,6 @@ def prepare_proxy_network(snapshot: Snapshot, specs: Iterable[ServiceSpec]) -> t
     """Create the proxy's network if a spec needs it. Return the snapshot with these changes, and the changes."""
     if not any(spec.endpoint_spec.routes for spec in specs):
         return snapshot, ()
-    if not can_store(snapshot, "EndpointSpec.routes"):
-        raise NotUpgradedYet("a route is not available until all managers are upgraded")
     changes = ensure_proxy_network(snapshot, is_encrypted=proxy_settings(snapshot).is_encrypted)
     return snapshot.with_changes(changes, version=snapshot.version + 1) if changes else snapshot, changes
 

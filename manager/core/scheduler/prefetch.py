@@ -22,12 +22,10 @@ from pyswarm.manager.core.scheduler.refusals import Refusals
 from pyswarm.manager.core.tasks.prefetch import awaits_scheduler, must_prefetch, pulled_node_id, with_prefetch
 from pyswarm.manager.core.tasks.rooms import holds_resources, new_booking, room_of
 from pyswarm.manager.core.volumes.locations import follows_volumes
-from pyswarm.manager.store.formats import can_store
-from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.attempts import Booking
 from pyswarm.proto.model.objects import Revision, Task
-from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why, structured
 from pyswarm.proto.model.states import PrefetchState, TaskState
 
 PlaceGroup = Callable[[Sequence[Task], PlacementGroup, Refusals], Iterable[PlacementResult]]
@@ -176,12 +174,12 @@ class _Trial:
         state = PrefetchState.PULLED if has_images else PrefetchState.PULLING
 
         prefetch = replace(task.prefetch, state=state, node_id=node_id, started_at=self._now)
-        booking = new_booking(node_id, room_of(revision)) if can_store(self._snapshot, "Task.booking") else None
+        booking = new_booking(node_id, room_of(revision))
         return self._with_booking(with_prefetch(task, prefetch, now=self._now), booking)
 
     def _refuse(self, task: Task, reason: Why) -> Iterator[Task]:
         assert task.prefetch is not None
-        status = replace(task.status, err=str(reason), reason=storable(self._snapshot, reason))
+        status = replace(task.status, err=str(reason), reason=structured(reason))
         refused = self._with_booking(replace(task, status=status, prefetch=replace(task.prefetch, node_id="")), None)
         if not has_same_reasons(task.status, status):
             yield refused

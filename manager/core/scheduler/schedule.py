@@ -28,12 +28,10 @@ from pyswarm.manager.core.tasks.prefetch import awaits_scheduler
 from pyswarm.manager.core.tasks.transitions import Actor, may_change, observe
 from pyswarm.manager.core.volumes.inventories import has_unreported_nodes
 from pyswarm.manager.store.changes import Change, Plan, Update
-from pyswarm.manager.store.formats import can_store
-from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.attempts import Booking
 from pyswarm.proto.model.objects import Revision, Task, TaskStatus, revision_id
-from pyswarm.proto.model.reasons import Why
+from pyswarm.proto.model.reasons import Why, structured
 from pyswarm.proto.model.spec import mounts_of, reservations_of
 from pyswarm.proto.model.states import TaskState
 
@@ -145,7 +143,7 @@ def _assignment_needs(snapshot: Snapshot, revision: Revision) -> _AssignmentNeed
     return _AssignmentNeeds(
         network_ids=addressed_network_ids(template.networks) if template.networks else (),
         has_generic_resources=bool(reservations_of(template).generic),
-        pins_hostname=depends_on_hostname(template) and can_store(snapshot, "Task.node_hostname"),
+        pins_hostname=depends_on_hostname(template),
         may_wait_for_volumes=bool(mounts_of(template) and snapshot.count("volume")),
     )
 
@@ -215,7 +213,7 @@ class _Round:
         """Write the task only if its reason has changed, or if it loses its booking."""
         if reason is not self._waiting_reason:
             self._waiting_reason = reason
-            stored_reason = storable(self._snapshot, reason)
+            stored_reason = structured(reason)
             self._waiting_status = replace(self._waiting_status, err=str(reason), reason=stored_reason)
 
         loses_booking = task.booking is not None and _is_ruled_out(task, task.booking, group)

@@ -6,6 +6,7 @@ The migration lists them in `Service.deferred_defaults`. Until then, the plan, `
 from collections.abc import Mapping
 from typing import Final
 
+from pyswarm.common.rules.tasks.servers import SERVERS_ONLY
 from pyswarm.common.specs.storage.backup_labels import gets_default_backups
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import mounts_of
@@ -13,7 +14,7 @@ from pyswarm.proto.model.spec import mounts_of
 BACKUPS: Final = "backups"
 
 DESCRIPTIONS: Final[Mapping[str, str]] = {
-    "restart-servers-only": "it is not restarted when it fails, unless its file sets `restart:`, "
+    SERVERS_ONLY: "it is not restarted when it fails, unless its file sets `restart:`, "
     "or it has passed a health check or listened on a port",
     BACKUPS: "its volumes are backed up daily to the cluster's first backup target, unless it has the label "
     "com.pyswarm.backup=off",

@@ -9,18 +9,12 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import PROJECT_LABEL, Service
 
 
-def names_volumes(service: Service) -> bool:
+def names_volumes(snapshot: Snapshot, service: Service) -> bool:
     """Whether the nodes are to name the anonymous volumes of the service's tasks."""
     is_named_by_others = PROJECT_LABEL in service.spec.labels or is_managed(service.spec)
-    return service.keeps is not None and service.keeps.volumes and not is_named_by_others
-
-
-def with_first_keeps(snapshot: Snapshot, service: Service) -> Service:
-    return replace(service, keeps=decide_keeps(service.spec)) if can_store(snapshot, "Service.keeps") else service
+    return service.keeps.volumes and not is_named_by_others and can_store(snapshot, "Task.keeps_volumes")
 
 
 def with_keeps(service: Service) -> Service:
-    """Decide again, for a new spec. A service without the value is left to the migration."""
-    if service.keeps is None:
-        return service
+    """Decide again, for a new spec."""
     return replace(service, keeps=decide_keeps(service.spec))

@@ -13,7 +13,6 @@ from pyswarm.common.rules.storage.persistence import is_addressed_directly
 from pyswarm.common.rules.tasks.stop_order import direct_dependents, wait_limits
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.kinds import name_key, port_keys
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
@@ -27,7 +26,7 @@ DEPENDENT_REMOVAL_SECONDS: Final = 2.0
 def record_removals(snapshot: Snapshot, services: Sequence[Service]) -> list[Update]:
     """Return the changes that go with the deletion of these services, which belong to one stack."""
     stack = services[0].stack if services else ""
-    if not stack or not can_store(snapshot, "Revision.removal"):
+    if not stack:
         return []
 
     # The stop order covers the stack's existing services, and those that were removed but may still run.

@@ -8,7 +8,6 @@ from collections.abc import Iterable
 
 from pyswarm.common.rules.storage.host_data import is_reachable_from_other_nodes
 from pyswarm.common.rules.storage.mount_claims import Claim, claims_of, slot_values
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.manager.core.tasks.conditions import may_run
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service, Task
@@ -17,7 +16,7 @@ from pyswarm.proto.model.spec import mounts_of
 
 def unconfirmed_writers(snapshot: Snapshot, service: Service, task: Task, others: Iterable[Task]) -> list[Task]:
     """Return the tasks of `task`'s slot that were asked to stop, and may still write its storage."""
-    if not keeps_of(service).is_sole_writer:
+    if not service.keeps.is_sole_writer:
         return []
 
     claims = _reachable_claims(snapshot, task)

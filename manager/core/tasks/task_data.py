@@ -12,9 +12,9 @@ from pyswarm.common.rules.tasks.task_ends import is_node_fault, was_withdrawn
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, is_named_volume, is_node_local_volume
 from pyswarm.common.template.placeholders import expand_placeholders, has_placeholder
 from pyswarm.manager.core.tasks.revisions import fallback_revision
+from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, location_id
-from pyswarm.proto.model.keeps import Keeps
 from pyswarm.proto.model.objects import Node, Service, Task
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import TaskState
@@ -37,7 +37,8 @@ class MountReader:
         service = self._snapshot.service(task.service_id)
         service = service or Service(task.service_id, spec=ServiceSpec(name=revision.service_name))
         identity = revision.service_name, task.slot, task.service_id, task.id
-        named = {name_in_slot(each.source, "", task.slot): each for each in (service.keeps or Keeps()).named_volumes}
+        volumes = service.keeps.named_volumes if can_store(self._snapshot, "DataUse.replica_volume") else ()
+        named = {name_in_slot(each.source, "", task.slot): each for each in volumes}
         for storage, is_written in self._read(service, task.spec_version, revision.task_template, task.slot).items():
             use = DataUse(*identity, is_read_only=not is_written, is_job=service.spec.mode.is_job)
             yield storage, replace(use, replica_volume=named[storage.name]) if storage.name in named else use

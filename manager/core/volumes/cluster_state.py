@@ -1,13 +1,10 @@
 """Read and change the record of a cluster volume (pure). The *primary* is the node with the writable copy."""
 
-from collections.abc import Mapping
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.specs.storage.cluster_volumes import SNAPSHOT_OPTIONS
 from pyswarm.manager.core.tasks.placement import is_lost
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.conditions import DISK_UNRESPONSIVE
 from pyswarm.proto.model.volumes import (
@@ -43,13 +40,6 @@ def with_device(volume: ManagedVolume, **fields: Any) -> ManagedVolume:
     device = cluster_of(volume).device
     assert device is not None, "the caller handles only volumes in a device"
     return with_cluster(volume, device=replace(device, **fields))
-
-
-def check_options_storable(snapshot: Snapshot, options: Mapping[str, str]) -> None:
-    """Raise NotUpgradedYet for an option that an older manager could not parse: it would fail on this volume."""
-    for key in filter(options.get, SNAPSHOT_OPTIONS):
-        if not can_store(snapshot, "ClusterVolume.snapshot_attempted_at"):
-            raise NotUpgradedYet(f"the option {key} is not available until all managers are upgraded")
 
 
 def is_new(volume: ManagedVolume) -> bool:

@@ -7,9 +7,8 @@ from msgspec.structs import replace
 from pyswarm.common.rules.state_reasons import copy_origin
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.store.changes import Change, Delete, Update
-from pyswarm.manager.store.reasons import storable
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why, structured
 from pyswarm.proto.model.volumes import (
     BackupPolicy,
     CopyState,
@@ -28,7 +27,7 @@ _REPLACED_BY: Final = {
 
 def new_copy(snapshot: Snapshot, id: str, node_id: str, state: CopyState, why: Why, *, now: float) -> VolumeCopy:
     name = name_of_node(snapshot, node_id)
-    return VolumeCopy(id, node_id, name, state, created_at=now, reason=str(why), origin=storable(snapshot, why))
+    return VolumeCopy(id, node_id, name, state, created_at=now, reason=str(why), origin=structured(why))
 
 
 def replacement_reason(kind: OperationKind, destination_name: str) -> StateReason:

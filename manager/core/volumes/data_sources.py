@@ -22,7 +22,6 @@ from pyswarm.manager.core.volumes.cluster_state import cluster_of, has_failed_pr
 from pyswarm.manager.core.volumes.copies import is_replaced_data, was_left_by_move
 from pyswarm.manager.core.volumes.inventories import inventory_remedies, other_places
 from pyswarm.manager.core.volumes.locations import NAMES_MAX, reattach_command
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import NodeState
@@ -134,10 +133,8 @@ def newer_than_standby(snapshot: Snapshot, volume: ManagedVolume) -> str:
     return next((source.advice for source in newer_sources(data_sources(snapshot, volume), SourceKind.STANDBY)), "")
 
 
-def with_replica_time(snapshot: Snapshot, volume: ManagedVolume, replicated_at: float) -> ManagedVolume:
+def with_replica_time(volume: ManagedVolume, replicated_at: float) -> ManagedVolume:
     """Store the time of a reported replica if that changes the order of the sources, which few reports do."""
-    if not can_store(snapshot, "ClusterVolume.replicated_at"):
-        return volume
     times = [0.0, *(copy.created_at for copy in volume.copies), *(backup.created_at for backup in volume.backups[-1:])]
     changes_order = any(cluster_of(volume).replicated_at <= at < replicated_at for at in times)
     return with_cluster(volume, replicated_at=replicated_at) if changes_order else volume
@@ -233,8 +230,7 @@ def _standby_source(snapshot: Snapshot, volume: ManagedVolume, standby_at: float
     if (device := cluster_of(volume).device) is not None and device.is_in_sync:
         standby_at = _LATEST
     elif standby_at is None:
-        is_recorded = can_store(snapshot, "ClusterVolume.replicated_at")
-        standby_at = cluster_of(volume).replicated_at if is_recorded else _LATEST
+        standby_at = cluster_of(volume).replicated_at
     elif node is None or is_lost(node):
         node = None  # the report came from a previous standby
     advice = f"`pyswarm volume failover {volume.name}` continues from the standby"

@@ -27,7 +27,7 @@ from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import single_node_volumes
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.task_data import data_node, folders_of_slot, name_in_slot, name_on_node
-from pyswarm.manager.core.volumes.locations import VolumeLocations, location_records, locations_of_service, node_of
+from pyswarm.manager.core.volumes.locations import VolumeLocations, locations_of_service, node_of
 from pyswarm.manager.core.volumes.shared_data import DataGroup, SharedData
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, Storage, StorageKind, UseState
@@ -85,7 +85,7 @@ class StackFolders:
                 if folder.state is FolderState.FILLED:
                     self._found_filled[folder.path, folder.node_id] = service.created_at
 
-        of_stack = location_records(snapshot).found_by(DataLocation, "project", self._stack)
+        of_stack = snapshot.found_by(DataLocation, "project", self._stack)
         records = {location.id: location for location in of_stack}
         # A service may have used the path before it joined the stack, or under an earlier release.
         for name in sorted({spec.name, *(service.spec.name for service in self._services)}):

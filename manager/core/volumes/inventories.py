@@ -7,7 +7,6 @@ from collections.abc import Sequence
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.host_data import written_folders
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.run_guard import waits_for_silent_nodes
@@ -45,7 +44,7 @@ def awaited_nodes(locations: VolumeLocations, task: Task, revision: Revision) ->
     service = snapshot.service(task.service_id)
     if service is not None and waits_for_silent_nodes(service.spec):
         return unreported_nodes(snapshot)  # one of them may still have a task of a run that the managers do not know
-    if service is None or not waits_for_data(snapshot, service):
+    if service is None or not waits_for_data(service):
         return _nodes_with(snapshot, Inventory.EXPECTED) if task.keeps_files else ()
 
     if writes_outside_volumes(service):
@@ -63,7 +62,7 @@ def awaited_nodes(locations: VolumeLocations, task: Task, revision: Revision) ->
 
 def writes_outside_volumes(service: Service) -> bool:
     """Whether a replica has its data in host folders, or on shared storage that it alone may write."""
-    return keeps_of(service).is_sole_writer or bool(written_folders(service.spec))
+    return service.keeps.is_sole_writer or bool(written_folders(service.spec))
 
 
 def inventory_wait(nodes: Sequence[Node], service_name: str) -> str:

@@ -1,11 +1,10 @@
-"""Read the `DataLocation` records: which nodes have a volume, and where a slot's data is (pure except for its caches).
+"""Read the `DataLocation` records: which nodes have a volume, and where a slot's data is (pure).
 
 orchestrator/volume_records.py and relocation.py write them. Whether a task then goes to such a node, or waits for it,
 is decided in scheduler/mounts/destination.py.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from functools import lru_cache
 from heapq import nsmallest
 from typing import NamedTuple
 
@@ -17,7 +16,6 @@ from pyswarm.common.specs.storage.volume_options import (
     is_cluster_mount,
     is_node_local_volume,
 )
-from pyswarm.manager.core.legacy.volumes import LocationInputs, are_locations_stored, derive_locations
 from pyswarm.manager.core.tasks.task_data import (
     MountReader,
     data_node,
@@ -26,8 +24,7 @@ from pyswarm.manager.core.tasks.task_data import (
     may_have_written,
     templates_in_use,
 )
-from pyswarm.manager.core.volumes.location_draft import LocationDraft, existing_slots
-from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.core.volumes.location_draft import existing_slots
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, UseState
 from pyswarm.proto.model.objects import Revision, Service, Task
@@ -54,39 +51,23 @@ class SlotCopy(NamedTuple):
     use: DataUse
 
 
-def location_records(snapshot: Snapshot) -> Snapshot:
-    """Return a snapshot in which to look up `DataLocation` records, also in a cluster that has not stored them yet."""
-    return snapshot if are_locations_stored(snapshot) else _derived_records(_inputs_of(snapshot))
-
-
-_inputs_of = lru_cache(maxsize=1)(LocationInputs)
-
-
-@lru_cache(maxsize=1)
-def _derived_records(inputs: LocationInputs) -> Snapshot:
-    draft = LocationDraft(inputs.snapshot, derived := Snapshot.of(*derive_locations(inputs.snapshot)))
-    for storage in dict.fromkeys(location.storage for location in derived.all(DataLocation)):
-        draft.mark_outlived(storage)
-    return derived.with_changes(draft.changes(), version=0)
-
-
 def locations_on(snapshot: Snapshot, node_id: str) -> list[DataLocation]:
     """Return the records of a node, and of the removed nodes whose volumes it is labelled as having."""
-    records, node = location_records(snapshot), snapshot.node(node_id)
-    if not records.count("location"):
+    node = snapshot.node(node_id)
+    if not snapshot.count("location"):
         return []
     labels = [label for label in (node.spec.labels if node else ()) if label.startswith(VOLUMES_OF_LABEL)]
     former_ids = [label.removeprefix(VOLUMES_OF_LABEL) for label in labels]
     node_ids = [node_id, *(id for id in former_ids if snapshot.node(id) is None)]
-    return [location for id in node_ids for location in records.found_by(DataLocation, "node", id)]
+    return [location for id in node_ids for location in snapshot.found_by(DataLocation, "node", id)]
 
 
 def locations_of_volume(snapshot: Snapshot, name: str) -> tuple[DataLocation, ...]:
-    return location_records(snapshot).found_by(DataLocation, "volume", name)
+    return snapshot.found_by(DataLocation, "volume", name)
 
 
 def locations_of_service(snapshot: Snapshot, service_name: str) -> tuple[DataLocation, ...]:
-    return location_records(snapshot).found_by(DataLocation, "service", service_name)
+    return snapshot.found_by(DataLocation, "service", service_name)
 
 
 def node_of(snapshot: Snapshot, location: DataLocation) -> tuple[str, str]:
@@ -249,17 +230,15 @@ def follows_volumes(template: TaskSpec) -> bool:
     return bool(mounts) and any(is_node_local_volume(mount) or is_cluster_mount(mount) for mount in mounts)
 
 
-def waits_for_data(snapshot: Snapshot, service: Service | None) -> bool:
-    """Whether a service's tasks wait for their data, which requires that all managers support volume policies."""
-    is_supported = can_store(snapshot, "ServiceSpec.volume_policy")
-    return is_supported and (service is None or not always_fails_over(service.spec))
+def waits_for_data(service: Service | None) -> bool:
+    return service is None or not always_fails_over(service.spec)
 
 
 def is_pinned_to_data(snapshot: Snapshot, service: Service | None) -> bool:
     """Whether a service's tasks wait for the node with their volumes. Global tasks are bound to a node anyway."""
     return (
         service is not None
-        and waits_for_data(snapshot, service)
+        and waits_for_data(service)
         and not service.spec.mode.is_per_node
         and any(map(keeps_data, templates_in_use(snapshot, service)))
     )

@@ -2,8 +2,6 @@
 
 from collections.abc import Iterator, Sequence
 
-from pyswarm.manager.core.legacy.volume_homes import adopt_into_homes, remove_from_homes
-from pyswarm.manager.core.legacy.volumes import are_locations_stored, expect_old_format
 from pyswarm.manager.core.tasks.task_data import data_node_id, name_in_slot
 from pyswarm.manager.core.volumes.location_draft import LocationDraft
 from pyswarm.manager.store.changes import Change, Delete
@@ -19,9 +17,6 @@ def relocate_volume(
 
     The slots follow the data. What stays on the source is a retained copy, which the `ManagedVolume` lists.
     """
-    if not are_locations_stored(snapshot):
-        return expect_old_format(snapshot)
-
     draft, sources = LocationDraft(snapshot), list(_copies_on(snapshot, name, source_id))
     for source in sources:
         old = draft.at(source.storage, source.node_id)
@@ -43,9 +38,6 @@ def adopt_volume(
     snapshot: Snapshot, service: Service, source: str, slots: Sequence[tuple[int, Node]]
 ) -> tuple[Change, ...]:
     """Return the writes that give each slot the volume `source` on its node, before any task mounts it."""
-    if not are_locations_stored(snapshot):
-        return (*adopt_into_homes(snapshot, service, source, dict(slots)), *expect_old_format(snapshot))
-
     draft, name = LocationDraft(snapshot), service.spec.name
     for slot, node in slots:
         copy = draft.at(Storage(name_in_slot(source, name, slot)), node.id)
@@ -56,9 +48,6 @@ def adopt_volume(
 
 def forget_location(snapshot: Snapshot, name: str, node_id: str) -> tuple[Change, ...]:
     """Return the writes for a volume that a node no longer has."""
-    if not are_locations_stored(snapshot):
-        changes = tuple(remove_from_homes(snapshot, name, node_id))
-        return changes and (*changes, *expect_old_format(snapshot))
     return tuple(Delete("location", copy.id, copy.version) for copy in _copies_on(snapshot, name, node_id))
 
 

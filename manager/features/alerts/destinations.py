@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, is_object_name
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.notifications import SEVERITIES, Destination
@@ -17,8 +16,6 @@ DESTINATIONS_MAX: Final = 10
 
 def add_destination(snapshot: Snapshot, destination: Destination) -> Plan:
     name = destination.id
-    if not can_store(snapshot, "Destination"):
-        raise NotUpgradedYet("notifications are not available until all managers are upgraded")
     if len(name) > NAME_CHARACTERS_MAX or not is_object_name(name):
         # The name is not repeated, because it may be a URL in the wrong position.
         raise InvalidArgument("invalid destination name", remedy=NAME_REMEDY)

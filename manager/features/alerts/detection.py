@@ -18,7 +18,6 @@ from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.leader.failures import failure_cause
 from pyswarm.manager.core.references.proxy_network import has_routes
 from pyswarm.manager.core.tasks.node_reboots import rebooting_node_ids
-from pyswarm.manager.core.volumes.locations import location_records
 from pyswarm.manager.features.alerts.counter_window import GAP_SECONDS_MAX, CounterWindow
 from pyswarm.manager.features.alerts.predicates import cluster
 from pyswarm.manager.features.alerts.predicates.cluster import floating_address_alerts
@@ -254,7 +253,7 @@ class Detector:
         return list(cluster.external_ca_alerts(await self._sources.external_cas())) if has_external_cas else []
 
     async def _volume_findings(self, snapshot: Snapshot, now: float) -> _FindingList:
-        if not (snapshot.count("volume") or location_records(snapshot).count("location") or snapshot.count("target")):
+        if not (snapshot.count("volume") or snapshot.count("location") or snapshot.count("target")):
             return []
         pools = self._sources.pools
         standbys = _isolated(

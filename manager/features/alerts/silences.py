@@ -9,7 +9,6 @@ from pyswarm.common.alerts.catalogue import RULES
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.manager.features.routes.table import all_routes
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.alerts import Alert
@@ -39,8 +38,6 @@ def active_silences(snapshot: Snapshot, *, now: float) -> list[Silence]:
 
 def set_silence(snapshot: Snapshot, target: str, *, duration_seconds: float, now: float) -> Plan:
     """Silence a rule or a subject, or all alerts if `target` is empty. This replaces the target's earlier silence."""
-    if not can_store(snapshot, "Silence"):
-        raise NotUpgradedYet("notifications are not available until all managers are upgraded")
     if not 0 < duration_seconds <= DURATION_SECONDS_MAX:
         raise InvalidArgument(
             "the duration of a silence must be above 0 and at most a year", remedy="Write one such as 2h or 7d."

@@ -26,7 +26,6 @@ TAKEOVER_DELAY_SECONDS: Final = 30.0
 _KINDS: Final[tuple[Kind, ...]] = (
     "target",
     "volume",
-    "home",
     "location",
     "service",
     "secret",

@@ -21,7 +21,6 @@ from pyswarm.manager.features.volumes.restore.request import restore
 from pyswarm.manager.features.volumes.sets import nodes_with_volume, tasks_using
 from pyswarm.manager.features.volumes.transitions import unfinished_operations
 from pyswarm.manager.store.changes import NewId, Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.volumes import BackupTarget, ClusterVolume, ManagedVolume, OperationKind
@@ -116,8 +115,6 @@ def backups_of_operation(snapshot: Snapshot, target: str, operation_id: str) -> 
 
 def check_protectable(snapshot: Snapshot, target: str, volumes: Iterable[TargetVolume]) -> None:
     """Raise if an operation in progress could expire backups without seeing a marker that is written now."""
-    if not can_store(snapshot, "Backup.is_protected"):
-        raise NotUpgradedYet("backups cannot be protected until all managers are upgraded")
     lookup.writable_target(snapshot, target)
     repositories = {volume.repository for volume in volumes}
     for operation in unfinished_operations(snapshot):

@@ -14,7 +14,6 @@ from pyswarm.manager.core.operations.network_removal import describe_names
 from pyswarm.manager.core.operations.secret_rotation import base_name
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
@@ -33,8 +32,6 @@ CHANGE_DELAY_SECONDS: Final = 300.0
 
 def new_target(snapshot: Snapshot, *, name: str, url: str, credentials_secret: str, key: str) -> BackupTarget:
     """Return the target's record. It names the secret without a version, so that it follows rotations."""
-    if not can_store(snapshot, "BackupTarget"):
-        raise NotUpgradedYet("backup targets are not available until all managers are upgraded")
     if len(name) > NAME_CHARACTERS_MAX or not is_object_name(name):
         raise InvalidArgument(f"invalid backup target name {name[:NAME_CHARACTERS_MAX]!r}", remedy=NAME_REMEDY)
     if name.lower() == OFF:
@@ -168,7 +165,7 @@ def _delay_seconds(event: Event) -> float:
         return float("inf") if is_same else VOLUME_DELAY_SECONDS
     if is_update and isinstance(new, DataLocation) and isinstance(old, DataLocation) and _is_same_copy(old, new):
         return float("inf")
-    if event.kind in ("location", "home"):
+    if event.kind == "location":
         return VOLUME_DELAY_SECONDS  # without it, a restored service could start with an empty volume
     if is_update and isinstance(new, Service) and isinstance(old, Service) and new.spec == old.spec:
         return float("inf")

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.network.floating_address import floating_reports
 from pyswarm.common.rules.storage.host_data import host_data_paths
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.manager.api.explain.preview import ServicePreview, forecast
 from pyswarm.manager.core.orchestrator.moves.drain import starts_first
@@ -74,7 +73,7 @@ def _effects(snapshot: Snapshot, service: Service, preview: ServicePreview) -> I
         yield "is interrupted while its cluster volumes switch to their standby"
     elif not preview.kept and not starts_first(snapshot, service):
         yield "is interrupted, because its task stops before its replacement starts"
-    if placed and keeps_of(service).files:
+    if placed and service.keeps.files:
         yield "moves, and its node sets its files outside volumes aside"
 
 

@@ -12,7 +12,6 @@ from pyswarm.manager.features.reboots.preview import outages
 from pyswarm.manager.features.reboots.requests import cancel, new_operation, resume, set_window, start
 from pyswarm.manager.features.reboots.window import window_start
 from pyswarm.manager.store.changes import Plan
-from pyswarm.manager.store.formats import check_writable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import check_understood, from_message, to_message
 from pyswarm.proto.errors import InvalidArgument
@@ -39,7 +38,7 @@ class RollingRebootsServicer(StoreServicer, reboots_pb2_grpc.RollingRebootsServi
         check_understood(request)
         snapshot = await self._read()
         operation = self._operation_for(request, snapshot)
-        check_writable(start(snapshot, operation).changes, snapshot)
+        start(snapshot, operation)  # raises what the reboot itself would
         return await in_callers_thread(_preview, snapshot, operation, self._read_health(snapshot), self._clock.now())
 
     async def GetReboot(self, request: pb.GetRebootRequest, context: Any) -> pb.RebootStatus:

@@ -36,7 +36,6 @@ from pyswarm.manager.features.routes.haproxy.maps import (
     Backend,
     has_current_options,
     parse_route_maps,
-    third_release_maps,
 )
 from pyswarm.manager.features.routes.protection import password_files
 from pyswarm.manager.features.routes.proxy_service import proxy_service_spec, remove_surplus_replicas
@@ -44,7 +43,6 @@ from pyswarm.manager.features.routes.settings import with_defaults
 from pyswarm.manager.features.routes.table import ServiceRoute, all_routes
 from pyswarm.manager.features.routes.task_pools import with_task_pools
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument
@@ -138,7 +136,7 @@ def _container(
     )
     container = container_spec(
         settings.image,
-        configs=dict(_stored_files(snapshot, files, payloads, has_hashes=bool(passwords))),
+        configs=dict(_stored_files(files, payloads, has_hashes=bool(passwords))),
         certificates=certificates,
         placeholder=payloads.secret("placeholder", proxy.placeholder_pem.encode()),
     )
@@ -173,19 +171,11 @@ class _Payloads:
 
 
 def _stored_files(
-    snapshot: Snapshot, files: Mapping[str, bytes], payloads: _Payloads, *, has_hashes: bool
+    files: Mapping[str, bytes], payloads: _Payloads, *, has_hashes: bool
 ) -> Iterator[tuple[str, Payload]]:
-    """Yield each file's name with the config or secret that holds it.
-
-    A leader finds the maps by their purpose, and HAProxy by their file name. While a manager of the third release may
-    become the leader, that purpose belongs to copies in its format, which HAProxy does not load.
-    """
-    copies = {} if can_store(snapshot, "Route.options") else third_release_maps(files)
+    """Yield each file's name with the config or secret that holds it."""
     for name, data in files.items():
-        if name in copies:
-            yield name, payloads.config(f"{name}.loaded", data)
-            yield f"{name}.copy", payloads.config(name, copies[name])
-        elif name == "haproxy.cfg" and has_hashes:
+        if name == "haproxy.cfg" and has_hashes:
             yield name, payloads.secret(name, data)
         else:
             yield name, payloads.config(name, data)

@@ -19,7 +19,6 @@ from pyswarm.manager.api.access.quotas import FREE_DISK
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.core.operations.defaults import restricting_users
 from pyswarm.manager.store.changes import Change, Delete, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.model.objects import Service
@@ -33,8 +32,6 @@ _TOLERANCE: Final = 0.1
 
 
 def measured_users(snapshot: Snapshot) -> list[User]:
-    if not can_store(snapshot, "User.measured_disk_bytes"):
-        return []
     return [user for user in snapshot.all(User) if user.spec.disk_quota_bytes or user.measured_disk_bytes]
 
 

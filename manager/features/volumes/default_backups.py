@@ -11,7 +11,7 @@ from pyswarm.manager.core.isolation import Isolate
 from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS
 from pyswarm.manager.core.tasks.task_data import data_node, data_node_id, name_in_slot, templates_in_use
 from pyswarm.manager.core.volumes.cluster_users import named_mounts
-from pyswarm.manager.core.volumes.locations import VolumeLocations, location_records, services_needing
+from pyswarm.manager.core.volumes.locations import VolumeLocations, services_needing
 from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, StorageKind, UseState
@@ -43,7 +43,7 @@ class DefaultBackups:
 
     def _find_volumes(self, isolate: Isolate) -> bool:
         """Return whether every record could be read."""
-        locations, services = list(location_records(self._snapshot).all(DataLocation)), list(self._snapshot.services())
+        locations, services = list(self._snapshot.all(DataLocation)), list(self._snapshot.services())
         unread = len(locations) + len(services)
         for location in locations:
             with isolate("location", location.id, step="default backups"):
@@ -87,5 +87,4 @@ class DefaultBackups:
 
 
 def _is_deferred(service: Service) -> bool:
-    """A service without `keeps` has yet to be converted, which may defer the default."""
-    return service.keeps is None or BACKUPS in service.deferred_defaults
+    return BACKUPS in service.deferred_defaults

@@ -15,7 +15,6 @@ from pyswarm.manager.features.volumes.cluster.problems import primary_problem
 from pyswarm.manager.features.volumes.cluster.standbys import cluster_set
 from pyswarm.manager.features.volumes.operations import node_refusal, operation_on
 from pyswarm.manager.features.volumes.sets import nodes_with_volume, refusal_of_destination, volume_set
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.objects import Revision
@@ -26,8 +25,6 @@ from pyswarm.proto.model.volumes import Backup, BackupTarget, ManagedVolume
 def one_volume(snapshot: Snapshot, name: str, node: str) -> ManagedVolume:
     """Return the record of a volume, which may not be stored yet. `node` may be empty, or name a removed node."""
     check_volume_name(name)
-    if not can_store(snapshot, ManagedVolume.__name__):
-        raise NotUpgradedYet("backups and moves of volumes are not available until all managers are upgraded")
     if (volume := find_cluster_volume(snapshot, name)) is not None:
         check_not_removing(volume)
         return volume

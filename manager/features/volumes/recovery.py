@@ -19,7 +19,6 @@ from pyswarm.manager.core.volumes.cluster_state import (
 from pyswarm.manager.features.volumes.phases import enter, fail, records_of
 from pyswarm.manager.features.volumes.transitions import unfinished_operations
 from pyswarm.manager.store.changes import Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, OperationPhase
 
@@ -36,7 +35,7 @@ def end_after_cluster_restore(snapshot: Snapshot, *, now: float) -> Plan:
     plan = Plan(
         tuple(Update(new) for vol in snapshot.all(ManagedVolume) if (new := _cancel_deletions(snapshot, vol)) != vol)
     )
-    if snapshot.cluster is not None and can_store(snapshot, "Cluster.restored_at"):
+    if snapshot.cluster is not None:
         plan += Plan((Update(replace(snapshot.cluster, restored_at=now)),))
     for operation in unfinished_operations(snapshot):
         if operation.phase in (OperationPhase.ACTIVATING, OperationPhase.REVERTING):

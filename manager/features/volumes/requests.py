@@ -160,7 +160,7 @@ def _images_to_prefetch(
     snapshot: Snapshot, names: list[str], *, source_id: str, destination_id: str
 ) -> tuple[str, ...]:
     """Return the images of the services that a move of `local` volumes interrupts. Older versions cannot pull first."""
-    if not (can_store(snapshot, "Task.prefetch") and can_prefetch(one_node(snapshot, destination_id))):
+    if not can_prefetch(one_node(snapshot, destination_id)):
         return ()
     services = filter(None, (snapshot.service(task.service_id) for task in tasks_using(snapshot, names, source_id)))
     return tuple(sorted({image for service in services for image in images_after_move(snapshot, service)}))

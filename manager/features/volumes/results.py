@@ -33,7 +33,6 @@ from pyswarm.manager.features.volumes.phases import (
 from pyswarm.manager.features.volumes.sets import relocated
 from pyswarm.manager.features.volumes.transitions import RETRY_SECONDS_MAX, destination_conflict
 from pyswarm.manager.store.changes import Create, Delete, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.volumes import (
@@ -212,14 +211,14 @@ def _with_backup_lists(
     if not operation.target:
         return []
     return [
-        _after_repository_job(snapshot, operation, record, results[volume.name], now)
+        _after_repository_job(operation, record, results[volume.name], now)
         for volume, record in records_of(snapshot, operation)
         if volume.repository in ("", operation_volume(record).repository)
     ]
 
 
 def _after_repository_job(
-    snapshot: Snapshot, operation: VolumeOperation, volume: ManagedVolume, result: pb.JobVolumeResult, now: float
+    operation: VolumeOperation, volume: ManagedVolume, result: pb.JobVolumeResult, now: float
 ) -> ManagedVolume:
     """Replace the list of this target's backups. Fields that the node's listing lacks keep their stored values."""
     stored_by_id = {backup.id: backup for backup in volume.backups if backup.target == operation.target}
@@ -234,7 +233,6 @@ def _after_repository_job(
         volume = replace(volume, verified_at=now, verify_error="")
 
     backups = [backup for backup in volume.backups if backup.target != operation.target]
-    may_store_protection = can_store(snapshot, "Backup.is_protected")
     for message in result.backups:
         backup = from_message(message, Backup)
         stored = stored_by_id.get(backup.id, backup)
@@ -247,7 +245,7 @@ def _after_repository_job(
                 size_bytes=backup.size_bytes or stored.size_bytes,
                 pause_seconds=stored.pause_seconds or backup.pause_seconds,
                 operation_id=(backup.operation_id or stored.operation_id)[:_ID_LENGTH_MAX],
-                is_protected=may_store_protection and is_protected,
+                is_protected=is_protected,
             )
         )
     backups.sort(key=lambda backup: backup.created_at)

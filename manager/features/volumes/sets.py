@@ -14,7 +14,6 @@ from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.node_support.agent_features import VOLUME_JOBS
 from pyswarm.common.specs.storage.cluster_volumes import cluster_mounts
 from pyswarm.common.template.placeholders import has_placeholder
-from pyswarm.manager.core.legacy.volume_homes import last_use_at
 from pyswarm.manager.core.scheduler.filters import is_ready, refusal
 from pyswarm.manager.core.scheduler.mounts.holds import volumes_on_node
 from pyswarm.manager.core.scheduler.mounts.single_node import groups_of
@@ -201,7 +200,7 @@ def relocated(snapshot: Snapshot, volume: ManagedVolume, node_id: str, *, now: f
         node_id=node_id,
         node_name=volume.node_name if node is None else node_name(node),
         former_node_ids=tuple(id for id in dict.fromkeys((*previous_node_ids, volume.node_id)) if id and id != node_id),
-        relocated_at=max(now, volume.relocated_at, last_use_at(snapshot, volume)),
+        relocated_at=max(now, volume.relocated_at),
     )
 
 

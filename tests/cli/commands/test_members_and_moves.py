@@ -24,7 +24,6 @@ services:
     deploy: {{persistent: true, placement: {{constraints: [node.id==w1]}}}}
 """)
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         live.add(a_node("w1"))
         pyswarm.ok("stack", "deploy", "-d", "-c", str(tmp_path / "stack.yaml"), "shop")
         live.until(lambda: [len(live.running(f"shop_{key}")) for key in ("kept", "plain", "bound")] == [4, 4, 1])

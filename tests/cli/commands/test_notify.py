@@ -7,13 +7,11 @@ import pytest
 from lib.managers.user_cluster import user_cluster
 from lib.monitoring.notification_receivers import SMTP_PASSWORD, HttpReceiver, SmtpReceiver
 from lib.specs.builders import a_cluster
-from msgspec.structs import replace
 
 from pyswarm.cli.client.monitoring.notifications import NotificationsClient
 from pyswarm.common.audit_record import Operation
 from pyswarm.manager.api.audit.requests import describe_request
 from pyswarm.manager.features.alerts import destinations
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 from pyswarm.proto.model.notifications import Destination
@@ -103,7 +101,7 @@ def test_a_refusal_is_audited_without_a_url_in_place_of_the_name(name: str, reco
 
 def test_the_number_of_destinations_is_limited():
     stored = [Destination(f"d{n}", version=1, url=f"https://{n}") for n in range(destinations.DESTINATIONS_MAX)]
-    snapshot = Snapshot.of(replace(a_cluster(), format=FORMAT), *stored)
+    snapshot = Snapshot.of(a_cluster(), *stored)
     with pytest.raises(FailedPrecondition, match="at most"):
         destinations.add_destination(snapshot, Destination("a", url="https://a"))
 

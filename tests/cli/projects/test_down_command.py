@@ -119,7 +119,6 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.fixture
 def cluster(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Shop]:
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         node = a_node("n1")
         live.add(replace(node, description=replace(node.description, features=TASK_FEATURES)))
         shop = Shop(live)

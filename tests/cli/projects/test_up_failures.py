@@ -75,7 +75,6 @@ def manager(pyswarm: Any, storage: Storage, tmp_path: Path, monkeypatch: pytest.
     node = with_overlay(a_node("n1"))
     description = replace(node.description, features=(*TASK_FEATURES, EXCLUSIVE_MOUNTS), allowance=Allowance())
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         live.add(replace(node, description=description))
         yield live
 

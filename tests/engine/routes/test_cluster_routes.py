@@ -87,7 +87,6 @@ def paths() -> Iterator[NodePaths]:
 async def cluster(paths: NodePaths) -> AsyncIterator[Cluster]:
     write_role(paths, "manager")
     with live_manager(paths.manager_socket) as manager:
-        manager.upgrade()
         manager.add(with_overlay(a_node("n1")), with_overlay(a_node("n2"), 2))
         async with running_engine(paths) as engine:
             yield Cluster(engine, manager)

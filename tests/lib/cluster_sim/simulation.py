@@ -34,8 +34,8 @@ from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.core.operations.networks import create_network
+from pyswarm.manager.migrations.previous_format import FORMAT_7
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Store
 from pyswarm.manager.store.writer import Writer
@@ -150,7 +150,7 @@ class Simulation:
         self.rng = random.Random(seed)
         self.clock = _LoopClock()
         self.entropy = SeededEntropy(seed)
-        self.store = Store()
+        self.store = Store(conversion=FORMAT_7)
         self.consensus = _SlowConsensus(self.store, self.rng)
         self.writer = self._new_writer()
         self.edge: Dispatcher | None = None
@@ -165,7 +165,7 @@ class Simulation:
         self._blipped: dict[str, float] = {}
 
     def _new_cluster(self) -> Cluster:
-        return replace(a_cluster(version=0), format=FORMAT, has_data_locations=True)
+        return a_cluster(version=0)
 
     def _new_agents(self) -> Sequence[SimAgent]:
         return [self._new_agent(number) for number in range(1, self.rng.randint(3, 6) + 1)]

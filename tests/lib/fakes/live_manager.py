@@ -28,9 +28,9 @@ from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
+from pyswarm.manager.migrations.previous_format import FORMAT_7
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.conflict import Conflict
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -45,7 +45,7 @@ class LiveManager:
     """`stuck` are images whose tasks never start; `do` runs a coroutine on the manager's loop."""
 
     def __init__(self) -> None:
-        self.store = Store()
+        self.store = Store(conversion=FORMAT_7)
         self.consensus = SingleNodeConsensus(self.store)
         self.writer = Writer(self.consensus, self.store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
         self.stuck: set[str] = set()
@@ -64,11 +64,6 @@ class LiveManager:
 
     def add(self, *nodes: Node) -> None:
         self.write(*(Create(replace(node, version=0)) for node in nodes))
-
-    def upgrade(self) -> None:
-        """Have the cluster store the newest format, as the leader does once all managers know it."""
-        assert self.snapshot.cluster is not None
-        self.write(Update(replace(self.snapshot.cluster, format=FORMAT)))
 
     def node_is(self, node_id: str, state: NodeState) -> None:
         node = self.snapshot.node(node_id)

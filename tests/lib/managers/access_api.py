@@ -6,7 +6,6 @@ from typing import Any
 from lib.managers.features import FEATURES
 from lib.raft.single_node import SingleNodeConsensus
 from lib.specs.builders import FakeClock, a_cluster, a_node, a_service_spec, with_overlay
-from msgspec.structs import replace
 
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.identity import Caller, set_caller
@@ -15,7 +14,6 @@ from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.core.ownership.volume_owners import record_owners
 from pyswarm.manager.store.changes import Create
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
@@ -85,7 +83,7 @@ class AccessApi:
         api = cls()
         api.act_as(None)
         node = with_overlay(a_node("n1", version=0), routed=("192.168.1.0/24",))
-        await api.writer.write((Create(replace(a_cluster(version=0), format=FORMAT)), Create(node)))
+        await api.writer.write((Create(a_cluster(version=0)), Create(node)))
         return api
 
     def act_as(self, spec: UserSpec | None) -> None:

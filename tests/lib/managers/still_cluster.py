@@ -24,7 +24,6 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.control.servicer import ControlServicer
 from pyswarm.manager.api.overview.servicer import OverviewServicer
 from pyswarm.manager.store.changes import Change, Create, Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.object_union import Object
@@ -89,7 +88,7 @@ def still_cluster(*objects: Object) -> Iterator[StillCluster]:
     cluster = StillCluster(Path(tempfile.mkdtemp(prefix="still-")))
     try:
         with serving(cluster.paths.manager_socket, cluster.add_to_server):
-            cluster.create(replace(a_cluster(), format=FORMAT), *objects)
+            cluster.create(a_cluster(), *objects)
             yield cluster
     finally:
         shutil.rmtree(cluster.paths.root)

@@ -16,7 +16,6 @@ from pyswarm.manager.features.alerts.delivery import DeliveryResult, Message
 from pyswarm.manager.features.alerts.notifier import Notifier
 from pyswarm.manager.features.alerts.silences import set_silence
 from pyswarm.manager.store.changes import Create
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.alerts import Alert
@@ -116,7 +115,7 @@ class NotifierCluster:
 async def notifier_cluster(*, has_leader_loop: bool = True) -> AsyncIterator[NotifierCluster]:
     """The cluster has the node n1 and the destination "mail"."""
     cluster = NotifierCluster()
-    await cluster.writer.write((Create(replace(a_cluster(version=0), format=FORMAT)), Create(a_node("n1", version=0))))
+    await cluster.writer.write((Create(a_cluster(version=0)), Create(a_node("n1", version=0))))
     await cluster.add_destination("mail")
     if has_leader_loop:
         await cluster.replace_leader()

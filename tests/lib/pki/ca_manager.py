@@ -13,6 +13,7 @@ from pyswarm.common.rpc.server import AuthInterceptor, ListenerKind, add_secure_
 from pyswarm.common.rpc.tls import bootstrap_credentials, server_credentials
 from pyswarm.manager.api.identity.ca import BootstrapServicer, CAServicer
 from pyswarm.manager.store.changes import Create
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.objects import Cluster
@@ -39,7 +40,7 @@ class CAManager:
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator["CAManager"]:
-        await self.writer.write([Create(Cluster(id=self.ca.cluster_id, root_ca=self.ca.root))])
+        await self.writer.write([Create(Cluster(id=self.ca.cluster_id, root_ca=self.ca.root, format=FORMAT))])
         parts = {"store": self.store, "writer": self.writer, "clock": self._clock, "entropy": SYSTEM_ENTROPY}
         mutual = build_server(
             AuthInterceptor(ListenerKind.MUTUAL, cluster_id=self.ca.cluster_id),

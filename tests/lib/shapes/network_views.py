@@ -9,7 +9,6 @@ from lib.shapes.parts import TASKS_OF_A_NODE, Work, replicas, shape, snapshot_of
 from lib.specs.builders import a_revision
 from msgspec.structs import replace
 
-from pyswarm.manager.core.dispatcher.networks.data_paths import can_store_network_fields
 from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.core.dispatcher.networks.node_numbers import NodeNumbers
 from pyswarm.manager.core.dispatcher.networks.release import Releases
@@ -137,9 +136,7 @@ def _(size: int) -> Work:
 
     def give() -> object:
         numbers = NodeNumbers(snapshot)
-        return [
-            numbers.number_for(snapshot, f"new{number}") for number in range(size) if can_store_network_fields(snapshot)
-        ]
+        return [numbers.number_for(snapshot, f"new{number}") for number in range(size)]
 
     return give
 

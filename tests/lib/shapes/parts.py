@@ -12,12 +12,10 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from lib.managers.migration import with_locations
 from lib.specs.builders import a_cluster, a_node, a_revision, a_task, counting_ids
-from msgspec.structs import replace
 
-from pyswarm.manager.core.leader.upgrade import plan_location_upgrade
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Node, Service, Task
@@ -76,9 +74,7 @@ def replicas(service: Service, count: int, places: Sequence[Node] = (), **of_tas
 
 
 def snapshot_of(*parts: Iterable[Object]) -> Snapshot:
-    cluster = replace(a_cluster(), format=FORMAT)
-    snapshot = Snapshot.of(cluster, *(each for part in parts for each in part), version=1)
-    return snapshot.with_changes(plan_location_upgrade(snapshot).changes, version=1)
+    return with_locations(Snapshot.of(a_cluster(), *(each for part in parts for each in part), version=1))
 
 
 def reconciled(service: Service, *parts: Iterable[Object], now: float = NOW) -> Work:

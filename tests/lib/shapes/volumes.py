@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from lib.managers.migration import with_locations
 from lib.shapes.parts import NOW, Work, nodes, nodes_for, reconciled, replicas, shape, snapshot_of
 from lib.specs.builders import a_revision, a_service
 from lib.worlds.cluster_volume_world import PER_SLOT, cluster, with_pool
@@ -12,7 +13,6 @@ from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.api.explain.volume_waits import single_node_remedies, unreported_node_remedies
 from pyswarm.manager.core.dispatcher.required_volumes import nodes_with_changed_requirements, required_volumes_on
 from pyswarm.manager.core.dispatcher.volume_jobs import nodes_with_changed_jobs
-from pyswarm.manager.core.legacy.volumes import derive_locations
 from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
 from pyswarm.manager.core.scheduler.mounts.holds import stopping_hold
 from pyswarm.manager.core.scheduler.schedule import schedule
@@ -29,6 +29,7 @@ from pyswarm.manager.features.volumes.local.stack_volumes import stack_volumes
 from pyswarm.manager.features.volumes.local.unrecorded import unrecorded_volumes
 from pyswarm.manager.features.volumes.sets import choose_destination
 from pyswarm.manager.features.volumes.transitions import advance, prune_operations
+from pyswarm.manager.migrations.format_7.data_locations import store_locations
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation
@@ -226,9 +227,9 @@ def _(size: int) -> Work:
     return partial(record_data_locations, snapshot.with_changes(deletions, version=2), _database().id)
 
 
-@shape(derive_locations, "one node has the volumes of all replicas")
+@shape(store_locations, "one node has the volumes of all replicas")
 def _(size: int) -> Work:
-    return partial(derive_locations, _written(size))
+    return partial(with_locations, _written(size))
 
 
 @shape(unrecorded_volumes, "the node with all volumes was removed")

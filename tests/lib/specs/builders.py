@@ -14,7 +14,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.storage.persistence import decide_keeps
 from pyswarm.common.specs.devices.generic_resources import parse_inventory
+from pyswarm.manager.store.formats import FORMAT
+from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, location_id
 from pyswarm.proto.model.networks import DataPath, NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.objects import (
     Cluster,
@@ -91,6 +94,8 @@ def a_cluster(id: str = "cluster1", *, spec: ClusterSpec | None = None, version:
         id=id,
         version=version,
         spec=spec or ClusterSpec(),
+        format=FORMAT,
+        has_data_locations=True,
         root_ca=RootCA(join_tokens=JoinTokens(worker="SWMTKN-1-d-worker", manager="SWMTKN-1-d-manager")),
     )
 
@@ -226,7 +231,30 @@ def a_service(
 ) -> Service:
     """Return a service named after its id; further keywords are those of `a_service_spec`."""
     spec = spec or a_service_spec(**{"name": id, **of_spec})  # type: ignore[arg-type]
-    return Service(id=id, version=version, spec=spec, spec_version=spec_version, ports=spec.endpoint_spec.ports)
+    return Service(
+        id=id,
+        version=version,
+        spec=spec,
+        spec_version=spec_version,
+        ports=spec.endpoint_spec.ports,
+        keeps=decide_keeps(spec),
+    )
+
+
+def a_location(
+    volume: str, node: str = "n1", *, service: str = "db", slot: int = 1, has_run: bool = False
+) -> DataLocation:
+    """Return the record of a volume on a node, which one slot of the service with this name uses."""
+    storage, use = Storage(volume), DataUse(service, slot, has_run=has_run)
+    return DataLocation(
+        location_id(storage, node),
+        version=1,
+        storage=storage,
+        node_id=node,
+        node_name=node,
+        name_on_node=volume,
+        slots=(use,),
+    )
 
 
 def a_revision(service: Service, *, spec_version: int | None = None, version: int = 1) -> Revision:

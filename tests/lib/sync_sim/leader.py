@@ -34,7 +34,6 @@ from pyswarm.manager.features.volumes.requests import move
 from pyswarm.manager.features.volumes.results import apply_result
 from pyswarm.manager.features.volumes.transitions import advance, cancel, clean_up_volume, unfinished_operations
 from pyswarm.manager.store.changes import Create, Plan, Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.states import Availability, NodeState, Role
@@ -61,7 +60,7 @@ class Leader:
         self.skipped_seconds = 0.0
         self.reports = PoolReports()
         nodes = (_worker(id, number) for number, id in enumerate(NODE_IDS, 1))
-        self.snapshot = Snapshot.of(replace(a_cluster(), format=FORMAT, has_data_locations=True), *nodes, version=1)
+        self.snapshot = Snapshot.of(a_cluster(), *nodes, version=1)
         options = {"standby": "sync", "limit-bytes": str(DEVICE_MIN_BYTES)}
         volume = new_cluster_volume("pg", options, {}, self.now, lambda: VOLUME_ID)
         device = SyncDevice(DEVICE_ID, size_bytes=DEVICE_MIN_BYTES)

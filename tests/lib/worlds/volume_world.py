@@ -16,7 +16,6 @@ from pyswarm.common.specs.storage.failover import ALWAYS, FAILOVER_LABEL
 from pyswarm.manager.api.explain.volume_warnings import volume_warnings
 from pyswarm.manager.core.leader.dirty import DirtySet
 from pyswarm.manager.core.leader.pending_tasks import PendingTasks
-from pyswarm.manager.core.leader.upgrade import plan_location_upgrade
 from pyswarm.manager.core.operations.nodes import remove_node
 from pyswarm.manager.core.operations.services import remove_service
 from pyswarm.manager.core.scheduler.schedule import schedule
@@ -24,10 +23,9 @@ from pyswarm.manager.core.volumes.records import create_or_update, record_for
 from pyswarm.manager.features.volumes import sets
 from pyswarm.manager.features.volumes.phases import location_changes
 from pyswarm.manager.store.changes import Change, Create, Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.confinement import Allowance
-from pyswarm.proto.model.objects import Task, VolumeHome
+from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, UpdateConfig, VolumeSpec
 from pyswarm.proto.model.states import MountType, TaskState, UpdateOrder
 from pyswarm.proto.model.volumes import OperationKind, OperationPhase, OperationVolume, VolumeOperation
@@ -99,15 +97,6 @@ class VolumeWorld(World):
         )
         self.apply([Update(record), *location_changes(self.snapshot, [record]).changes])
 
-    def set_format(self, format: int) -> None:
-        """Make it a cluster whose data locations are in the records of an earlier release."""
-        assert self.snapshot.cluster is not None
-        self.apply([Update(replace(self.snapshot.cluster, format=format, has_data_locations=False))])
-
-    def upgrade(self) -> None:
-        self.set_format(FORMAT)
-        self.apply(plan_location_upgrade(self.snapshot).changes)
-
     def elect(self) -> None:
         """A new leader knows only what is stored."""
         self._waiting = PendingTasks(self.snapshot)
@@ -157,7 +146,7 @@ class VolumeWorld(World):
 
 
 class OperationWorld(VolumeWorld):
-    """Writes the records of operations by hand, and stamps location records as the store's writer does."""
+    """Writes the records of operations by hand."""
 
     def __init__(self) -> None:
         self.dirty = DirtySet()
@@ -193,12 +182,6 @@ class OperationWorld(VolumeWorld):
         self.finish()
 
     def _commit(self, changes: list[Change]) -> None:
-        changes = [
-            type(change)(replace(change.object, updated_at=self.clock.now()))
-            if isinstance(change, Create | Update) and isinstance(change.object, VolumeHome)
-            else change
-            for change in changes
-        ]
         snapshot, events = self.snapshot.step(changes, version=self.snapshot.version + 1)
         self.dirty.mark_commit(Commit(snapshot.version, events, snapshot))
         super()._commit(changes)

@@ -13,6 +13,7 @@ from math import inf
 from typing import Any
 
 from lib.managers.features import FEATURES
+from lib.managers.migration import next_migration_write
 from lib.specs.builders import FakeClock, a_cluster, a_node, with_overlay
 from msgspec.structs import replace
 
@@ -30,7 +31,7 @@ from pyswarm.manager.core.orchestrator.steady_state import is_steady
 from pyswarm.manager.core.orchestrator.volume_records import record_data_locations
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.changes import Change, Create, Plan, Update
-from pyswarm.manager.store.formats import FORMAT
+from pyswarm.manager.store.formats import PREVIOUS_FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Network, Node, Service, Task, TaskStatus
@@ -49,7 +50,7 @@ class World:
     def __init__(self, nodes: int = 3) -> None:
         self.clock = FakeClock()
         self.ids = (f"id{n:05}" for n in count(1))
-        cluster = replace(a_cluster(), format=FORMAT, has_data_locations=True)
+        cluster = a_cluster()
         places = [with_overlay(a_node(f"n{n}"), n) for n in range(1, nodes + 1)]
         places = [
             replace(node, description=replace(node.description, features=(IMAGE_PREFETCH,), instance_id=node.id))
@@ -323,6 +324,13 @@ class World:
             ]
             self._commit(stamped)
         return bool(changes)
+
+    def migrate(self) -> None:
+        """Take the cluster for one of the previous format, and upgrade its last manager."""
+        assert self.snapshot.cluster is not None
+        self.apply([Update(replace(self.snapshot.cluster, format=PREVIOUS_FORMAT))])
+        while self.apply(next_migration_write(self.snapshot)):
+            pass
 
     def _commit(self, changes: list[Change]) -> None:
         self.snapshot = self.snapshot.with_changes(changes, version=self.snapshot.version + 1)

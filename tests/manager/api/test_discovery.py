@@ -1,7 +1,6 @@
 """What the Discovery service shows to workers, and what it hides."""
 
 import asyncio
-from typing import Any
 
 import pytest
 from lib.raft.single_node import SingleNodeConsensus
@@ -14,7 +13,6 @@ from pyswarm.common.rpc.access import rules
 from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.discovery import CALLS_PER_NODE_MAX, DiscoveryServicer
 from pyswarm.manager.store.changes import Create
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import PermissionDenied, ResourceExhausted
@@ -29,7 +27,7 @@ X = "PRIVATE"
 LISTS = {"ListServices": pb.ListServicesRequest, "ListTasks": pb.ListTasksRequest, "ListNodes": pb.ListNodesRequest}
 
 
-async def discovery(*, format: int = FORMAT, is_hidden: bool = False) -> DiscoveryServicer:
+async def discovery(*, is_hidden: bool = False) -> DiscoveryServicer:
     """Return the servicer of a cluster that has X in every field that workers must not see."""
     container = spec.ContainerSpec(
         "web:1", command=(X,), args=(X,), env=(f"A={X}",), dir=X, user=X, hostname=X, pre_stop=(X,), extra_hosts=(X,),
@@ -47,7 +45,7 @@ async def discovery(*, format: int = FORMAT, is_hidden: bool = False) -> Discove
     node = replace(node, status=replace(node.status, message=X))
     status = TaskStatus(TaskState.RUNNING, message=X, err=X)
     task = replace(a_task(service=service), node_id="w2", status=status, why=X, stop_why=X, addresses=("10.0.0.3",))
-    cluster = replace(a_cluster(spec=spec.ClusterSpec(hidden_from_workers=is_hidden)), format=format)
+    cluster = a_cluster(spec=spec.ClusterSpec(hidden_from_workers=is_hidden))
     objects = (cluster, service, a_revision(service), task, node, a_network(options={"key": X}))
     store = Store()
     consensus = SingleNodeConsensus(store)
@@ -72,10 +70,9 @@ async def test_a_worker_cannot_read_the_configuration_of_other_services(method: 
 
 
 @pytest.mark.parametrize("method", LISTS)
-@pytest.mark.parametrize("cluster", [{"is_hidden": True}, {"format": 1}])
-async def test_listing_is_denied_when_disabled_or_before_the_upgrade(method: str, cluster: dict[str, Any]) -> None:
-    with pytest.raises(PermissionDenied, match=r"workers (cannot|are not allowed to) list services"):
-        await getattr(await discovery(**cluster), method)(LISTS[method](), None)
+async def test_listing_is_denied_when_disabled(method: str) -> None:
+    with pytest.raises(PermissionDenied, match="workers are not allowed to list services"):
+        await getattr(await discovery(is_hidden=True), method)(LISTS[method](), None)
 
 
 def test_control_and_logs_stay_closed_to_workers() -> None:

@@ -8,14 +8,12 @@ from lib.raft.single_node import SingleNodeConsensus
 from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 from lib.specs.companion_specs import a_sidecar, with_companions
 from lib.util.timeouts import TIMEOUT_SECONDS
-from msgspec.structs import replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api import logs
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.store.changes import Create, Delete, Plan
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import InvalidArgument, Unavailable
@@ -40,7 +38,7 @@ async def writer(store: Store) -> Writer:
 async def broker(store: Store, writer: Writer) -> LogBroker:
     """A service with a task on each of two nodes that are up, and one on a node that is down."""
     objects = [
-        replace(a_cluster(), format=FORMAT),
+        a_cluster(),
         *(a_node(id) for id in ("n1", "n2")),
         a_node("n3", state=NodeState.DOWN),
         WEB,

@@ -21,7 +21,6 @@ from pyswarm.manager.api.explain.events import user_events
 from pyswarm.manager.api.networks import NetworksServicer
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.store.changes import Create, Delete, Update
-from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
@@ -90,7 +89,7 @@ class Manager:
 async def manager() -> AsyncIterator[Manager]:
     made = Manager()
     places = [with_overlay(a_node(f"n{n}", version=0), n) for n in (1, 2)]
-    await made.writer.write([Create(replace(a_cluster(version=0), format=FORMAT)), *map(Create, places)])
+    await made.writer.write([Create(a_cluster(version=0)), *map(Create, places)])
     leading = asyncio.create_task(
         lead(clock=SYSTEM_CLOCK, failure_log=StrictFailureLog(), **made.parts, hooks=FEATURES)
     )
@@ -258,22 +257,6 @@ async def test_services_written_in_one_batch_get_distinct_virtual_ips(manager: M
     (answer,) = [each async for each in manager.control.Write(requests(), None)]
     assert [result.error.code for result in answer.results] == [""] * 5 + ["resource-exhausted"]
     assert len({service.virtual_addresses for service in manager.store.view.services()}) == 5
-
-
-async def test_networks_are_rejected_until_the_last_manager_is_upgraded():
-    manager = Manager()
-    await manager.writer.write([Create(a_cluster(version=0))])
-    assert (await manager.listed()).awaits_upgrade
-    with pytest.raises(NotUpgradedYet, match="networks are not available"):
-        await manager.create("net")
-    with pytest.raises(NotUpgradedYet, match="networks are not available"):
-        await manager.run("web", networks=("host",))
-    for method in (manager.control.PlanStack, manager.control.ApplyStack):
-        with pytest.raises(NotUpgradedYet, match="networks are not available"):
-            await method(a_stack(), None)
-    plain = a_stack()
-    del plain.networks[:], plain.services[0].task_template.networks[:]
-    assert [change.action for change in (await manager.control.ApplyStack(plain, None)).changes] == ["created"]
 
 
 async def test_a_backup_keeps_networks_and_who_holds_which_address(manager: Manager):

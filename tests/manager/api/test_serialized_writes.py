@@ -11,7 +11,6 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.store.changes import Create
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.objects import Inventory
@@ -22,7 +21,7 @@ async def test_a_write_waits_while_a_nodes_inventory_may_be_recorded(inventory: 
     store = Store()
     consensus = SingleNodeConsensus(store)
     writer = Writer(consensus, store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
-    await writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+    await writer.write([Create(a_cluster(version=0))])
     await writer.write([Create(replace(a_node(version=0), inventory=inventory))])
     servicer = StoreServicer(store=store, writer=writer, consensus=consensus)
 

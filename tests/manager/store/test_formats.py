@@ -1,6 +1,5 @@
 """Managers of two versions share one log: none writes what another cannot read, and none skips what it cannot read."""
 
-import asyncio
 from pathlib import Path
 from typing import Any, cast
 
@@ -8,15 +7,12 @@ import msgspec
 import pytest
 from lib.complexity.growth import steps_of
 from lib.raft import raft_lab
-from lib.raft.raft_lab import LabMember, caught_up
+from lib.raft.raft_lab import LabMember
 from lib.specs.builders import a_cluster, a_node, a_service, a_task
-from lib.util.timeouts import eventually
 from msgspec.structs import fields, replace
 
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.entropy import SYSTEM_ENTROPY
-from pyswarm.manager.core.leader import upgrade
-from pyswarm.manager.core.leader.upgrade import raise_format
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.apply import EMPTY, Entry, apply_entry, encode_entry
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
@@ -25,11 +21,9 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.snapshot_codec import decode_state_chunks, encode_state_chunks
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import Unreachable
 from pyswarm.proto.model import objects, resources, spec
-from pyswarm.proto.model.routes import NO_OPTIONS
+from pyswarm.proto.model.keeps import Keeps
 from pyswarm.proto.model.states import Availability
-from pyswarm.proto.v1 import raft_pb2 as pb
 
 
 def of_a_newer_version(**members: Any) -> bytes:
@@ -74,7 +68,7 @@ def test_unused_new_fields_are_not_encoded() -> None:
         for field in fields(record)
     }
     new = {name: members[name] for name in formats.SINCE if name in members}
-    assert new.pop("Route.options").default == NO_OPTIONS  # the codec leaves that value out
+    assert new.pop("Service.keeps").default == Keeps()
     assert not [
         name for name, f in new.items() if (f.default_factory() if f.default is msgspec.NODEFAULT else f.default)
     ]
@@ -105,95 +99,22 @@ def test_only_writes_that_use_new_fields_wait_for_the_last_manager(
 
 @pytest.mark.long
 def test_steps_of_tasks_cost_next_to_nothing_while_managers_are_upgraded() -> None:
-    snapshot = Snapshot.of(a_cluster())
-    assert snapshot.cluster is not None
-    assert snapshot.cluster.format < formats.FORMAT
+    snapshot = Snapshot.of(replace(a_cluster(), format=formats.PREVIOUS_FORMAT))
     steps = [Update(a_task(f"t{n}")) for n in range(1_000)]
     check_writable(steps, snapshot)
     assert steps_of(lambda: check_writable(steps, snapshot)) < 25 * len(steps)
 
 
 class Managers:
-    """Three real members with stores, each reporting the format that it reads."""
+    """Real members with stores."""
 
     def __init__(self, lab: raft_lab.RaftLab) -> None:
         self.lab = lab
-        self.node_ids = {member.member.api_addr: member.member.node_id for member in lab.members}
-        self.pings = 0
-        self.reads = {member.member.api_addr: 1 for member in lab.members}
 
     async def leader(self) -> tuple[LabMember, Store, Writer]:
         leader = await self.lab.leader()
         store = cast("Store", leader.ledger)
         return leader, store, Writer(leader.engine, store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
-
-    async def ping(self, address: str) -> pb.RaftPingResponse:
-        self.pings += 1
-        if not self.reads[address]:
-            raise Unreachable(address)
-        return pb.RaftPingResponse(node_id=self.node_ids[address], format=self.reads[address])
-
-    async def raise_format(self) -> None:
-        leader, store, writer = await self.leader()
-        await raise_format(leader.engine, store, writer, ping=self.ping)
-
-
-@pytest.mark.long
-async def test_new_fields_are_written_once_the_last_manager_is_upgraded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(raft_lab, "Ledger", Store)
-    monkeypatch.setattr(upgrade, "POLL_SECONDS", 0.01)
-    async with raft_lab.raft_lab(tmp_path, 3) as lab:
-        managers = Managers(lab)
-        leader, _, writer = await managers.leader()
-        await writer.write([Create(a_cluster(version=0))])
-
-        # The leader is upgraded, and a second one; the third does not know of promotions.
-        monkeypatch.setattr(formats, "FORMAT", 2)
-        monkeypatch.setattr(formats, "SINCE", {"Node.promotions": 2})
-        first, second, third = managers.reads
-        managers.reads |= {first: 2, second: 2}
-        promoted = replace(a_node("n2", version=0), promotions=1)
-        with pytest.raises(NotUpgradedYet, match=r"Node\.promotions is not available until all managers are upgraded"):
-            await writer.write([Create(promoted)])
-        await writer.write([Create(a_node("n1", version=0))])
-
-        # Another one leads from here on. The third is off for a while, and may come back as it was.
-        raising = asyncio.create_task(managers.raise_format())
-        await leader.engine.transfer_leadership()
-        raising.cancel()
-        await asyncio.wait({raising})
-        managers.reads[third] = 0
-        raising = asyncio.create_task(managers.raise_format())
-        _, store, writer = await managers.leader()
-        with pytest.raises(NotUpgradedYet):
-            await writer.write([Create(promoted)])
-
-        # An upgraded manager has taken over its address.
-        managers.reads[third], managers.node_ids[third], managers.pings = 2, managers.node_ids[first], 0
-        await eventually(lambda: managers.pings > 6 or raising.done())
-        with pytest.raises(NotUpgradedYet):
-            await writer.write([Create(promoted)])
-
-        managers.node_ids[third] = lab.members[2].member.node_id
-        await raising
-        assert store.view.cluster is not None
-        assert store.view.cluster.format == 2
-        version = await writer.write([Create(promoted)])
-        for member in lab.members:
-            await caught_up(member, version)
-            assert cast("Store", member.ledger).digest() == store.digest()
-
-        # A manager that is downgraded gets an error, and does not run with incomplete state.
-        stale = (await lab.followers())[0]
-        await stale.stop()
-        monkeypatch.setattr(formats, "FORMAT", 1)
-        await stale.start()
-        running, stale.task = stale.task, None
-        assert running is not None
-        with pytest.raises(ManagerTooOld, match="store format 2, and this one reads 1"):
-            await running
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.core.dispatcher.reports import TEXT_MAX, Report, fold
 from pyswarm.manager.core.scheduler.schedule import schedule
-from pyswarm.manager.store.formats import FORMAT, check_writable
+from pyswarm.manager.store.formats import check_writable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import NodeStatus, TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode, StateReason
@@ -21,8 +21,8 @@ UNPACKING = ReasonCode.UNPACKING.of(image="web:1", layer=2)
 SHOP = Scope(("shop",))
 
 
-def stored_report(reason: StateReason, format: int = FORMAT) -> TaskStatus:
-    snapshot = Snapshot.of(replace(a_cluster(), format=format), a_task("t1", node="n1", state=TaskState.ASSIGNED))
+def stored_report(reason: StateReason) -> TaskStatus:
+    snapshot = Snapshot.of(a_cluster(), a_task("t1", node="n1", state=TaskState.ASSIGNED))
     report = Report("n1", "t1", TaskStatus(TaskState.PREPARING, message="the text", reason=reason))
     (change,) = fold(snapshot, [report], now=1.0).changes
     check_writable([change], snapshot)
@@ -31,8 +31,7 @@ def stored_report(reason: StateReason, format: int = FORMAT) -> TaskStatus:
 
 
 @pytest.mark.parametrize("reason", [UNPACKING, ReasonCode.WRITER.of(storage="volume a", owner="b", activity="uses it")])
-def test_a_reported_reason_is_stored_once_all_managers_can_read_it(reason: StateReason) -> None:
-    assert stored_report(reason, format=3).reason is None
+def test_a_reported_reason_is_stored(reason: StateReason) -> None:
     assert stored_report(reason).reason == reason
 
 
@@ -55,27 +54,24 @@ def test_reported_arguments_are_bounded() -> None:
     assert stored_report(huge).reason.args == {"what": "w" * 10, "output": "o" * (TEXT_MAX - 10)}
 
 
-@pytest.mark.parametrize(("format", "code"), [(3, None), (FORMAT, ReasonCode.NO_SUITABLE_NODE)])
-def test_the_scheduler_writes_a_refusal_once_in_every_format(format: int, code: str | None) -> None:
+def test_the_scheduler_writes_a_refusal_once() -> None:
     service = a_service(spec=a_service_spec(constraints=("node.labels.disk==ssd",)))
     task = a_task("t1", service=service, state=TaskState.PENDING)
-    others = (replace(a_cluster(), format=format), a_node("n1"), service, a_revision(service))
+    others = (a_cluster(), a_node("n1"), service, a_revision(service))
     (change,) = schedule(Snapshot.of(*others, task), [task], now=1.0).changes
     refused = change.object
-    assert (refused.status.reason and refused.status.reason.code) == code
+    assert (refused.status.reason and refused.status.reason.code) == ReasonCode.NO_SUITABLE_NODE
     assert not schedule(Snapshot.of(*others, a_node("n2"), refused), [refused], now=2.0).changes
 
 
-@pytest.mark.parametrize(("format", "code"), [(3, None), (FORMAT, ReasonCode.UPDATE_PHASE)])
-def test_an_update_completes_in_every_format(format: int, code: str | None) -> None:
+def test_an_update_completes() -> None:
     world = World()
-    world.snapshot = Snapshot.of(replace(a_cluster(), format=format), *world.snapshot.nodes(), version=1)
     world.create(a_service_spec())
     world.settle()
     world.update(a_service_spec(image="registry.lab:5000/web:2"))
     world.settle()
     status = world.service("web").update_status
-    assert (status.message, status.reason and status.reason.code) == ("update completed", code)
+    assert (status.message, status.reason and status.reason.code) == ("update completed", ReasonCode.UPDATE_PHASE)
     assert "update completed" in explain(world.snapshot, "web", []).facts
 
 

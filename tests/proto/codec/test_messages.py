@@ -136,7 +136,7 @@ def test_enumerations_mean_the_same_by_every_number(name: str) -> None:
 
 def test_only_what_is_listed_stays_in_the_store() -> None:
     of_cluster = {"blacklist", "unlock_key", "older_certificates_until", "format", "logins", "restored_at"}
-    of_cluster |= {"is_floating_address_paused", "has_data_locations", "takes_inventories"}
+    of_cluster |= {"is_floating_address_paused", "has_data_locations", "is_migrating", "takes_inventories"}
     of_node = {"agent_certificate_since", "manager_certificate_since", "inventory"}
     of_nodes = {Node: of_node}
     of_services = {Service: {"logins", "identities"}, Task: {"attempt", "booking", "node_failures"}}

@@ -49,7 +49,7 @@ class Cluster:
     async def enter(self, root_ca: RootCA, *, manager_holds: RootCA | None = None) -> None:
         cluster = self.manager.store.view.cluster
         assert cluster is not None
-        await self.manager.writer.write([Update(replace(cluster, root_ca=root_ca, format=3))])
+        await self.manager.writer.write([Update(replace(cluster, root_ca=root_ca))])
         write(self.manager.certificates, ROOTS.issued_in(manager_holds or root_ca, "m1", Role.MANAGER))
 
     async def explained_failure(self) -> SwarmError:
@@ -65,9 +65,7 @@ class Cluster:
 async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     async with CAManager(tmp_path, ca=ROOTS.old).serving() as manager:
         cluster = Cluster(tmp_path, manager)
-        stored = manager.store.view.cluster
-        assert stored is not None
-        await manager.writer.write([Create(a_node("n1")), Update(replace(stored, format=3))])
+        await manager.writer.write([Create(a_node("n1"))])
         yield cluster
         await cluster.pool.close()
 

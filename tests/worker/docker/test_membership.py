@@ -8,11 +8,8 @@ import pytest
 from aiohttp import web
 from lib.fakes.docker_engine import error, fake_engine
 from lib.pki.ca_manager import CAManager
-from msgspec.structs import replace
 
 from pyswarm.common.node.node_record import NodeRecord, read_node_record
-from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.errors import FailedPrecondition, JoinTokenInvalid, SwarmError, Unavailable
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker import node_file
@@ -40,9 +37,6 @@ class Machine:
 
     async def _respond(self, request: web.BaseRequest) -> web.Response:
         return web.json_response(self.version if request.path == "/version" else self.info)
-
-    async def set_format(self, stored_format: int) -> None:
-        await self.manager.writer.write([Update(replace(self.manager.store.view.cluster, format=stored_format))])
 
     async def join(self, token: str = "") -> NodeRecord:
         return await membership.join(
@@ -75,7 +69,6 @@ async def machine(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.
 
 
 async def test_a_node_joins_once_with_the_engines_name_and_reports_its_status(machine: Machine):
-    await machine.set_format(FORMAT)
     assert await membership.status(machine.paths) is None
     node = await machine.join()
     assert read_node_record(machine.paths.node_file) == node
@@ -94,20 +87,13 @@ async def test_a_node_joins_once_with_the_engines_name_and_reports_its_status(ma
     assert (status.has_session, status.engine) == (True, "Docker Engine 24.0.7, windows/x86_64")
 
 
-async def test_managers_that_are_not_all_upgraded_admit_no_such_node(machine: Machine):
-    await machine.set_format(2)
-    await machine.check_refused(FailedPrecondition, "until all managers are upgraded")
-
-
 async def test_a_manager_token_and_a_wrong_token_are_refused(machine: Machine):
-    await machine.set_format(FORMAT)
     tokens = machine.manager.ca.root.join_tokens
     await machine.check_refused(FailedPrecondition, "can only be a worker", tokens.manager)
     await machine.check_refused(JoinTokenInvalid, "token", tokens.worker[:-1] + "ab"[tokens.worker.endswith("a")])
 
 
 async def test_an_engine_that_cannot_be_used_is_refused(machine: Machine):
-    await machine.set_format(FORMAT)
     machine.info["Swarm"] = {"LocalNodeState": "active"}
     await machine.check_refused(FailedPrecondition, "part of a Docker swarm")
     machine.version["ApiVersion"] = "1.40"
@@ -129,7 +115,6 @@ async def test_secrets_are_removed_even_if_the_node_record_is_damaged(tmp_path: 
 async def test_a_node_leaves_while_its_engine_is_down(machine: Machine, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(membership, "LEAVE_SESSION_SECONDS", 0)
     monkeypatch.setattr("pyswarm.common.node.settings_file.configure", lambda **_: None)
-    await machine.set_format(FORMAT)
     node = await machine.join()
     machine.socket.unlink()
     (warning,) = await membership.leave(machine.paths, files=SecretFiles(machine.paths.run / "secrets"))

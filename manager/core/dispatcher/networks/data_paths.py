@@ -13,8 +13,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.manager.store.formats import can_store
-from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 
 ROUTED_MAX: Final = 64
@@ -31,11 +29,6 @@ PROBLEMS_MAX: Final = 16
 TEXT_MAX: Final = 500
 
 _QUOTED_LENGTH_MAX: Final = 60
-
-
-def can_store_network_fields(snapshot: Snapshot) -> bool:
-    """Whether all managers can read data paths, node numbers, network problems and `TaskStatus.is_shut`."""
-    return can_store(snapshot, "NodeDescription.data_path")
 
 
 def sanitize_data_path(reported: DataPath) -> DataPath:

@@ -2,11 +2,12 @@
 
 from typing import Final
 
-from msgspec.structs import fields, replace
+from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.conditions import Conditions, sanitize_conditions
 from pyswarm.manager.core.dispatcher.networks.data_paths import sanitize_data_path
-from pyswarm.manager.store.formats import SINCE
+from pyswarm.manager.store.formats import SINCE, has_older_managers
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.conditions import NodeCondition
@@ -16,20 +17,14 @@ from pyswarm.proto.v1 import ca_pb2, dispatcher_pb2
 DESCRIPTION_BYTES_MAX: Final = 64 * 1024
 """Every node change rewrites the description, so one too large for a Raft entry would bring down every leader."""
 
-_NEWER_FIELDS: Final = tuple(
-    (field.name, since, getattr(NodeDescription(), field.name))
-    for field in fields(NodeDescription)
-    if (since := SINCE.get(f"NodeDescription.{field.name}"))
-)
-"""Name, format and default of each field that the first stored format did not have."""
+_NEW_FIELDS: Final = tuple(name for name in NodeDescription.__struct_fields__ if f"NodeDescription.{name}" in SINCE)
 
 
 def description_in(request: ca_pb2.IssueNodeCertificateRequest | dispatcher_pb2.OpenSessionRequest) -> NodeDescription:
     """Return the description in a request. Raises InvalidArgument when the request is too large.
 
-    In a join request, fields newer than the first stored format are dropped. The node sends them again when it opens a
-    session, where they are held back until all managers can read them. `runtime` is always kept, so that a Docker
-    Engine node is never promoted.
+    Of a join request, only the basic facts are kept; the node sends the rest when it opens a session. They include
+    `runtime`, so that a Docker Engine node is never promoted.
     """
     size = request.ByteSize()
     if isinstance(request, dispatcher_pb2.OpenSessionRequest):
@@ -41,18 +36,23 @@ def description_in(request: ca_pb2.IssueNodeCertificateRequest | dispatcher_pb2.
         )
     description = from_message(request.description, NodeDescription)
     if not isinstance(request, dispatcher_pb2.OpenSessionRequest):
-        return replace(description_for_format(description, 1), runtime=description.runtime)
+        return NodeDescription(
+            hostname=description.hostname,
+            platform=description.platform,
+            resources=description.resources,
+            engine_version=description.engine_version,
+            engine_labels=description.engine_labels,
+            runtime=description.runtime,
+        )
     path = description.data_path
     return description if path is None else replace(description, data_path=sanitize_data_path(path))
 
 
-def description_for_format(description: NodeDescription, stored_format: int) -> NodeDescription:
-    """Return a description without the fields that managers of this stored format cannot read."""
-    path = description.data_path
-    if path is not None and path.local_address and stored_format < SINCE["DataPath.local_address"]:
-        description = replace(description, data_path=replace(path, local_address=""))
-    defaults = {name: default for name, since, default in _NEWER_FIELDS if since > max(stored_format, 1)}
-    return replace(description, **defaults) if defaults else description
+def storable_description(snapshot: Snapshot, description: NodeDescription) -> NodeDescription:
+    """Leave out what an older manager could not read. After the migration, every node opens a new session."""
+    if not has_older_managers(snapshot):
+        return description
+    return replace(description, **{name: getattr(NodeDescription(), name) for name in _NEW_FIELDS})
 
 
 def conditions_in(message: dispatcher_pb2.NodeConditions) -> Conditions:

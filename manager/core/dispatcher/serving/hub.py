@@ -165,7 +165,6 @@ class Dispatcher:
             self._must_notify_all.set()
             await self.networks.begin(snapshot, self.store.history())
             self._wake_all(WakeReason.TASKS)
-            self._recheck_format()
             events = 0
             async for commit in commits:
                 events += len(commit.events)
@@ -247,7 +246,6 @@ class Dispatcher:
                 self._notify(reboots.operation.step.node_id)
 
     def _route_cluster(self, event: Event) -> None:
-        self._recheck_format()
         if changes_logins(event) or _ticket_key(event.old) != _ticket_key(event.object):
             self._wake_all(WakeReason.TASKS)
         if changes_data_path_roles(event):
@@ -275,11 +273,6 @@ class Dispatcher:
             is_used = snapshot.cluster is not None and snapshot.cluster.floating_address
             kinds: tuple[Kind, ...] = ("cluster", "node") if is_used else ("cluster",)
             await self.store.wait_for_change(snapshot.version, kinds)
-
-    def _recheck_format(self) -> None:
-        """Write what had to wait for the last manager's upgrade, if that has happened."""
-        self.nodes.node_writer.recheck_format()
-        self.reports.recheck_format()
 
     def _wake(self, node_id: str, cause: WakeReason = WakeReason.TASKS) -> None:
         for callback in self._assignment_listeners.get(node_id, ()):

@@ -27,7 +27,6 @@ from pyswarm.manager.core.dispatcher.serving.outage import mark_unknown, probe_u
 from pyswarm.manager.core.dispatcher.serving.state_writer import StateWriter
 from pyswarm.manager.core.orchestrator.reinstatement import reinstate_tasks
 from pyswarm.manager.store.changes import Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -136,11 +135,8 @@ class NodeWatch:
             if self._after_outage or (node.status.state is NodeState.UNKNOWN and not is_silent(node))
         ]
         self._liveness.expect(expected, now=self._now(), after_outage=unheard)
-        # Without stored announcements the cluster is being upgraded, so any manager may be restarting.
-        has_announcements = can_store(self._store.view, "NodeStatus.is_restarting")
         for node in expected.values():
-            is_restarting = node.status.is_restarting if has_announcements else node.manager_status is not None
-            if is_restarting and node.id not in self._ends and not self._after_outage:
+            if node.status.is_restarting and node.id not in self._ends and not self._after_outage:
                 self._liveness.pause(node.id, now=self._now())
         async with asyncio.TaskGroup() as group:
             if self._after_outage:
@@ -271,7 +267,7 @@ class NodeWatch:
         started_at = self._now()
         self._liveness.register(node_id, session_id, now=started_at)
         self._changed.set()
-        self.node_writer.opened(node_id, description, conditions)
+        self.node_writer.opened(node_id, conditions)
         self._registrations[session_id] = node_id, started_at
         try:
             await self._may_open.wait()
@@ -359,8 +355,7 @@ class NodeWatch:
         if node is None:
             return Plan()
         left = self._in_state(node, NodeState.DOWN, "the node has left the cluster")
-        if snapshot.cluster is not None and can_store(snapshot, "NodeStatus.has_left"):
-            left = replace(left, status=replace(left.status, has_left=True, conditions=()))
+        left = replace(left, status=replace(left.status, has_left=True, conditions=()))
         return Plan((Update(left),), why="the node reported that it has left")
 
     async def pause(self, node_id: str, session_id: str) -> None:
@@ -373,7 +368,7 @@ class NodeWatch:
     def _plan_restart(self, node_id: str, session_id: str, snapshot: Snapshot) -> Plan:
         """Store a manager's restart announcement, so that the next leader also grants the longer grace period."""
         node = snapshot.node(node_id)
-        if node is None or node.manager_status is None or not can_store(snapshot, "NodeStatus.is_restarting"):
+        if node is None or node.manager_status is None:
             return Plan()
         if not self._liveness.is_current(node_id, session_id):
             return Plan()

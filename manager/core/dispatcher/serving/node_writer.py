@@ -1,7 +1,6 @@
 """Write what the leader learns about nodes during their sessions: descriptions, network problems and conditions.
 
-A node is written only when something has changed, in batches with other nodes. Fields that older managers could not
-read are kept here for as long as the session lasts, and are written when the cluster's format is raised.
+A node is written only when something has changed, in batches with other nodes.
 """
 
 import asyncio
@@ -16,11 +15,10 @@ from pyswarm.manager.core.dispatcher.conditions import Conditions, merge_conditi
 from pyswarm.manager.core.dispatcher.floating_address import sanitize_floating_status
 from pyswarm.manager.core.dispatcher.networks.data_paths import storable_problems
 from pyswarm.manager.core.dispatcher.networks.node_numbers import NUMBER_MAX, NodeNumbers
-from pyswarm.manager.core.dispatcher.serving.descriptions import description_for_format
+from pyswarm.manager.core.dispatcher.serving.descriptions import storable_description
 from pyswarm.manager.core.leader.runner import retry_transient
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.store.changes import Change, Update
-from pyswarm.manager.store.formats import FORMAT, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
@@ -49,9 +47,6 @@ class NodeWriter:
         self._writer = writer
         self._clock = clock
         self._numbers: NodeNumbers | None = None
-        self._format = _format_of(store.view)
-        self._descriptions: dict[str, NodeDescription] = {}
-        """The full description of each connected node whose description the cluster's format can store only in part."""
         self._network_problems: dict[str, tuple[NetworkTrouble, ...]] = {}
         self._opened_at: dict[str, float] = {}
         self._with_silent_peers: set[str] = set()
@@ -64,16 +59,14 @@ class NodeWriter:
         """Nodes that may differ from what is stored, in the order in which they changed."""
         self._is_due = asyncio.Event()
 
-    def opened(self, node_id: str, description: NodeDescription, conditions: Conditions) -> None:
+    def opened(self, node_id: str, conditions: Conditions) -> None:
         """Record what a node reports when it opens a session. The caller writes it, through `with_description`."""
         self._reported[node_id] = conditions
         self._opened_at[node_id] = self._clock.monotonic()
-        if description_for_format(description, _format_of(self._store.view)) != description:
-            self._descriptions[node_id] = description
 
     def with_description(self, snapshot: Snapshot, node: Node, description: NodeDescription) -> Node:
         """Return the node with its conditions, as much of `description` as may be stored, and a number for the mesh."""
-        description, number = description_for_format(description, _format_of(snapshot)), node.number
+        description, number = storable_description(snapshot, description), node.number
         path = description.data_path
         if not number and (path is not None or description.runtime == DOCKER_RUNTIME):
             self._numbers = self._numbers or NodeNumbers(snapshot)
@@ -81,7 +74,7 @@ class NodeWriter:
             if not number and path is not None:
                 path = DataPath(routed=path.routed, lacks=f"all {NUMBER_MAX:,} node numbers are in use")
                 description = replace(description, data_path=path)
-        return self._with_conditions(snapshot, replace(node, number=number, description=description))
+        return self._with_conditions(replace(node, number=number, description=description))
 
     def note_network_problems(self, node_id: str, problems: tuple[NetworkTrouble, ...]) -> None:
         self._network_problems[node_id] = problems
@@ -112,7 +105,6 @@ class NodeWriter:
 
     def ended(self, node_id: str) -> None:
         """Forget what a node reported: its next session reports it again. Its last conditions stay stored."""
-        self._descriptions.pop(node_id, None)
         self._network_problems.pop(node_id, None)
         self._with_silent_peers.discard(node_id)
         self._opened_at.pop(node_id, None)
@@ -121,13 +113,6 @@ class NodeWriter:
 
     def removed(self, node_id: str) -> None:
         self._observed.pop(node_id, None)
-
-    def recheck_format(self) -> None:
-        """Mark all tracked nodes as dirty if the cluster's format has been raised."""
-        if (current := _format_of(self._store.view)) != self._format:
-            self._format = current
-            for node_id in (*self._reported, *self._observed):
-                self.mark_dirty(node_id)
 
     async def run(self) -> None:
         while True:
@@ -149,7 +134,7 @@ class NodeWriter:
         for node_id in tuple(islice(self._dirty, BATCH_SIZE)):
             del self._dirty[node_id]
             node = snapshot.node(node_id)
-            if node is not None and (changed := self._up_to_date(snapshot, node, alive_numbers)) != node:
+            if node is not None and (changed := self._up_to_date(node, alive_numbers)) != node:
                 changes.append(Update(changed))
                 self._dirty[node_id] = None  # at the end, so that nodes that keep changing do not starve the others
         return changes
@@ -159,26 +144,15 @@ class NodeWriter:
         nodes = (snapshot.node(id) for id, opened_at in self._opened_at.items() if opened_at <= opened_before)
         return {node.number for node in nodes if node is not None and node.status.state is NodeState.READY}
 
-    def _up_to_date(self, snapshot: Snapshot, node: Node, alive_numbers: Container[int]) -> Node:
-        if (
-            node.id in self._network_problems
-            and not is_lost(node)
-            and can_store(snapshot, "NodeStatus.network_troubles")
-        ):
+    def _up_to_date(self, node: Node, alive_numbers: Container[int]) -> Node:
+        if node.id in self._network_problems and not is_lost(node):
             problems = storable_problems(self._network_problems[node.id], alive_numbers)
             node = replace(node, status=replace(node.status, network_troubles=problems))
-        if node.id in self._floating and can_store(snapshot, "Node.floating"):
-            floating = self._floating[node.id]
-            if floating is not None and not can_store(snapshot, "FloatingStatus.interfaces"):
-                floating = replace(floating, interfaces=())
-            node = replace(node, floating=floating)
-        if node.id in self._descriptions:
-            return self.with_description(snapshot, node, self._descriptions[node.id])
-        return self._with_conditions(snapshot, node)
+        if node.id in self._floating:
+            node = replace(node, floating=self._floating[node.id])
+        return self._with_conditions(node)
 
-    def _with_conditions(self, snapshot: Snapshot, node: Node) -> Node:
-        if not can_store(snapshot, "NodeStatus.conditions"):
-            return node
+    def _with_conditions(self, node: Node) -> Node:
         conditions = merge_conditions(
             node.status.conditions,
             reported=self._reported.get(node.id),
@@ -186,7 +160,3 @@ class NodeWriter:
             now=self._clock.now(),
         )
         return replace(node, status=replace(node.status, conditions=conditions))
-
-
-def _format_of(snapshot: Snapshot) -> int:
-    return FORMAT if snapshot.cluster is None else snapshot.cluster.format

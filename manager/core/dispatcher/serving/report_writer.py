@@ -6,11 +6,9 @@ from functools import partial
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
-from pyswarm.manager.core.dispatcher.networks.data_paths import can_store_network_fields
 from pyswarm.manager.core.dispatcher.prefetch import reported_task_id
 from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.store.changes import Change, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import SwarmError, Unavailable
@@ -44,11 +42,6 @@ class ReportWriter:
         self._in_flight: list[Call] = []
         self._has_work = asyncio.Event()
         self._drained = asyncio.Event()
-        self._deferred: dict[str, Report] = {}
-        """By task: its last report, if that has a field which not all managers can read yet."""
-        self._due: dict[str, Report] = {}
-        """Deferred reports to rewrite now that the format has been raised. Each write includes some of them."""
-        self._format = 0
 
     async def write(self, reports: list[Report]) -> None:
         """Write reports and return once they are committed. Reports that arrive during a write go into the next one.
@@ -63,11 +56,6 @@ class ReportWriter:
         self._waiting.append((reports, done))
         self._has_work.set()
         await done
-
-    def recheck_format(self) -> None:
-        """Wake the writer to retry deferred reports, because the cluster's format may have been raised."""
-        if self._deferred:
-            self._has_work.set()
 
     async def run(self) -> None:
         while True:
@@ -105,11 +93,6 @@ class ReportWriter:
     async def _write(self, reports: list[Report]) -> None:
         """Write the changes from the reports, in parts. Reports that conflict with other writes are retried."""
         now = self._clock.now()
-        reports = [*self._take_due(reports), *reports]
-        if not can_store(self._store.view, "TaskStatus.listeners"):
-            self._defer(reports)
-        if not reports:
-            return
         for _ in range(ATTEMPTS):
             plan = fold(self._store.view, reports, now=now)
             if not plan.changes:
@@ -122,30 +105,6 @@ class ReportWriter:
             conflicting_ids = {_task_id(change) for part in outcome.conflicted_parts for change in part.changes}
             reports = [report for report in reports if reported_task_id(report.task_id) in conflicting_ids]
         raise outcome.conflicted_parts[0].conflict
-
-    def _take_due(self, newer: list[Report]) -> list[Report]:
-        cluster = self._store.view.cluster
-        if cluster is not None and cluster.format != self._format:
-            self._format, self._due, self._deferred = cluster.format, self._due | self._deferred, {}
-        if not self._due:
-            return []
-        for report in newer:
-            if (due := self._due.get(report.task_id)) is not None and due.node_id == report.node_id:
-                del self._due[report.task_id]
-        if len(self._due) > REPORTS_PER_WRITE:
-            self._has_work.set()
-        return [self._due.popitem()[1] for _ in range(min(len(self._due), REPORTS_PER_WRITE))]
-
-    def _defer(self, reports: list[Report]) -> None:
-        for report in reports:
-            task = self._store.view.task(report.task_id)
-            if task is None or task.node_id != report.node_id:
-                continue
-            is_shut = report.status.is_shut and not can_store_network_fields(self._store.view)
-            if (is_shut or report.status.listeners is not None) and not report.status.state.is_terminal:
-                self._deferred[task.id] = report
-            else:
-                self._deferred.pop(task.id, None)
 
 
 def _answer(done: asyncio.Future[None], failure: SwarmError | None) -> None:

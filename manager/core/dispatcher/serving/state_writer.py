@@ -53,7 +53,7 @@ class StateWriter:
         changes: list[Change] = []
         for node_id, state in tuple(islice(self._pending.items(), BATCH_SIZE)):
             node = self._store.view.node(node_id)
-            changed = None if node is None else updated_node(self._store.view, node, state, now=self._clock.now())
+            changed = None if node is None else updated_node(node, state, now=self._clock.now())
             if changed is None:
                 del self._pending[node_id]
             else:

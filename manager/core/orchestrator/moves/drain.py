@@ -12,7 +12,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.mount_claims import has_exclusive_mount, has_writable_mount
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.rules.tasks.health import assess
 from pyswarm.common.rules.tasks.slot_health import stable_at
 from pyswarm.common.rules.tasks.slot_history import SlotKey
@@ -87,7 +86,7 @@ def starts_first(snapshot: Snapshot, service: Service) -> bool:
     Tasks that write a volume or a host path overlap only if the move order is explicitly start-first, and never if the
     mount is exclusive. Tasks of a stable slot never overlap, nor do those that share an identity.
     """
-    if service.spec.stable_slots or keeps_of(service).identity:
+    if service.spec.stable_slots or service.keeps.identity:
         return False
     order, template = service.spec.move_config.order, service.spec.task_template
     if order is not UpdateOrder.UNSET:

@@ -20,7 +20,6 @@ from pyswarm.common.rules.tasks.stop_order import direct_dependents, wait_limits
 from pyswarm.common.rules.tasks.task_waits import waits_for_volume_operation
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.manager.core.allocator.network_usage import networks_of
-from pyswarm.manager.core.legacy import tasks as legacy
 from pyswarm.manager.core.orchestrator.moves.drain import drain_deadline, starts_first
 from pyswarm.manager.core.orchestrator.moves.volume_moves import eviction_deadline
 from pyswarm.manager.core.orchestrator.slots import Slot, slots_of
@@ -195,7 +194,7 @@ class DrainOrder:
         snapshot, node = self._snapshot, self._node
         present = [task for task in snapshot.tasks_of_node(node.id) if not is_dead(task)]
         slots: dict[str, set[SlotKey]] = {}
-        for task in (*present, *snapshot.found_by(Task, "drained", node.id), *legacy.drained_tasks(snapshot, node)):
+        for task in (*present, *snapshot.found_by(Task, "drained", node.id)):
             slots.setdefault(task.service_id, set()).add(task.slot)
         return slots
 

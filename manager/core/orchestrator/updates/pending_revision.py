@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from pyswarm.common.specs.storage.cluster_volumes import without_cluster_options
 from pyswarm.common.specs.storage.image_mounts import without_seeds
-from pyswarm.manager.core.legacy.restart_steps import with_restarts_apart
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task
@@ -55,10 +54,10 @@ def differs_only_in_placement(revision: Revision, service: Service) -> bool:
     """
     if revision.ports != service.ports:
         return False
-    template = _comparable(service, service.spec.task_template)
-    old = with_in_place_files(_comparable(service, revision.task_template), template)
+    template = _comparable(service.spec.task_template)
+    old = with_in_place_files(_comparable(revision.task_template), template)
     return replace(old, placement=Placement()) == replace(template, placement=Placement())
 
 
-def _comparable(service: Service, template: TaskSpec) -> TaskSpec:
-    return without_cluster_options(without_seeds(with_restarts_apart(service, template)))
+def _comparable(template: TaskSpec) -> TaskSpec:
+    return without_cluster_options(without_seeds(template))

@@ -29,7 +29,6 @@ from pyswarm.common.rules.tasks.served_ports import (
 from pyswarm.common.rules.tasks.slot_history import SlotKey
 from pyswarm.manager.core.orchestrator.moves.drain import reason_to_move
 from pyswarm.manager.core.orchestrator.slots import Slot
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import PortWait, Service, Task
 from pyswarm.proto.model.states import TaskState
@@ -97,13 +96,12 @@ class PortWaits:
 
     def changed_tasks(self, created_ids: Collection[str]) -> Iterator[Task]:
         """Yield the new tasks that get a wait, and the tasks whose hold or wait ends."""
-        may_wait = can_store(self._snapshot, "Task.port_wait")
         for slot in self._slots.values():
             for task in slot.live:
                 wait = task.port_wait
                 if wait is not None:
                     wait = self._updated_wait(slot, task, wait)
-                elif may_wait and task.id in created_ids:
+                elif task.id in created_ids:
                     wait = self._first_wait(slot, task)
                 if wait is not task.port_wait:
                     yield replace(task, port_wait=wait)

@@ -36,7 +36,6 @@ from pyswarm.manager.core.tasks.prefetch import (
     with_prefetch,
 )
 from pyswarm.manager.core.tasks.transitions import with_desired_state
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Prefetch, Service, Task
 from pyswarm.proto.model.states import Availability, PrefetchState, TaskState
@@ -68,8 +67,6 @@ class PrefetchPolicy:
 
     def task_to_keep(self, slot: Slot) -> Task | None:
         """Return the task that stays while the slot's next one prefetches; None if there is no need for a prefetch."""
-        if not can_store(self._snapshot, "Task.prefetch"):
-            return None
         task = self._most_useful_task(slot)
         if task is None or self._is_stranded(task):
             return None

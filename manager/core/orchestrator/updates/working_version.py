@@ -22,7 +22,6 @@ from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.prefetch import fits_nowhere, pulled_node_id
 from pyswarm.manager.core.tasks.revisions import has_dependencies
 from pyswarm.manager.core.tasks.rooms import room_of
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task, revision_id
 from pyswarm.proto.model.states import TaskState
@@ -30,8 +29,6 @@ from pyswarm.proto.model.states import TaskState
 
 def working_version_for_update(snapshot: Snapshot, service: Service) -> int:
     """Return the `working_version` to store with the service's next spec version."""
-    if not can_store(snapshot, "Service.working_version"):
-        return 0
     if service.fallback_version:
         return service.fallback_version
     slots = slots_of(service, snapshot.tasks_by_id(service.id).values())

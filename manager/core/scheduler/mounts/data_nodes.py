@@ -37,7 +37,7 @@ def place_with_data(task: Task, destination: Destination, group: PlacementGroup)
     """Book the task on a node with its data, or return why it waits. Return None if it may go to any node."""
     snapshot = group.snapshot
     revision = group.revision
-    must_wait = destination.is_required and waits_for_data(snapshot, snapshot.service(revision.service_id))
+    must_wait = destination.is_required and waits_for_data(snapshot.service(revision.service_id))
     volume_nodes = destination.volume_nodes
     if not volume_nodes:
         return None

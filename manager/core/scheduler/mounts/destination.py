@@ -94,7 +94,7 @@ def _own_copies(
         copy, latest = locations.of_slot(name, slot, storage), locations.latest_of_slot(name, slot, storage)
         if copy is None or latest is None:
             continue
-        if copy.use.state is UseState.UNCERTAIN and waits_for_data(locations.snapshot, service):
+        if copy.use.state is UseState.UNCERTAIN and waits_for_data(service):
             candidates = _uncertain_copies(locations, service.spec, slot, storage)
             copies = _allowed(locations, template, candidates) or candidates
         else:

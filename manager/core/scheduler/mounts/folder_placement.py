@@ -14,7 +14,6 @@ from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.common.rules.storage.host_folders import FOLDER_LABEL, awaited_folder, project_stack, protected_folders
 from pyswarm.common.rules.tasks.restart_tracker import tracker_of
 from pyswarm.common.specs.storage.failover import always_fails_over
-from pyswarm.manager.core.legacy.tasks import with_earlier_attempts
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.core.volumes.host_folders import stack_folders
@@ -132,15 +131,7 @@ class FolderGroup:
         """Return the nodes from which the slot was withdrawn since it last ran or changed, with the folder of each."""
         if not self._may_wait:
             return {}  # no node turns it away any more
-        tracker = tracker_of(task if task.earlier is not None else self._upgraded_tasks.get(task.id, task))
-        return {folder.node_id: folder.path for folder in tracker.lacked_folders}
-
-    @cached_property
-    def _upgraded_tasks(self) -> dict[str, Task]:
-        snapshot = self._locations.snapshot
-        service = snapshot.service_by_name(self._spec.name)
-        tasks = () if service is None else with_earlier_attempts(service, snapshot.tasks_of_service(service.id))
-        return {task.id: task for task in tasks}
+        return {folder.node_id: folder.path for folder in tracker_of(task).lacked_folders}
 
 
 def _is_on_its_node(task: Task) -> bool:

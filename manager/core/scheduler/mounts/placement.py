@@ -139,7 +139,7 @@ class _MountPlacer:
     def _only_node_id(self, task: Task, destination: Destination | None) -> str:
         """Return the node to which the task's data ties it, or "" if it may get another."""
         if destination is not None and destination.volume_nodes:
-            must_wait = destination.is_required and waits_for_data(self._group.snapshot, self._service)
+            must_wait = destination.is_required and waits_for_data(self._service)
             return destination.volume_nodes[0].node_id if must_wait and len(destination.volume_nodes) == 1 else ""
 
         route = None if self._folder_group is None else self._folder_group.route(task.slot)

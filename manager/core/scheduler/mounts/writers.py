@@ -20,7 +20,6 @@ from pyswarm.common.rules.storage.mount_claims import (
     claims_of,
     slot_values,
 )
-from pyswarm.common.rules.storage.persistence import keeps_of
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, single_node_volumes
 from pyswarm.manager.core.scheduler.mounts.node_claims import depends_on_hostname, depends_on_node, node_claims
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
@@ -216,7 +215,7 @@ class WriterTable:
     ) -> tuple[Writer, Claim] | None:
         """Return an earlier task of a sole writer that is not known to have stopped, and what it may still write."""
         service = snapshot.service(task.service_id)
-        if service is None or not keeps_of(service).is_sole_writer:
+        if service is None or not service.keeps.is_sole_writer:
             return None
 
         holders = list(predecessors)

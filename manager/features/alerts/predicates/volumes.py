@@ -9,7 +9,6 @@ from pyswarm.common.docker_api.cluster_volume_json import UNUSABLE_STATES, Clust
 from pyswarm.common.values.human import utc_time
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.core.volumes.data_sources import local_data_problem
-from pyswarm.manager.core.volumes.locations import location_records
 from pyswarm.manager.features.alerts.predicates.findings import Findings, Unknown, node_down_key
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.status import cluster_status
@@ -37,7 +36,7 @@ def volume_alerts(snapshot: Snapshot, pools: PoolReports, *, now: float) -> Find
     users = ClusterUsers(snapshot)
     for volume in (
         *snapshot.all(ManagedVolume),
-        *(unrecorded_volumes(snapshot) if location_records(snapshot).count("location") else ()),
+        *(unrecorded_volumes(snapshot) if snapshot.count("location") else ()),
     ):
         yield from _backup_alerts(snapshot, volume, now)
         if (problem := local_data_problem(snapshot, volume)) is not None and _is_needed(snapshot, volume):

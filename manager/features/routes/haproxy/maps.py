@@ -6,8 +6,8 @@ lookups for any number of routes: by its host, by the wildcard above it, and by 
 A request is looked up as HOST + PATH + "/?". The key "shop.test/api/" therefore matches /api and everything below it
 but not /apis, and the longer key "shop.test/api/?" matches only /api: a path cannot contain a question mark.
 
-A value is SECTION/ROUTE_ID/ADDRESS:PORT. Managers of the third release write and read only ADDRESS:PORT
-(`third_release_maps`), and the functions that read maps accept both forms.
+A value is SECTION/ROUTE_ID/ADDRESS:PORT. A map that an early release has stored has only ADDRESS:PORT, until the
+proxy's files are next written.
 """
 
 import re
@@ -181,16 +181,6 @@ def parse_route_maps(files: Mapping[str, bytes]) -> dict[str, dict[str, str]]:
     return {
         protocol: dict(line.split() for line in files.get(f"{protocol}.map", b"").decode().splitlines())
         for protocol in ("http", "https")
-    }
-
-
-def third_release_maps(files: Mapping[str, bytes]) -> dict[str, bytes]:
-    """Return the maps in the files of `render` by name, in the form from which that release reads handovers."""
-    return {
-        f"{protocol}.map": "".join(
-            f"{key} {value.rpartition('/')[2] or NOT_FOUND}\n" for key, value in values.items()
-        ).encode()
-        for protocol, values in parse_route_maps(files).items()
     }
 
 

@@ -14,7 +14,6 @@ from pyswarm.manager.api.caller import caller_rights, in_callers_thread
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.volumes.cluster_users import ClusterUsers
 from pyswarm.manager.core.volumes.data_sources import local_data_problem
-from pyswarm.manager.core.volumes.locations import location_records
 from pyswarm.manager.features.volumes.cluster.pools import PoolReports
 from pyswarm.manager.features.volumes.cluster.requests import (
     create,
@@ -57,7 +56,7 @@ class VolumesServicer(StoreServicer, volumes_pb2_grpc.VolumesServicer):
         self, request: pb.ListManagedVolumesRequest, context: Any
     ) -> pb.ListManagedVolumesResponse:
         snapshot = await self._read()
-        may_have_unrecorded = request.with_unrecorded and location_records(snapshot).count("location")
+        may_have_unrecorded = request.with_unrecorded and snapshot.count("location")
         if not snapshot.count("volume") and not self._pools.by_node and not may_have_unrecorded:
             return pb.ListManagedVolumesResponse()
         # Thousands of volumes, each with its schedule, are too slow for the event loop.

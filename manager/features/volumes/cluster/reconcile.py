@@ -32,7 +32,6 @@ from pyswarm.manager.features.volumes.results import TEXT_LENGTH_MAX
 from pyswarm.manager.features.volumes.schedule import RECORDS_PER_PLAN_MAX
 from pyswarm.manager.features.volumes.sets import nodes_with_volume
 from pyswarm.manager.store.changes import Change, Create, Delete, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import (
     ClusterVolume,
@@ -85,7 +84,7 @@ def _replace_new_volumes(snapshot: Snapshot, node_id: str, pool: PoolState, now:
 
 def _recovered_records(snapshot: Snapshot, node_id: str, pool: PoolState, now: float) -> Iterator[ManagedVolume]:
     """Yield records for active copies that have none, so that a deploy does not put an empty volume in their place."""
-    if not pool.confirmed_unrecorded_ids or not can_store(snapshot, ManagedVolume.__name__):
+    if not pool.confirmed_unrecorded_ids:
         return
     remaining = max(0, COPIES_MAX - len(snapshot.ids_by(ManagedVolume, "node", node_id)))
     for entry in list(filter(_has_active_copy, _unrecorded_entries(snapshot, pool)))[:remaining]:
@@ -137,7 +136,7 @@ def _reconcile_volume(
     entry = pool.volumes.get(volume.id)
     if entry is not None:
         volume = _check_epoch(snapshot, volume, node_id, entry)
-        volume = _check_replica(snapshot, volume, node_id, entry, pool.received_at)
+        volume = _check_replica(volume, node_id, entry, pool.received_at)
 
     # Any other difference from the record may come from a job that has run since the report.
     if _is_being_changed(snapshot, volume) or not pool.is_newer_than(volume):
@@ -167,11 +166,11 @@ def _check_epoch(snapshot: Snapshot, volume: ManagedVolume, node_id: str, entry:
 
 
 def _check_replica(
-    snapshot: Snapshot, volume: ManagedVolume, node_id: str, entry: pb.PoolVolumeReport, received_at: float
+    volume: ManagedVolume, node_id: str, entry: pb.PoolVolumeReport, received_at: float
 ) -> ManagedVolume:
     """Record how recent the node's replica is, and that the node has the volume's device."""
     if entry.standby_epoch and entry.HasField("standby_age_seconds"):
-        volume = with_replica_time(snapshot, volume, received_at - entry.standby_age_seconds)
+        volume = with_replica_time(volume, received_at - entry.standby_age_seconds)
 
     device = cluster_of(volume).device
     has_device = device is not None and entry.device.id == device.id

@@ -17,7 +17,6 @@ from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.volumes.cluster_state import (
     SNAPSHOTS_MAX,
-    check_options_storable,
     cluster_of,
     current_operation,
     find_cluster_volume,
@@ -44,7 +43,6 @@ from pyswarm.manager.features.volumes.sets import nodes_with_volume, services_us
 from pyswarm.manager.features.volumes.transitions import plan_takeover
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.changes import Create, Delete, NewId, Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, OutOfSequence
@@ -68,11 +66,8 @@ def create(
 ) -> Plan:
     """Plan a new cluster volume. The plan is empty if it exists and the request has the same options or none."""
     check_volume_name(name)
-    if not can_store(snapshot, ManagedVolume.__name__):
-        raise NotUpgradedYet("cluster volumes are not available until all managers are upgraded")
     if is_rootless_cluster(snapshot.nodes()):
         raise needs_root(CLUSTER_VOLUME)
-    check_options_storable(snapshot, options)
     volume = new_cluster_volume(name, options, labels, now, new_id)
     if (existing := find_cluster_volume(snapshot, name)) is not None:
         lookup.check_not_removing(existing)
@@ -101,7 +96,6 @@ def update(
     lookup.check_not_removing(volume)
     if version and version != volume.version:
         raise OutOfSequence(f"volume {volume.name} is at version {volume.version}, not at {version}")
-    check_options_storable(snapshot, options)
     changed = [with_options(volume, {**cluster_of(volume).options, **options}, now)]
     check_has_backup_target(volume.name, cluster_of(changed[0]).options, stored=cluster_of(volume).options)
     if changed[0].policy.target not in ("", volume.policy.target):

@@ -31,7 +31,6 @@ from pyswarm.manager.core.hooks import ResourceStep
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.volumes.cluster_state import (
-    check_options_storable,
     cluster_of,
     find_cluster_volume,
     with_cluster,
@@ -213,7 +212,6 @@ class _Deployment:
 
         cluster = cluster_of(volume)
         previous = self._previous_mount(volume.name, service, slot)
-        check_options_storable(self._before, declared_options(mount))
         options = _three_way_merge(cluster.options, declared_options(previous), declared_options(mount))
         is_rollback = service.update_status.state is UpdateState.ROLLBACK_STARTED
         if is_rollback and cluster.device and options.get("standby") == cluster.options.get("standby") == SYNC:

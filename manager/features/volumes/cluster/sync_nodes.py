@@ -11,7 +11,6 @@ from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, find_cluster_volume
 from pyswarm.manager.core.volumes.cluster_users import is_created
 from pyswarm.manager.core.volumes.locations import NAMES_MAX
-from pyswarm.manager.store.formats import NotUpgradedYet, can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Node
@@ -99,8 +98,6 @@ def check_sync_options(snapshot: Snapshot, volume: ManagedVolume, options: Mappi
     cluster, parsed = cluster_of(volume), cluster_options(options)
     if not parsed.is_sync:
         return
-    if not can_store(snapshot, "SyncDevice"):
-        raise NotUpgradedYet("`standby: sync` is not available until all managers are upgraded")
     if cluster.device is not None and parsed.limit_bytes < cluster.device.size_bytes:
         raise FailedPrecondition(
             f"limit-bytes of volume {volume.name} cannot fall below {format_bytes(cluster.device.size_bytes)}: with "

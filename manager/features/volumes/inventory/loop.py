@@ -44,7 +44,7 @@ class InventoryLoop:
         self._asked_ids: set[str] = set()
 
     async def run(self, failures: LoopFailures) -> None:
-        while not ((cluster := self._store.view.cluster) and cluster.takes_inventories and cluster.has_data_locations):
+        while not ((cluster := self._store.view.cluster) and cluster.takes_inventories):
             await self._store.wait_for_change(self._store.view.version, ["cluster"])
 
         overdue_at = self._clock.monotonic() + EXPECTED_SECONDS

@@ -4,7 +4,6 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.volumes.inventory.job_runs import mark_restored_runs
-from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, Presence, StorageKind
@@ -13,10 +12,10 @@ from pyswarm.proto.model.states import NodeState
 
 
 def expect_inventories(snapshot: Snapshot) -> Plan:
-    """Return the writes for a restored state that has one manager, whose format it can therefore take at once."""
+    """Return the writes for a restored state, which may be older than the nodes' disks."""
     cluster = snapshot.cluster
     assert cluster is not None, "a state that has a manager has a cluster"
-    changes = [Update(replace(cluster, format=formats.FORMAT, takes_inventories=True))]
+    changes = [Update(replace(cluster, takes_inventories=True))]
 
     for node in snapshot.nodes():
         changes.append(Update(replace(node, inventory=Inventory.UNSET if node.status.has_left else Inventory.EXPECTED)))

@@ -245,7 +245,11 @@ class _Comparison:
         by_service: defaultdict[str, list[ReplicaVolume]] = defaultdict(list)
         for service_name, slot, volume in filter(None, map(self._identify, self._copies)):
             service = self._snapshot.service_by_name(service_name)
-            if service is None or not names_volumes(service) or bool(slot) == service.spec.mode.is_per_node:
+            if (
+                service is None
+                or not names_volumes(self._snapshot, service)
+                or bool(slot) == service.spec.mode.is_per_node
+            ):
                 continue
             if can_name(service.spec.task_template, volume):
                 by_service[service.id].append(volume)

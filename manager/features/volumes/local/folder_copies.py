@@ -17,7 +17,6 @@ from pyswarm.manager.core.volumes.data_sources import is_unusable
 from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.manager.core.volumes.records import create_or_update, record_for
 from pyswarm.manager.store.changes import Delete, Plan, Update
-from pyswarm.manager.store.formats import can_store
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import CopyState, ManagedVolume, VolumeCopy, VolumeOperation
 
@@ -40,7 +39,7 @@ def new_folder_copy(snapshot: Snapshot, name: str, node_id: str, *, volume_creat
     return replace(
         new_copy(snapshot, id, node_id, CopyState.RETAINED, "removed by `down --volumes`", now=now),
         expires_at=now + COPY_DAYS * DAY_SECONDS,
-        used_seconds=now - used_since if can_store(snapshot, "VolumeCopy.used_seconds") else 0.0,
+        used_seconds=now - used_since,
     )
 
 

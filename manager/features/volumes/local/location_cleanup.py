@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.template.placeholders import has_placeholder
-from pyswarm.manager.core.legacy.volumes import are_locations_stored
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.task_data import data_node
 from pyswarm.manager.core.volumes.locations import services_needing
@@ -69,7 +68,7 @@ def unneeded_locations(snapshot: Snapshot) -> UnneededLocations:
     """Sort the records that no task uses and no slot would return to (pure)."""
     shared, unverifiable = list[DataLocation](), list[DataLocation]()
     to_verify: defaultdict[str, list[DataLocation]] = defaultdict(list)
-    for location in snapshot.all(DataLocation) if are_locations_stored(snapshot) else ():
+    for location in snapshot.all(DataLocation):
         node, kind = data_node(snapshot, location.node_id), location.storage.kind
         if _is_needed(snapshot, location, has_node=node is not None):
             continue

@@ -16,7 +16,7 @@ from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.task_data import data_node_id
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.copies import only_copies
-from pyswarm.manager.core.volumes.locations import VolumeLocations, location_records
+from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.manager.core.volumes.relocation import forget_location
 from pyswarm.manager.features.volumes.lookup import check_idle
 from pyswarm.manager.store.changes import Delete, Plan, Update
@@ -45,7 +45,7 @@ def stack_volumes(snapshot: Snapshot, stack: str) -> list[pb.StackVolume]:
 
 
 def _recorded_names(snapshot: Snapshot, stack: str) -> Iterator[str]:
-    for location in location_records(snapshot).all(DataLocation):
+    for location in snapshot.all(DataLocation):
         is_used_by_stack = any(use.service_name.startswith(f"{stack}_") for use in location.uses)
         if location.storage.kind is StorageKind.VOLUME and (is_used_by_stack or location.is_relocated):
             yield location.name_on_node

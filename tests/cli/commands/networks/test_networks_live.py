@@ -23,7 +23,6 @@ from pyswarm.proto.v1 import runtime_pb2 as pb
 @pytest.fixture
 def manager(pyswarm: Any) -> Iterator[LiveManager]:
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         live.add(with_overlay(a_node("n1")))
         yield live
 

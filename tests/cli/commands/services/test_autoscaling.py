@@ -28,7 +28,6 @@ SHOP = """services:
 @pytest.fixture
 def manager(pyswarm: Any) -> Iterator[LiveManager]:
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         live.add(a_node("n1"))
         yield live
 

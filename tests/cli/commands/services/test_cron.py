@@ -45,7 +45,6 @@ def test_a_scheduled_job_is_created_without_running_and_shows_its_next_run(pyswa
 
 
 def test_a_time_limit_is_shown_kept_and_removed(pyswarm: Any, manager: LiveManager):
-    manager.upgrade()
     create(pyswarm, "--time-limit", "30m")
     pyswarm.ok("service", "update", "--detach", "--cron-keep-failed", "2", "backup")
     assert "Time Limit:         30m\n" in pyswarm.ok("service", "inspect", "--pretty", "backup")

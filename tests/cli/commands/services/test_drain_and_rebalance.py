@@ -92,7 +92,6 @@ def test_a_drain_fails_for_a_stranded_task_that_ran_on_other_nodes_before(
 
 
 def test_a_drain_warns_of_a_service_that_waits_for_its_local_volume(pyswarm: Any, manager: LiveManager):
-    manager.upgrade()
     create(pyswarm, manager, 1, "--mount", "type=volume,source=data,target=/data")
     (node,) = where(manager)
     result = pyswarm.run("node", "update", "--availability", "drain", node)
@@ -102,7 +101,6 @@ def test_a_drain_warns_of_a_service_that_waits_for_its_local_volume(pyswarm: Any
 
 
 def test_a_drain_warns_that_other_nodes_may_lack_a_host_path(pyswarm: Any, manager: LiveManager):
-    manager.upgrade()
     create(pyswarm, manager, 1, "--mount", "type=bind,source=/srv/pg,target=/data")
     (node,) = where(manager)
     assert "may lack host path /srv/pg" in pyswarm.run("node", "update", "--availability", "drain", node).err

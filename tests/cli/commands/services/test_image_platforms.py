@@ -78,7 +78,6 @@ def manager(pyswarm: Any, runtime: Runtime) -> Iterator[LiveManager]:
     x86, arm, windows = with_overlay(a_node("x86")), with_overlay(a_node("arm"), 2), a_node("win")
     engine = {"platform": Platform("x86_64", "windows"), "runtime": DOCKER_RUNTIME, "allowance": Allowance()}
     with live_manager(pyswarm.paths.manager_socket, serves_needs=True) as live:
-        live.upgrade()
         live.add(
             x86,
             replace(arm, description=replace(arm.description, platform=Platform("aarch64", "linux"))),
@@ -133,16 +132,14 @@ def test_a_mixed_stack_is_placed_by_its_images_and_survives_an_outage(
         assert {service.spec_version for service in manager.snapshot.services()} == {1}
 
 
-@pytest.mark.parametrize(("store_format", "expected"), [(2, []), (3, ["linux/arm", "linux/arm64"])])
-def test_a_released_stack_gets_platforms_once_the_managers_are_upgraded(
-    pyswarm: Any, runtime: Runtime, host: str, tmp_path: Path, store_format: int, expected: list[str]
+def test_a_stack_that_was_stored_without_platforms_gets_them_without_a_restart(
+    pyswarm: Any, runtime: Runtime, host: str, tmp_path: Path
 ) -> None:
     file = tmp_path / "stack.yaml"
     deploy = ("stack", "deploy", "-d", "-c", str(file))
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         for name, architecture in (("x86", "x86_64"), ("arm", "aarch64")):
-            node, features = a_node(name), ("spec-templates",) if store_format == 3 else ()
+            node, features = a_node(name), ("spec-templates",)
             platform = Platform(architecture, "linux")
             live.add(replace(node, description=replace(node.description, platform=platform, features=features)))
         pinned = f"{host}/app:arm@{live.do(ImageStore(tmp_path / 'other').resolve_digest(f'{host}/app:arm'))}"
@@ -153,7 +150,7 @@ def test_a_released_stack_gets_platforms_once_the_managers_are_upgraded(
         before = live.running("s_web")
         file.write_text(service.format(f"{host}/app:arm"))
         pyswarm.ok(*deploy, "s")
-        assert (platforms_of(live, "s_web"), live.running("s_web")) == (expected, before)
+        assert (platforms_of(live, "s_web"), live.running("s_web")) == (["linux/arm", "linux/arm64"], before)
 
 
 def test_a_windows_pod_runs_without_a_network(pyswarm: Any, manager: LiveManager, host: str, tmp_path: Path) -> None:

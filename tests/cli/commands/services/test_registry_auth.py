@@ -49,7 +49,7 @@ def docker_config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.fixture
-def mixed(pyswarm: Any) -> Iterator[LiveManager]:
+def manager(pyswarm: Any) -> Iterator[LiveManager]:
     with (
         live_manager(pyswarm.paths.manager_socket) as live,
         serving(
@@ -57,14 +57,8 @@ def mixed(pyswarm: Any) -> Iterator[LiveManager]:
             lambda server: runtime_pb2_grpc.add_RuntimeServicer_to_server(PrivateRegistry(), server),
         ),
     ):
+        live.add(with_overlay(a_node("n1")))
         yield live
-
-
-@pytest.fixture
-def manager(mixed: LiveManager) -> LiveManager:
-    mixed.upgrade()
-    mixed.add(with_overlay(a_node("n1")))
-    return mixed
 
 
 def log_in(pyswarm: Any, *flags: str) -> str:

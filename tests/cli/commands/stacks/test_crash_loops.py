@@ -34,7 +34,6 @@ def file(pyswarm: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Itera
     path = tmp_path / "stack.yaml"
     path.write_text(STACK)
     with live_manager(pyswarm.paths.manager_socket) as manager:
-        manager.upgrade()
         manager.add(with_overlay(a_node("n1")))
         pyswarm.ok("stack", "deploy", "-c", str(path), "s")
         for _ in range(3):

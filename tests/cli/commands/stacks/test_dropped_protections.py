@@ -26,7 +26,6 @@ def strict_node(pyswarm: Any) -> Iterator[None]:
     """A cluster whose only node has the default policy, which allows no security options."""
     node = with_overlay(a_node("n1"))
     with live_manager(pyswarm.paths.manager_socket, serves_needs=True) as live:
-        live.upgrade()
         live.write(Create(replace(node, version=0, description=replace(node.description, allowance=Allowance()))))
         yield
 
@@ -55,8 +54,7 @@ def test_an_existing_network_must_be_as_closed_as_the_file_says(
     pyswarm: Any, tmp_path: Path, external: str, keys: str, flag: str, lack: str
 ) -> None:
     top = f"networks: {{default: {{name: %s, external: {external}, {keys}}}}}"
-    with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
+    with live_manager(pyswarm.paths.manager_socket):
         pyswarm.ok("network", "create", "-d", "overlay", "open")
         pyswarm.ok("network", "create", "-d", "overlay", flag, "closed")
         result = deploy(pyswarm, tmp_path, "", top % "open")
@@ -78,7 +76,6 @@ def test_an_existing_network_must_be_as_closed_as_the_file_says(
 )
 def test_a_port_for_one_address_is_not_opened(pyswarm: Any, tmp_path: Path, entry: str, address: str) -> None:
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         result = deploy(pyswarm, tmp_path, f"ports: [{entry}]")
         assert result.status == 1
         assert f"s_web cannot publish a port only on {address}" in result.err
@@ -89,8 +86,7 @@ def test_a_port_for_one_address_is_not_opened(pyswarm: Any, tmp_path: Path, entr
 @pytest.mark.long
 @pytest.mark.parametrize("port", ["5432:5432", ":5432"])
 def test_a_port_that_an_earlier_release_opened_stays_with_a_warning(pyswarm: Any, tmp_path: Path, port: str) -> None:
-    with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
+    with live_manager(pyswarm.paths.manager_socket):
         assert deploy(pyswarm, tmp_path, f"ports: ['0.0.0.0:{port}']").status == 0
         result = deploy(pyswarm, tmp_path, f"ports: ['127.0.0.1:{port}']")
         assert result.status == 0

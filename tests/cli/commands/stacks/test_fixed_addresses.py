@@ -48,7 +48,6 @@ class Shop:
 @pytest.fixture
 def shop(pyswarm: Any, tmp_path: Path) -> Iterator[Shop]:
     with live_manager(pyswarm.paths.manager_socket) as manager:
-        manager.upgrade()
         manager.add(with_overlay(a_node("n1")))
         yield Shop(pyswarm, manager, tmp_path / "shop.yaml")
 

@@ -140,7 +140,6 @@ def test_a_regenerated_password_is_refused_until_the_user_chooses(pyswarm: Any):
         return live.snapshot.secret(service.spec.task_template.container_spec.secrets[0].secret_id).spec.data
 
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         pyswarm.ok(*DEPLOY, "-c", "-", "db", input=database("first"))
         assert pyswarm.ok(*DEPLOY, "-c", "-", "db", input=database("first")) == "Service db_db is unchanged\n"
         for command in (DEPLOY, ("stack", "plan", "--resolve-image", "never")):
@@ -158,16 +157,14 @@ def test_a_regenerated_password_is_refused_until_the_user_chooses(pyswarm: Any):
 
 @pytest.mark.long
 def test_a_secret_that_no_data_depends_on_is_rotated(pyswarm: Any):
-    with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
+    with live_manager(pyswarm.paths.manager_socket):
         pyswarm.ok(*DEPLOY, "-c", "-", "db", input=database("first", has_claim=False))
         assert "Updating secret" in pyswarm.ok(*DEPLOY, "-c", "-", "db", input=database("second", has_claim=False))
 
 
 def test_a_compose_file_replaces_a_secret_only_on_request(pyswarm: Any):
     text = f"{COMPOSE}    secrets: [key]\nsecrets:\n  key: {{environment: KEY}}\n"
-    with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
+    with live_manager(pyswarm.paths.manager_socket):
         pyswarm.ok(*DEPLOY, "-c", "-", "shop", input=text, KEY="first")
         assert "pyswarm secret rotate" in pyswarm.run(*DEPLOY, "-c", "-", "shop", input=text, KEY="second").err
         replaced = pyswarm.ok(*DEPLOY, "--secrets", "replace", "-c", "-", "shop", input=text, KEY="second")
@@ -181,7 +178,6 @@ def test_a_deploy_without_the_database_does_not_replace_its_password(pyswarm: An
         return yaml.safe_dump_all([secret, workload | {"metadata": {"name": "client"}}])
 
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         pyswarm.ok(*DEPLOY, "-c", "-", "db", input=database("first"))
         assert "Creating service db_client" in pyswarm.ok(*DEPLOY, "-c", "-", "db", input=only_the_client("first"))
         for command in (DEPLOY, ("stack", "plan", "--resolve-image", "never")):
@@ -195,8 +191,7 @@ def test_a_deploy_without_the_database_does_not_replace_its_password(pyswarm: An
 def test_the_output_of_config_deploys_the_same_specs_with_privileges_that_no_node_allows(pyswarm: Any):
     manifests = f"{WEB}          securityContext: {{privileged: true}}\n---\n{SERVICE}---\n{database('first')}"
     translated = pyswarm.ok("stack", "config", "-c", "-", input=manifests)
-    with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
+    with live_manager(pyswarm.paths.manager_socket):
         pyswarm.ok(*DEPLOY, "-c", "-", "shop", input=manifests)
         for text in (translated, pyswarm.ok("stack", "config", "-c", "-", input=translated)):
             changes = pyswarm.ok(*DEPLOY, "-c", "-", "shop", input=text)

@@ -195,7 +195,6 @@ def test_a_repeated_rm_waits_for_the_tasks_that_are_still_stopping(pyswarm: Any,
     file = tmp_path / "shop.yaml"
     file.write_text("services: {web: {image: r/web:1}}")
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         live.add(with_overlay(a_node("n1")))
         pyswarm.ok("stack", "deploy", "-d", "--resolve-image", "never", "-c", str(file), "shop")
         live.until(lambda: bool(live.running("shop_web")))
@@ -210,7 +209,6 @@ def test_rm_removes_what_is_left_of_a_stack_without_services(pyswarm: Any, tmp_p
     file = tmp_path / "shop.yaml"
     file.write_text("services:\n  web:\n    image: r/web:1\n    configs: [motd]\nconfigs:\n  motd: {content: hello}\n")
     with live_manager(pyswarm.paths.manager_socket) as live:
-        live.upgrade()
         pyswarm.ok("stack", "deploy", "-d", "--resolve-image", "never", "-c", str(file), "shop")
         pyswarm.ok("service", "rm", "shop_web")
         assert pyswarm.ok("stack", "rm", "shop") == "Removing config shop_motd\nRemoving network shop_default\n"

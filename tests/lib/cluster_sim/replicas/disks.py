@@ -24,7 +24,6 @@ from lib.cluster_sim.replicas.model import (
 from msgspec.structs import replace
 
 from pyswarm.common.values.required_volume import RequiredVolume
-from pyswarm.manager.store.formats import has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.proto.model.objects import HostFolder, Service, Task
@@ -95,10 +94,6 @@ class DiskModel:
         """The volumes that each replica has written since its slot was added."""
         self._last_nodes: dict[tuple[str, int], str] = {}
         """By volume and slot."""
-        self._ambiguous: set[str] = set()
-        """Volumes that were on several nodes before the upgrade. The old format does not store which is the latest."""
-        self._forgettable: set[tuple[str, int]] = set()
-        """The volumes that a slot left behind on a node before the upgrade. The old format stores one node per slot."""
         self._placed_alone: dict[str, bool] = {}
         """By task: whether its service had one replica when it was placed."""
 
@@ -139,11 +134,6 @@ class DiskModel:
         keys = ((_source(mount, task), task.slot) for mount in template_of(snapshot, task).container_spec.mounts)
         return {self._last_nodes[key] for key in keys if key in self._last_nodes} & self.nodes_for(snapshot, task)
 
-    def is_ambiguous(self, snapshot: Snapshot, task: Task) -> bool:
-        return any(
-            _source(mount, task) in self._ambiguous for mount in template_of(snapshot, task).container_spec.mounts
-        )
-
     def _check_data(self, agent: DiskAgent, task: Task, name: str, snapshot: Snapshot) -> None:
         writes, service = self._expected_writes(snapshot, task, name), snapshot.service(task.service_id)
         if not writes or service is None:
@@ -152,9 +142,6 @@ class DiskModel:
         node_ids = self._nodes_with(name, writes)
         if agent.node_id not in node_ids and service.spec.volume_policy is VolumePolicy.EMPTY:
             self._verdicts.excuse("a start without the data, with the volume policy `empty`")
-            return
-        if agent.node_id not in node_ids and (name, task.slot) in self._forgettable:
-            self._verdicts.excuse("a start without a volume that its slot left behind before the upgrade")
             return
 
         copy = "an older" if agent.disk.get(name) else "an empty"
@@ -188,16 +175,6 @@ class DiskModel:
             self._last_writes[name][task.slot] = number
             self._last_nodes[name, task.slot] = agent.node_id
             self._used[replica_of(task)].add(name)
-            self._forgettable.discard((name, task.slot))
-            if has_older_managers(snapshot):
-                self._note_limits_of_old_format(name, task)
-
-    def _note_limits_of_old_format(self, name: str, task: Task) -> None:
-        if sum(name in agent.disk for agent in self._agents.values()) > 1:
-            self._ambiguous.add(name)
-        for (former_name, slot), node_id in self._last_nodes.items():
-            if slot == task.slot and node_id != task.node_id:
-                self._forgettable.add((former_name, slot))
 
 
 def _has_one_replica(service: Service | None) -> bool:

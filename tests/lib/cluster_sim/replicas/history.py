@@ -21,12 +21,9 @@ from lib.cluster_sim.replicas.disks import DiskAgent
 from lib.cluster_sim.replicas.scenario import HISTORY_LIMITS, ReplicaSimulation
 from lib.cluster_sim.simulation import Broken, Report, simulate
 from lib.raft.single_node import SingleNodeConsensus
-from msgspec.structs import replace
 
 from pyswarm.manager.core.dispatcher.serving.assigner import Assigner
 from pyswarm.manager.core.leader import loop
-from pyswarm.manager.store.changes import Plan, Update
-from pyswarm.manager.store.formats import FORMAT, has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit, Event
 from pyswarm.proto.errors import NotLeader
@@ -37,9 +34,7 @@ T = TypeVar("T")
 
 TICK_SECONDS = 0.0317
 CONTEXT_LINES = 6
-UPGRADE_SECONDS = 30.0
 WRITES_MAX = 3000
-LIMIT_BEFORE_UPGRADE = 3
 
 _RAFT_INDEX = re.compile(r'(index |"index":"|"version":)\d+')
 
@@ -84,31 +79,16 @@ class _TickingAgent(DiskAgent):
 
 
 class LockstepSimulation(ReplicaSimulation):
-    """The old format has nothing but the history, so a seed that begins with it gets its limit with the upgrade."""
-
     agent_kind = _TickingAgent
 
     def __init__(self, seed: int, *, limit: int) -> None:
         super().__init__(seed)
         self.consensus = _InstantConsensus(self.store)
         self.writer = self._new_writer()
-        self._limit = limit
-        self.history_limit = limit if self._format == FORMAT else LIMIT_BEFORE_UPGRADE
+        self.history_limit = limit
 
     async def _decide_in_thread(self, decide: Callable[[], T], *, tasks: int) -> T:
         return decide()
-
-    async def _upgrade(self) -> None:
-        await super()._upgrade()
-        async with asyncio.timeout(UPGRADE_SECONDS):
-            while has_older_managers(self.store.view):
-                await self.store.wait_for_change(self.store.view.version, ("cluster",))
-        await self._write(self._set_limit)
-
-    def _set_limit(self, snapshot: Snapshot) -> Plan:
-        assert snapshot.cluster is not None
-        spec = replace(snapshot.cluster.spec, task_history_retention_limit=self._limit)
-        return Plan((Update(replace(snapshot.cluster, spec=spec)),))
 
     def _committed(self, commit: Commit) -> None:
         super()._committed(commit)

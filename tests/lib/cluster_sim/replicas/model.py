@@ -16,9 +16,6 @@ from pyswarm.proto.model.objects import Node, Task
 from pyswarm.proto.model.spec import TaskSpec
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
-OLD_FORMAT = 6
-"""The last format that can store neither a replica's room nor a service's working version."""
-
 
 class Replica(NamedTuple):
     service_id: str

@@ -80,9 +80,6 @@ class Outcome:
         if not node_ids:
             return True
 
-        if self.disks.is_ambiguous(self.snapshot, task) and "choose the copy" in task.status.err:
-            self.excuses.add("a replica waits for a choice among copies from before the upgrade")
-            return True
         if not self.disks.former_nodes(self.snapshot, task).issubset(node_ids):
             self.excuses.add("a slot that was added again waits for the node of its own older copy")
             return True

@@ -19,7 +19,6 @@ from lib.cluster_sim.replicas.model import (
     written_tasks,
 )
 
-from pyswarm.manager.store.formats import has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.proto.model.objects import Task
@@ -74,9 +73,6 @@ class RoomModel:
                 continue
 
             if self._has_left(snapshot, tasks, node_id):
-                del self._held[replica]
-            elif has_older_managers(snapshot):
-                self._verdicts.excuse("a gap between two tasks that began before the upgrade")
                 del self._held[replica]
             elif tasks[-1].is_live:
                 self._held[replica] = node_id, room & _room_of(snapshot, tasks[-1])

@@ -13,27 +13,25 @@ from random import Random
 from lib.cluster_sim.agent import CRASHING, MISSING, AgentTask, SimAgent
 from lib.cluster_sim.replicas import specs
 from lib.cluster_sim.replicas.disks import DiskAgent, DiskModel
-from lib.cluster_sim.replicas.model import OLD_FORMAT, Verdicts, template_of
+from lib.cluster_sim.replicas.model import Verdicts, template_of
 from lib.cluster_sim.replicas.outcome import Outcome
 from lib.cluster_sim.replicas.room import RoomModel
 from lib.cluster_sim.replicas.versions import PAUSED, VersionModel
 from lib.cluster_sim.simulation import Simulation
 from lib.managers.features import create_service, update_service
+from lib.managers.migration import next_migration_write
 from lib.specs.builders import GIB, a_node
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS, IMAGE_PREFETCH
-from pyswarm.manager.core.leader.runner import Loop
-from pyswarm.manager.core.leader.upgrade import raise_format
 from pyswarm.manager.core.operations.services import pause_or_resume_update, remove_service, stop_or_start_service
 from pyswarm.manager.store.changes import Plan
-from pyswarm.manager.store.formats import FORMAT, has_older_managers
+from pyswarm.manager.store.formats import FORMAT, PREVIOUS_FORMAT, has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.proto.model.objects import Cluster, Service
 from pyswarm.proto.model.spec import ClusterSpec, ReplicatedMode, ServiceSpec
 from pyswarm.proto.model.states import Availability
-from pyswarm.proto.v1.raft_pb2 import RaftPingResponse
 
 HISTORY_LIMITS = (-1, 5, 1, 0)
 ACTIONS = 12
@@ -60,7 +58,7 @@ class ReplicaSimulation(Simulation):
         self.room = RoomModel(self.disks, self.verdicts)
         self.versions = VersionModel(self.verdicts)
         self.history_limit = self._choices.choice(HISTORY_LIMITS)
-        self._format = OLD_FORMAT if seed % UPGRADE_EVERY == UPGRADE_EVERY - 1 else FORMAT
+        self._format = PREVIOUS_FORMAT if seed % UPGRADE_EVERY == UPGRADE_EVERY - 1 else FORMAT
         """What the oldest manager reads."""
         self._specs = specs.random_services(self._choices)
         self._has_filler = self._choices.random() < 0.5
@@ -87,9 +85,7 @@ class ReplicaSimulation(Simulation):
 
     def _new_cluster(self) -> Cluster:
         spec = ClusterSpec(task_history_retention_limit=self.history_limit, heartbeat_period_seconds=HEARTBEAT_SECONDS)
-        if self._format == FORMAT:
-            return replace(super()._new_cluster(), spec=spec)
-        return Cluster("cluster1", spec=spec, format=OLD_FORMAT)
+        return replace(super()._new_cluster(), spec=spec, format=self._format)
 
     def _new_agents(self) -> Sequence[SimAgent]:
         agents = [self._new_agent(number + 1, self.agent_kind) for number in range(self._choices.randint(2, 3))]
@@ -102,17 +98,15 @@ class ReplicaSimulation(Simulation):
     def _services(self) -> list[ServiceSpec]:
         return self._specs
 
-    def _loops(self) -> Sequence[Loop]:
-        return [Loop("upgrade", lambda _: raise_format(self.consensus, self.store, self.writer, ping=self._ping))]
-
-    async def _ping(self, _address: str) -> RaftPingResponse:
-        return RaftPingResponse(node_id=self.consensus.self_member.node_id, format=self._format)
-
     async def _upgrade(self) -> None:
         if has_older_managers(self.store.view):
             self._trace("the last manager is upgraded")
             self.report.faults["upgrade"] += 1
             self._format = FORMAT
+            await self._stop_leading()
+            while changes := next_migration_write(self.store.view, now=self.clock.now()):
+                await self.writer.write_batch(changes, are_stamped=True)
+            self._lead()
 
     def _committed(self, commit: Commit) -> None:
         super()._committed(commit)

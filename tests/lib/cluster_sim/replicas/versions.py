@@ -17,7 +17,6 @@ from lib.cluster_sim.replicas.model import (
 from lib.cluster_sim.replicas.specs import works
 
 from pyswarm.common.rules.tasks.slot_health import CRASH_LOOP_EXITS
-from pyswarm.manager.store.formats import has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Commit
 from pyswarm.proto.model.objects import Service, Task
@@ -93,9 +92,6 @@ class VersionModel:
         elif service.spec_version == rollout.service.spec_version:
             rollout.service = service
             rollout.was_paused |= service.update_status.state in PAUSED
-        elif has_older_managers(snapshot):
-            self._verdicts.excuse("the versions of an update that began before the upgrade")
-            self._rollouts[service.id] = _Rollout(service)
         elif rollout.is_complete and rollout.working is not None and self._is_crash_looping(snapshot, service):
             self._verdicts.excuse("the versions of an update that began while every replica was in a crash loop")
             self._rollouts[service.id] = _Rollout(service)

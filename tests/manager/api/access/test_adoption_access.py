@@ -4,13 +4,15 @@ from unittest.mock import AsyncMock
 
 import pytest
 from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack
+from lib.specs.builders import a_location
 from lib.specs.elevated import port
 from msgspec.structs import replace
 
 from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied
-from pyswarm.proto.model.objects import Task, TaskStatus, VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation
+from pyswarm.proto.model.objects import Task, TaskStatus
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import node_storage_pb2 as pb
@@ -40,8 +42,8 @@ async def adopt(api: AccessApi, node: AsyncMock, service: str = "shop_db", sourc
 async def test_the_slot_and_the_stacks_history_get_the_volume(api: AccessApi) -> None:
     for _ in range(2):
         assert await adopt(api, AsyncMock(return_value=ADOPTED))
-    home, stack = api.store.view.find(VolumeHome, "shop_db.1"), api.store.view.stack("shop")
-    assert (home.node_id, home.volumes) == ("n1", ("shop_data",))
+    (location,), stack = api.store.view.all(DataLocation), api.store.view.stack("shop")
+    assert (location.node_id, location.storage.name, location.slots[0].service_name) == ("n1", "shop_data", "shop_db")
     mounts = [(spec.name, mount.source) for spec in stack.services for mount in mounts_of(spec.task_template)]
     assert mounts == [("shop_db", "shop_data")]
 
@@ -66,16 +68,16 @@ async def test_an_older_agent_is_not_taken_to_have_no_data(api: AccessApi) -> No
 
 
 async def test_a_volume_of_that_name_on_another_node_is_a_conflict(api: AccessApi) -> None:
-    await api.writer.write([Create(VolumeHome("shop_db.1", node_id="n2", hostname="w2", volumes=("shop_data",)))])
+    await api.writer.write([Create(a_location("shop_data", "w2", service="shop_db"))])
     with pytest.raises(FailedPrecondition, match="other files, on w2"):
         await adopt(api, AsyncMock(return_value=ADOPTED))
 
 
 async def test_an_operator_only_adds_volumes_and_only_to_own_services(api: AccessApi) -> None:
-    await api.writer.write([Create(VolumeHome("shop_db.1", node_id="n1", volumes=("shop_data", "blog_data")))])
+    await api.writer.write([Create(a_location("shop_data", service="shop_db"))])
     api.act_as(SHOP_OPERATOR)
-    home = api.store.view.find(VolumeHome, "shop_db.1")
-    others = (Create(replace(home, id=id, version=0)) for id in ("blog_db.1", "shop_gone.1"))
-    for change in (*others, Update(replace(home, volumes=("shop_data",)))):
+    (location,) = api.store.view.all(DataLocation)
+    others = (Create(a_location("shop_log", service=name)) for name in ("blog_db", "shop_gone"))
+    for change in (*others, Update(replace(location, slots=()))):
         with pytest.raises(PermissionDenied):
             await api.writer.write([change])

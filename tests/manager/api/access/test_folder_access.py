@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack
-from lib.specs.builders import a_service_spec
+from lib.specs.builders import a_location, a_service_spec
 from lib.specs.elevated import port, volume
 
 from pyswarm.manager.api.access.checks import check_may_manage_copies
@@ -13,7 +13,7 @@ from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.features.volumes.api.stack_volumes import StackVolumesServicer
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import NotFound, PermissionDenied
-from pyswarm.proto.model.objects import ClusterImage, VolumeHome
+from pyswarm.proto.model.objects import ClusterImage
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1.runtime_pb2 import FolderQuery, FolderStatus
@@ -49,7 +49,7 @@ async def node_with(**volumes_by_service: Any) -> Node:
     api = await AccessApi.start()
     for name, change in volumes_by_service.items():
         await api.create(change(volume(f"{name}_dir")(in_stack(name))))
-        await api.writer.write((Create(VolumeHome(f"{name}.1", node_id="n1", volumes=(f"{name}_dir",))),))
+        await api.writer.write((Create(a_location(f"{name}_dir", service=name)),))
     await api.record_volume_owners()
     api.act_as(SHOP_OPERATOR)
     return Node(api)

@@ -42,7 +42,7 @@ from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume
 GLOBAL = ServiceMode(global_mode=GlobalMode())
 JOB = ServiceMode(replicated_job=ReplicatedJob(max_concurrent=2, total_completions=50))
 PRIVILEGED = Confinement(privileged=True)
-DEFAULT_ON = Cluster("c", format=5, default_user_namespace="auto")
+DEFAULT_ON = Cluster("c", default_user_namespace="auto")
 
 
 def user(name: str = "alice", stack: str = "shop*", *, requires: bool = False, **quota: int) -> User:

@@ -25,14 +25,12 @@ from pyswarm.proto.model.objects import (
     AsSent,
     Attachment,
     ClusterImage,
-    FolderHome,
     RootCA,
     RootRotation,
     Scale,
     Secret,
     Stack,
     TaskStatus,
-    VolumeHome,
 )
 from pyswarm.proto.model.reasons import StateReason
 from pyswarm.proto.model.spec import (
@@ -65,7 +63,6 @@ def objects_of(stack: str) -> list[Any]:
         *(Secret(name, spec=SecretSpec(name, labels)), a_network(f"{stack}_net", labels=labels)),
         Attachment(stack, network_id=f"{stack}_net", container_id=f"{stack} task"),
         ManagedVolume(stack, name=f"{stack}_data"),
-        *(VolumeHome(f"{name}.1"), FolderHome(f"{name}.1", stack=stack)),
     ]
 
 
@@ -85,7 +82,7 @@ def event(subject: Any, action: Any = "update", old: Any = None) -> Event:
 def test_a_scoped_user_sees_all_objects_of_its_stack_and_none_of_another() -> None:
     assert visible(SNAPSHOT, *OWN, *FOREIGN) == OWN
     events = EventFilter(SCOPE).visible([event(each) for each in (*OWN, *FOREIGN)], SNAPSHOT)
-    assert [each.object for each in events] == [each for each in OWN if not isinstance(each, VolumeHome | FolderHome)]
+    assert [each.object for each in events] == OWN
 
 
 @pytest.mark.parametrize(("name", "stack"), [("shop_old", "blog"), ("blog_old", "shop")])

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 from lib.managers.access_api import SHOP_OPERATOR, AccessApi, in_stack, label_of
-from lib.specs.builders import a_service_spec, a_task
+from lib.specs.builders import a_location, a_service_spec, a_task
 from lib.specs.elevated import container, port, volume
 from msgspec.structs import replace
 
@@ -13,7 +13,7 @@ from pyswarm.manager.api.access.rights import rights_of
 from pyswarm.manager.api.access.view import view_of
 from pyswarm.manager.store.changes import Create
 from pyswarm.proto.errors import PermissionDenied
-from pyswarm.proto.model.objects import STACK_LABEL, VolumeHome
+from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import SecretReference, SecretSpec, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.users import User
 from pyswarm.proto.model.volumes import BackupTarget, ClusterVolume, ManagedVolume
@@ -101,7 +101,7 @@ async def test_a_stack_is_removed_and_deployed_again_with_its_volumes_while_its_
     await api.deploy("shop", *stack)
     api.act_as(None)
     task = a_task(service=api.service("shop_db"), node="n1", version=0)
-    await api.writer.write((Create(task), Create(VolumeHome("shop_db.1", volumes=("shop_db_data",)))))
+    await api.writer.write((Create(task), Create(a_location("shop_db_data", service="shop_db"))))
     await api.create(volume("shop_db_data")(a_service_spec("backup")))
     await api.record_volume_owners()
     for _ in range(2):
@@ -161,11 +161,11 @@ async def test_a_name_that_is_only_a_placeholder_in_another_stack_closes_nothing
 
 
 UNRECORDED = {
-    "one possible stack": (VolumeHome("shop_db.1", volumes=("shop_data",)), "shop_data", True),
-    "a service of one possible stack": (VolumeHome("shop_db.1", volumes=("shop_pg_data",)), "shop_pg_data", True),
-    "named like the service": (VolumeHome("shop_admin.1", volumes=("shop_admin_data",)), "shop_admin_data", False),
-    "a longer stack": (VolumeHome("shop_x_db.1", volumes=("shop_x_{{.Task.Slot}}",)), "shop_x_{{.Task.Slot}}", False),
-    "another stack's service": (VolumeHome("blog_db.1", volumes=("shop_data",)), "shop_data", False),
+    "one possible stack": (a_location("shop_data", service="shop_db"), "shop_data", True),
+    "a service of one possible stack": (a_location("shop_pg_data", service="shop_db"), "shop_pg_data", True),
+    "named like the service": (a_location("shop_admin_data", service="shop_admin"), "shop_admin_data", False),
+    "a longer stack": (a_location("shop_x_{{.Task.Slot}}", service="shop_x_db"), "shop_x_{{.Task.Slot}}", False),
+    "another stack's service": (a_location("shop_data", service="blog_db"), "shop_data", False),
     "a cluster volume of one possible stack": (a_cluster_volume("shop_data", epoch=1), "shop_data", True),
     "a cluster volume of two": (a_cluster_volume("shop_x_data", epoch=1), "shop_x_data", False),
     "an empty cluster volume": (a_cluster_volume("shop_x_data"), "shop_x_data", True),
@@ -190,7 +190,7 @@ async def test_data_without_a_recorded_owner_is_open_only_if_no_other_stack_can_
 async def test_a_stacks_own_record_vouches_for_data_without_a_recorded_owner() -> None:
     api, db = await AccessApi.start(), volume("shop_db_data")(in_stack("shop_db"))
     await api.deploy("shop", db)
-    await api.writer.write((Create(VolumeHome("shop_db.1", volumes=("shop_db_data",))),))
+    await api.writer.write((Create(a_location("shop_db_data", service="shop_db")),))
     api.act_as(SHOP_OPERATOR)
     await api.remove("shop_db")
     await api.deploy("shop", db)

@@ -27,12 +27,10 @@ from pyswarm.proto.model.objects import (
     Attachment,
     ClusterImage,
     Config,
-    FolderHome,
     Network,
     Scale,
     Secret,
     Stack,
-    VolumeHome,
 )
 from pyswarm.proto.model.routes import PROXY_NAME, Proxy, ProxySpec, Route
 from pyswarm.proto.model.spec import (
@@ -55,7 +53,6 @@ OWN_TASK, BLOGS_TASK, ORPHAN = a_task("t1", service=WEB), a_task("t2", service=B
 COPY = DataLocation("own", 1, storage=Storage("shop_data"), node_id="n1")
 FOREIGN_COPY = DataLocation("foreign", 1, storage=Storage("blog_data"), node_id="n1")
 OWN_SLOT = (DataUse("shop_web", 1),)
-HOME = VolumeHome("shop_web.1", version=1, volumes=("shop_data", "shop_log"))
 LOCAL = ManagedVolume("local", version=1, name="shop_data", policy=BackupPolicy("target"))
 WITH_COPY = replace(LOCAL, id="copied", copies=(VolumeCopy("c1"),))
 NEW = ManagedVolume("new", version=1, name="shop_new", cluster=ClusterVolume())
@@ -68,9 +65,6 @@ SNAPSHOT = Snapshot.of(
     *(
         COPY,
         FOREIGN_COPY,
-        HOME,
-        VolumeHome("blog_web.1", version=1, volumes=("blog_data",)),
-        FolderHome("blog_web.1"),
     ),
     *(LOCAL, WITH_COPY, NEW, replace(NEW, id="created", cluster=ClusterVolume(epoch=1))),
     *(replace(NEW, id="unmounted", name="shop_other"), replace(LOCAL, id="foreign", name="blog_data")),
@@ -144,7 +138,6 @@ CASES = {
     "a scale with its service": (UNSCOPED, [Delete("scale", "blog"), Delete("service", "blog")], True),
     "the revision of a written service": (SCOPED, [Update(WEB), Create(a_revision(WEB, version=0))], True),
     "another revision": (SCOPED, [Update(WEB), Create(a_revision(WEB, spec_version=9, version=0))], False),
-    "a running service's location": (SCOPED, [Delete("folders", "blog_web.1")], False),
     "a removed copy": (SCOPED, [Delete("location", COPY.id)], True),
     "another stack's removed copy": (SCOPED, [Delete("location", FOREIGN_COPY.id)], False),
     "an adopted copy": (SCOPED, [Update(replace(COPY, slots=OWN_SLOT))], True),
@@ -166,10 +159,6 @@ CASES = {
     "editing an own volume": (SCOPED, [Update(replace(LOCAL, policy=BackupPolicy()))], False),
     "keeping only the copies": (SCOPED, [Update(replace(WITH_COPY, policy=BackupPolicy()))], True),
     "forgetting the copies": (SCOPED, [Delete("volume", "copied")], False),
-    "a location without one volume": (SCOPED, [Update(replace(HOME, volumes=("shop_log",)))], True),
-    "a location without any": (SCOPED, [Delete("home", HOME.id)], True),
-    "a location with another volume": (SCOPED, [Update(replace(HOME, volumes=("blog_data",)))], False),
-    "a location on another node": (SCOPED, [Update(replace(HOME, node_id="n9"))], False),
     "a replaced image of the stack": (SCOPED, [Update(OLD_IMAGE)], True),
     "a version of an own config": (SCOPED, [version_of("legacy")], True),
     "a version of a future config": (SCOPED, [version_of("shop_future")], True),

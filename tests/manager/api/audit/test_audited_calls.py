@@ -10,7 +10,6 @@ import msgspec
 import pytest
 from lib.managers.user_cluster import EnrolledUser, Manager, UserCluster, user_cluster
 from lib.specs.builders import a_node, a_service_spec
-from msgspec.structs import replace
 
 from pyswarm.cli.client.security.audit import list_audit_records
 from pyswarm.common.pki.csr import make_csr
@@ -19,7 +18,7 @@ from pyswarm.common.rpc.identity import CALLER_KEY, Caller
 from pyswarm.deploy.boot.node import LocalNode
 from pyswarm.manager.api.audit import auditor
 from pyswarm.manager.api.audit.interceptor import SENSITIVE_METHODS
-from pyswarm.manager.store.changes import Create, Update
+from pyswarm.manager.store.changes import Create
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import AlreadyExists, JoinTokenInvalid, PermissionDenied
 from pyswarm.proto.model.users import UserRole
@@ -225,18 +224,6 @@ def test_a_flood_of_refusals_is_counted(cluster: UserCluster, monkeypatch: pytes
     assert sum(record.get("count", 1) for record in records) == 40
     assert {record["result"] for record in records} == {"refused"}
     assert len(records) < 40
-
-
-def test_before_all_managers_are_upgraded_no_entry_has_a_record():
-    with user_cluster() as cluster:
-        assert cluster.snapshot.cluster is not None
-        cluster.write(Update(replace(cluster.snapshot.cluster, format=2)))
-        cluster.as_root(lambda channel: ControlStub(channel).CreateSecret(a_secret("early")))
-        cluster.as_root(lambda channel: ControlStub(channel).GetCluster(pb.GetClusterRequest()))
-        records, warnings = query(cluster, cluster.leader)
-        assert cluster.leader.store.audit_count == 0
-        assert [(record["action"], "index" in record) for record in records] == [("join-token.read", False)]
-        assert warnings == ["changes are not recorded until all managers are upgraded"]
 
 
 def test_without_a_quorum_an_administrator_gets_a_certificate_and_the_log():

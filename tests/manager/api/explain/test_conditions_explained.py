@@ -107,12 +107,10 @@ def test_the_leader_reconciles_the_services_on_a_node_that_gets_a_condition() ->
     assert dirty.services == {service.id}
 
 
-@pytest.mark.parametrize(("format", "running_at", "stored"), [(3, 0.0, DISK_FULL), (2, 0.0, ""), (3, 1.0, "")])
-def test_the_cause_is_stored_from_format_3_on_for_tasks_that_never_ran(
-    format: int, running_at: float, stored: str
-) -> None:
+@pytest.mark.parametrize(("running_at", "stored"), [(0.0, DISK_FULL), (1.0, "")])
+def test_the_cause_is_stored_for_tasks_that_never_ran(running_at: float, stored: str) -> None:
     task = replace(a_task("t1", node="n1"), status=TaskStatus(TaskState.STARTING, running_at=running_at))
-    snapshot = Snapshot.of(replace(a_cluster(), format=format), task, version=1)
+    snapshot = Snapshot.of(a_cluster(), task, version=1)
     report = Report("n1", "t1", TaskStatus(TaskState.FAILED, node_condition=DISK_FULL))
     (change,) = fold(snapshot, [report], now=2.0).changes
     assert change.object.status.node_condition == stored  # type: ignore[union-attr]

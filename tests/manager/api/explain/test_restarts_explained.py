@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.values.human import iso_time
 from pyswarm.manager.api.control.explain import explain
+from pyswarm.manager.migrations.format_7.task_history import with_earlier_attempts
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ReplicatedJob, RestartPolicy, UpdateConfig
@@ -81,7 +82,9 @@ def test_a_job_shows_when_it_retries_and_when_it_has_given_up():
     assert "1 without a task: the next attempt is made at 1970-01-01T00:02:00Z" in facts(
         snapshot_of(job, dead()), "web"
     )
-    assert "1 given up: --restart-max-attempts 1 is used up" in facts(snapshot_of(job, dead(), dead("t2")), "web")
+    assert "1 given up: --restart-max-attempts 1 is used up" in facts(
+        snapshot_of(job, *with_earlier_attempts(job, [dead(), dead("t2")])), "web"
+    )
 
 
 def test_a_global_slot_on_a_paused_node_is_explained():

@@ -14,7 +14,6 @@ from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.manager.api.logs import LogBroker
 from pyswarm.manager.api.relay.authorizer import Authorizer
 from pyswarm.manager.store.changes import Create
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition
@@ -26,7 +25,7 @@ async def test_exec_names_the_engine_and_the_docker_command() -> None:
     store, web, node, recorded = Store(), a_service(), a_node("win"), []
     consensus = SingleNodeConsensus(store)
     writer = Writer(consensus, store, clock=SYSTEM_CLOCK, entropy=SYSTEM_ENTROPY)
-    await writer.write([Create(replace(a_cluster(), format=FORMAT))])
+    await writer.write([Create(a_cluster())])
     node = replace(node, description=replace(node.description, runtime=DOCKER_RUNTIME))
     await writer.write([Create(each) for each in (node, web, a_revision(web), a_task(service=web, node="win"))])
 

@@ -1,13 +1,11 @@
 """A host-mode port without a number: the managers leave it to each task's node, and store what the node reports."""
 
 import pytest
-from lib.specs.builders import a_cluster, a_port, a_revision, a_service, a_task
-from msgspec.structs import replace
+from lib.specs.builders import a_port, a_revision, a_service, a_task
 
 from pyswarm.common.values.ports import with_host_ports
 from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.dispatcher.reports import Report, fold
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.states import TaskState
@@ -15,10 +13,8 @@ from pyswarm.proto.model.states import TaskState
 WEB = a_service("web", ports=(a_port(8080, 79), a_port(0, 80)))
 
 
-def test_it_gets_no_number_of_the_cluster_and_needs_upgraded_managers() -> None:
+def test_it_gets_no_number_of_the_cluster() -> None:
     assert allocate_ports(Snapshot.of(), WEB.spec, None) == WEB.ports
-    with pytest.raises(NotUpgradedYet, match="needs a published port until all managers are upgraded"):
-        allocate_ports(Snapshot.of(replace(a_cluster(), format=2)), WEB.spec, None)
 
 
 @pytest.mark.parametrize(("reported", "shown"), [((40000,), 40000), ((40000, 40001), 0), ((65536,), 0)])

@@ -134,12 +134,6 @@ async def test_a_superseded_certificate_is_not_renewed(cluster: Cluster):
         await cluster.renew(copied)
 
 
-async def test_before_all_managers_are_upgraded_a_renewal_writes_nothing_new(cluster: Cluster):
-    caller = Caller("w1", Role.WORKER, "ours", issued_at=100.0)
-    plan = renewal(cluster.manager.store.view, caller, Role.WORKER, now=200.0)
-    assert [type(change) for change in plan.changes] == [Expect]
-
-
 async def test_managers_connect_with_expired_but_renewable_certificates(cluster: Cluster):
     shown = x509.load_pem_x509_certificate(cluster.certificates("m2", Role.MANAGER).certificate)
     assert check_renewable(cluster.manager.store.view, shown).node_id == "m2"
@@ -174,7 +168,7 @@ def test_a_managers_two_certificates_are_superseded_separately():
     node = replace(a_node("m2", role=Role.MANAGER), manager_certificate_since=10.0, agent_certificate_since=20.0)
     assert (valid_since(node, Role.MANAGER), valid_since(node, Role.WORKER)) == (10.0, 20.0)
     snapshot, caller = (
-        Snapshot.of(replace(a_cluster(), format=FORMAT), node),
+        Snapshot.of(a_cluster(), node),
         Caller("m2", Role.MANAGER, issued_at=30.0),
     )
     assert renewal(snapshot, caller, Role.WORKER, now=1e6).changes == (Expect("node", "m2", 1),)
@@ -182,7 +176,7 @@ def test_a_managers_two_certificates_are_superseded_separately():
 
 def test_a_promotion_supersedes_all_earlier_manager_certificates():
     node = replace(a_node("m2", role=Role.MANAGER), manager_status=None)
-    snapshot = Snapshot.of(replace(a_cluster(), format=FORMAT), node)
+    snapshot = Snapshot.of(a_cluster(), node)
     (update,) = renewal(snapshot, Caller("m2", Role.WORKER), Role.MANAGER, now=1e6).changes
     assert (update.object.manager_certificate_since, update.object.agent_certificate_since) == (1e6 - 3600, 0)
 

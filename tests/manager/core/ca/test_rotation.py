@@ -183,16 +183,12 @@ def test_a_skipped_worker_is_waited_for_again_when_it_returns() -> None:
     assert "w1" in world.waits
 
 
-def test_nothing_starts_until_all_managers_and_nodes_are_upgraded() -> None:
+def test_nothing_starts_until_all_nodes_are_upgraded() -> None:
     world = World()
     world.nodes["old"] = a_node("old", state=NodeState.DOWN)
     for new_ca in (world.new, RootCA(world.old.certificate_pem, external_cas=SERVERS)):
         with pytest.raises(NotUpgradedYet, match=r"not upgraded: old\n"):
             world.start(new_ca)
-    world.cluster = replace(world.cluster, format=2)
-    with pytest.raises(NotUpgradedYet, match="all managers"):
-        world.start(force=True)
-    world.cluster = replace(world.cluster, format=3)
     world.start(force=True)
 
 

@@ -37,7 +37,7 @@ async def test_a_schedule_goes_on_after_the_time_was_set_back():
 
 @on_a_virtual_clock
 async def test_a_node_that_just_went_down_is_not_removed_because_the_time_was_set_forward():
-    cluster = replace(a_cluster(spec=ClusterSpec(remove_down_nodes_after_seconds=600.0)), format=3)
+    cluster = a_cluster(spec=ClusterSpec(remove_down_nodes_after_seconds=600.0))
     async with leader_of([cluster]) as leader:
         clock = SettableClock()
         leader.start(remove_dead_nodes(leader.store, leader.writer, leader.consensus, clock, strict_failures()))
@@ -55,7 +55,7 @@ async def test_a_node_that_just_went_down_is_not_removed_because_the_time_was_se
 async def test_a_certificate_from_the_future_does_not_supersede_the_one_that_replaces_it():
     now = 1_700_000_000.0
     node = replace(a_node("w1"), agent_certificate_since=now + 50 * DAY)
-    async with leader_of([replace(a_cluster(), format=3), node]) as leader:
+    async with leader_of([a_cluster(), node]) as leader:
         caller = Caller("w1", Role.WORKER, issued_at=now + 100 * DAY)
         await leader.writer.update(lambda snapshot: renewal(snapshot, caller, Role.WORKER, now=now))
         assert leader.store.view.node("w1").agent_certificate_since == now - BACKDATE_SECONDS

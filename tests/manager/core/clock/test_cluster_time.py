@@ -12,7 +12,6 @@ from lib.scale.machines import FakeMachine
 from lib.scale.sessions import Leader, SettableClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from lib.specs.builders import a_cluster, a_node
-from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import OUTAGE_RECONNECT_SECONDS
 from pyswarm.manager.core.clock.agreement import SETTLE_SECONDS
@@ -97,7 +96,7 @@ class World:
 async def a_world(*offsets: float, workers: int = 0) -> AsyncIterator[World]:
     """Managers that start with these errors of their clocks. All certificates last for 90 days."""
     names = [*(f"m{n + 1}" for n in range(len(offsets))), *(f"w{n + 1}" for n in range(workers))]
-    async with leader_of([replace(a_cluster(), format=3), *map(a_node, names)]) as leader:
+    async with leader_of([a_cluster(), *map(a_node, names)]) as leader:
         world = World(leader, list(offsets))
         await leader.lead(world.managers[0].clock)
         leader.start(world.exchange_samples())

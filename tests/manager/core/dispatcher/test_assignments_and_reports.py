@@ -2,6 +2,7 @@
 
 import msgspec
 import pytest
+from lib.managers.migration import with_locations
 from lib.specs.builders import a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
@@ -244,7 +245,7 @@ def test_a_node_is_sent_the_volumes_that_hold_service_data():
     service = a_service("db", container=ContainerSpec("db:1", mounts=mounts))
     volumes = ("data", "of-{{.Task.ID}}", "of-{{.Task.Slot}}", "once")
     homes = [VolumeHome(f"{name}.{slot}", node_id=node, volumes=volumes) for name, slot, node in HOMES]
-    before = Snapshot.of(service, a_node("n1"), *homes, version=1)
+    before = with_locations(Snapshot.of(service, a_node("n1"), *homes, version=1))
     sent = assignments_of(before, "n1")
     assert {id: need.content for (_, id), need in sent.needs.items()} == {"data": "db", "of-2": "db"}
     after = before.with_changes([Delete("service", "db")], version=2)

@@ -11,9 +11,7 @@ from pyswarm.manager.core.dispatcher.networks.data_paths import (
     sanitize_data_path,
     sanitize_problems,
 )
-from pyswarm.manager.core.dispatcher.serving.descriptions import description_for_format
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
-from pyswarm.proto.model.objects import NodeDescription
 
 SOUND = DataPath("192.168.0.2", 1500, ("10.1.0.0/16",), b64encode(bytes(32)).decode(), has_overlay=True, has_mesh=True)
 
@@ -26,12 +24,6 @@ def test_a_valid_data_path_is_unchanged(address: str):
 @pytest.mark.parametrize(("reported", "stored"), [("10.0.1.10", "10.0.1.10"), ("eth0", ""), ("240.0.0.1", "")])
 def test_only_a_valid_local_address_is_stored(reported: str, stored: str):
     assert sanitize_data_path(replace(SOUND, local_address=reported)) == replace(SOUND, local_address=stored)
-
-
-def test_the_local_address_is_held_back_until_all_managers_can_read_it():
-    description = NodeDescription(data_path=replace(SOUND, local_address="10.0.1.10"))
-    assert description_for_format(description, 5).data_path == SOUND
-    assert description_for_format(description, 6) == description
 
 
 @pytest.mark.parametrize(

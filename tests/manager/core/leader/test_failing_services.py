@@ -19,7 +19,6 @@ from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.features.autoscaling import loop as autoscaling
 from pyswarm.manager.store.changes import Create
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.spec import Autoscale
@@ -58,7 +57,7 @@ async def test_the_others_run_and_the_service_recovers_without_a_write(
     store, clock, entropy = Store(), LoopClock(), SeededEntropy(1)
     consensus, log = SingleNodeConsensus(store), FailureLog(clock)
     writer = Writer(consensus, store, clock=clock, entropy=entropy)
-    objects = replace(a_cluster(), format=FORMAT), with_overlay(a_node("n1"), 1), a_network(subnet="10.0.0.0/28")
+    objects = a_cluster(), with_overlay(a_node("n1"), 1), a_network(subnet="10.0.0.0/28")
     await writer.write([Create(replace(each, version=0)) for each in objects])
     for name in ("bad", "good"):
         spec = a_service_spec(name, reserve_cpus=1.5, networks=("net",))

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from pyswarm.manager.core.leader.failures import FailureLog
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.store.changes import Create, Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.states import TaskState
@@ -28,7 +27,7 @@ async def test_a_lower_limit_deletes_the_ended_tasks_of_a_service_that_does_not_
     running = a_task("running", service=web, node="n1", slot=1, state=TaskState.RUNNING)
     status = replace(running.status, state=TaskState.SHUTDOWN)
     ended = [replace(running, id=id, status=status, desired_state=TaskState.SHUTDOWN) for id in "abc"]
-    objects = replace(a_cluster(), format=FORMAT), a_node("n1"), web, a_revision(web), *ended, running
+    objects = a_cluster(), a_node("n1"), web, a_revision(web), *ended, running
     await writer.write([Create(replace(each, version=0)) for each in objects])
     parts = {"store": store, "writer": writer, "clock": clock, "entropy": entropy, "consensus": consensus}
     leading = asyncio.create_task(lead(failure_log=FailureLog(clock), hooks=FEATURES, **parts))

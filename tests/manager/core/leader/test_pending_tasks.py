@@ -5,11 +5,12 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from lib.specs.builders import GIB, a_node, a_port, a_revision, a_service, a_task
+from lib.specs.builders import GIB, a_location, a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.leader.pending_tasks import PendingTasks
 from pyswarm.manager.core.scheduler.schedule import schedule
+from pyswarm.manager.core.tasks.task_data import name_in_slot
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.watch import Commit
@@ -115,13 +116,12 @@ def with_data(policy: VolumePolicy = VolumePolicy.UNSET) -> Service:
 def waiting_for_data() -> World:
     """Return a world in which both slots of `db` wait for their own node, which is paused."""
     world, service = World(), with_data()
+    (mount,) = service.spec.task_template.container_spec.mounts
     world.write(Create(service), Create(a_revision(service)))
     for slot in (1, 2):
         node = a_node(f"n{slot}", version=0)
         world.write(Create(replace(node, spec=replace(node.spec, availability=Availability.PAUSE))))
-        world.write(Create(a_task(f"old{slot}", service=service, slot=slot, node=node.id, version=0)))
-        ended = replace(world.snapshot.task(f"old{slot}"), desired_state=TaskState.SHUTDOWN)  # type: ignore[type-var]
-        world.write(Update(replace(ended, status=replace(ended.status, state=TaskState.SHUTDOWN, running_at=1.0))))
+        world.write(Create(a_location(name_in_slot(mount.source, "db", slot), node.id, slot=slot)))
         world.write(Create(a_task(f"new{slot}", service=service, slot=slot, state=TaskState.PENDING, version=0)))
     world.write(Create(a_node("n3", version=0)))
     world.settle()

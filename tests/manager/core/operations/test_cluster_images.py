@@ -6,7 +6,6 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.operations import cluster_images as decide
 from pyswarm.manager.store.changes import Plan
-from pyswarm.manager.store.formats import NotUpgradedYet, check_writable
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidReference, NotFound
 from pyswarm.proto.model.conditions import NodeCondition
@@ -19,7 +18,7 @@ ALL = ("a", "b", "c", "d", "e")
 NODES = [a_node(id) for id in ALL]
 KEPT = ClusterImage(f"app:1@{OLD}", 1, name="app:1", digest=OLD, keepers=ALL[:3], holders=ALL[:3])
 BUILT = replace(KEPT, stack="app", inputs_digest="abc")
-CLUSTER = replace(a_cluster(), format=5)
+CLUSTER = a_cluster()
 DAY = 86400.0
 
 
@@ -37,12 +36,10 @@ def test_the_pushing_node_holds_it_and_those_with_the_fewest_images_are_assigned
     assert (image.id, image.keepers, image.holders) == (f"other:latest@{NEW}", ("c", "d", "e"), ("c",))
 
 
-def test_nothing_is_stored_that_is_malformed_or_that_an_older_manager_cannot_read() -> None:
-    snapshot = Snapshot.of(replace(a_cluster(), format=1), *NODES)
+def test_nothing_is_stored_that_is_malformed() -> None:
+    snapshot = Snapshot.of(CLUSTER, *NODES)
     with pytest.raises(InvalidReference):
         push(snapshot, "sha256:short")
-    with pytest.raises(NotUpgradedYet):
-        check_writable(push(snapshot, OLD).changes, snapshot)
 
 
 def test_a_lost_holder_stays_assigned_until_its_successor_has_the_image() -> None:
@@ -123,11 +120,6 @@ def test_the_30_days_start_again_when_the_stack_returns_or_the_image_is_built_ag
     snapshot = Snapshot.of(CLUSTER, *NODES, orphaned)
     (rebuilt,) = after(snapshot, push(snapshot, OLD)).all(ClusterImage)
     assert (returned.orphaned_since, rebuilt.orphaned_since) == (0, 0)
-
-
-def test_no_image_is_marked_as_orphaned_while_an_older_manager_cannot_read_that() -> None:
-    snapshot = Snapshot.of(replace(a_cluster(), format=4), *NODES, BUILT)
-    assert not decide.reconcile_images(snapshot, ALL, now=100 * DAY).changes
 
 
 def test_an_image_is_not_removed_from_under_a_service() -> None:

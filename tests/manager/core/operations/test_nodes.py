@@ -10,7 +10,7 @@ from pyswarm.manager.core.operations.nodes import remove_node, sync_manager_addr
 from pyswarm.manager.core.orchestrator.reaper import NODE_GONE_SECONDS, reap
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
 from pyswarm.manager.store.batch import ENTRY_BYTES_MAX, encoded
-from pyswarm.manager.store.changes import Update
+from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Cluster, ManagerStatus, Node, Task
@@ -35,11 +35,10 @@ def test_the_nodes_of_managers_that_moved_store_their_new_addresses():
     assert sync_manager_addresses(Snapshot.of(first, moved, worker, version=2), addresses).changes == ()
 
 
-@pytest.mark.parametrize(("stored_format", "ports"), [(3, []), (4, [8946])])
-def test_a_raft_port_is_stored_once_all_managers_can_read_it(stored_format: int, ports: list[int]):
-    snapshot = Snapshot.of(replace(a_cluster(), format=stored_format), manager("m1", "10.0.0.1:3377"), version=1)
+def test_a_raft_port_is_stored():
+    snapshot = Snapshot.of(a_cluster(), manager("m1", "10.0.0.1:3377"), version=1)
     changes = sync_manager_addresses(snapshot, {"raft-m1": "10.0.0.1:3377"}, {"raft-m1": 8946}).changes
-    assert [change.object.manager_status.raft_port for change in changes] == ports
+    assert [change.object.manager_status.raft_port for change in changes] == [8946]
 
 
 def test_a_removed_nodes_tasks_and_certificate_go_in_the_plan_that_removes_it():  # swarm-pitfalls.md, 49
@@ -100,7 +99,8 @@ def test_only_a_node_that_is_known_to_be_lost_loses_its_tasks(state: NodeState, 
     web = a_service("web")
     task = a_task("t1", service=web, node="n1")
     snapshot = Snapshot.of(a_cluster(), a_node("n1", state=state), a_node("n2"), web, a_revision(web), task, version=1)
-    assert bool(reconcile(snapshot, web, now=NOW, new_id=lambda: "new").changes) is is_moved
+    changes = reconcile(snapshot, web, now=NOW, new_id=lambda: "new").changes
+    assert any(isinstance(change, Create) for change in changes) is is_moved
 
 
 def test_how_long_a_node_has_been_gone_is_counted_from_when_it_went_under_any_leader():  # swarm-pitfalls.md, 59

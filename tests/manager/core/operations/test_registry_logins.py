@@ -16,8 +16,7 @@ from pyswarm.manager.core.operations.registry_logins import (
     with_service_logins,
 )
 from pyswarm.manager.store.apply import State
-from pyswarm.manager.store.changes import Create, Update
-from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet, check_writable
+from pyswarm.manager.store.changes import Create
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.snapshot_codec import decode_state_chunks, encode_state_chunks
 from pyswarm.proto.codec.messages import to_message
@@ -27,7 +26,7 @@ from pyswarm.proto.model.objects import Service
 from pyswarm.proto.v1 import runtime_pb2, types_pb2
 
 OLD, NEW, SHARED = (password_login("me", password) for password in ("old", "new", "shared"))
-CLUSTER = replace(a_cluster(), format=FORMAT)
+CLUSTER = a_cluster()
 WEB = replace(a_service(image="a.test/web:1"), logins=(StoredLogin("a.test", "web", OLD),))
 START = Snapshot.of(CLUSTER, WEB, a_revision(WEB), version=1)
 
@@ -84,28 +83,16 @@ def test_a_login_is_dropped_once_no_spec_and_no_task_needs_it(has_old_task: bool
 
 
 def test_the_clusters_login_is_tried_after_the_services() -> None:
-    snapshot = START.with_changes(set_cluster_login(START, CLUSTER, "a.test", SHARED, now=1).changes, version=2)
+    snapshot = START.with_changes(set_cluster_login(CLUSTER, "a.test", SHARED, now=1).changes, version=2)
     assert tried(snapshot) == (OLD, SHARED)
     assert logins_for(snapshot, "a.test/db", []) == (SHARED,)
 
 
 def test_the_number_of_cluster_logins_is_limited_but_one_can_always_be_replaced() -> None:
     full = replace(CLUSTER, logins=tuple(StoredLogin(f"r{n}.test", login=OLD) for n in range(CLUSTER_LOGINS_MAX)))
-    assert set_cluster_login(START, full, "r0.test", NEW, now=1).changes
+    assert set_cluster_login(full, "r0.test", NEW, now=1).changes
     with pytest.raises(ResourceExhausted, match="logout --cluster"):
-        set_cluster_login(START, full, "more.test", NEW, now=1)
-
-
-def test_a_mixed_cluster_refuses_logins_with_a_remedy() -> None:
-    cluster, service = replace(CLUSTER, format=2), replace(WEB, logins=())
-    snapshot = Snapshot.of(cluster, service, a_revision(service), version=1)
-    with pytest.raises(NotUpgradedYet, match=r"cannot store registry logins.*\nUpgrade the remaining managers"):
-        updated(snapshot, "a.test/web:1", login=NEW)
-    with pytest.raises(NotUpgradedYet):
-        set_cluster_login(snapshot, cluster, "a.test", NEW, now=1)
-    for object in (WEB, replace(cluster, logins=WEB.logins)):
-        with pytest.raises(NotUpgradedYet):
-            check_writable([Update(object)], snapshot)
+        set_cluster_login(full, "more.test", NEW, now=1)
 
 
 def test_logins_are_in_backups_but_in_no_message_or_log() -> None:

@@ -4,8 +4,7 @@ from typing import Any
 
 import pytest
 from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack
-from lib.managers.features import create_service
-from lib.specs.builders import a_cluster, a_service_spec
+from lib.specs.builders import a_service_spec
 from lib.worlds.world import World
 from msgspec.structs import replace
 
@@ -15,7 +14,6 @@ from pyswarm.manager.api.explain.events import user_events
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.orchestrator.moves.drain import starts_first
 from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
@@ -166,11 +164,6 @@ async def test_a_backup_has_the_count(api: AccessApi) -> None:
     restored = Store()
     restored.restore(*api.store.backup())
     assert service_counts(restored.view, api.service("shop_web")).desired == 9
-
-
-def test_it_is_refused_until_all_managers_are_upgraded() -> None:
-    with pytest.raises(NotUpgradedYet, match="service shop_web: autoscaling is not available"):
-        create_service(Snapshot.of(replace(a_cluster(), format=2)), web(), new_id=lambda: "s1")
 
 
 @pytest.mark.parametrize("before", [AUTO, None])

@@ -11,7 +11,7 @@ from pyswarm.common.validation.users import key_label, validate_user_spec
 from pyswarm.manager.core.operations import users
 from pyswarm.manager.core.operations.users import redeem_invitation, revoke_keys
 from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import (
     AlreadyExists,
@@ -36,11 +36,6 @@ def snapshot_of(*stored: User, format: int = FORMAT) -> Snapshot:
 
 def create(snapshot: Snapshot, spec: UserSpec = SPEC) -> None:
     users.create_user(snapshot, spec, Invitation("other"), user_id="new", now=NOW)
-
-
-def test_no_user_is_created_until_all_managers_are_upgraded():
-    with pytest.raises(NotUpgradedYet, match="users are not available"):
-        create(snapshot_of(format=2))
 
 
 def test_names_are_unique_whatever_their_case():

@@ -1,5 +1,8 @@
 """A persistent replica keeps its host name and its addresses, and no two tasks are reached at one address."""
 
+from contextlib import contextmanager
+from unittest.mock import patch
+
 import pytest
 from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, exclusive, mounting
 from msgspec.structs import replace
@@ -7,9 +10,11 @@ from msgspec.structs import replace
 from pyswarm.common.rules.node_support.agent_features import ROUTES
 from pyswarm.common.rules.storage.persistence import replica_hostname
 from pyswarm.common.specs.storage.single_node_labels import SINGLE_NODE_LABEL
+from pyswarm.manager.core.allocator import virtual_ips
 from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.core.dispatcher.networks.views import full_network_update
 from pyswarm.manager.core.operations.services import stop_or_start_service
+from pyswarm.manager.core.orchestrator import reconcile
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.networks import NetworkReference, Subnet, virtual_address_key
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
@@ -55,8 +60,14 @@ def view(world, network="net"):
     return full_network_update(world.snapshot, world.network(network))
 
 
-def set_format(world, number):
-    world.apply([Update(replace(world.snapshot.cluster, format=number))])
+@contextmanager
+def without_identities():
+    """Decide as the releases did that stored none."""
+    with (
+        patch.object(reconcile, "apply_identities", lambda _snapshot, _service, plan: plan),
+        patch.object(virtual_ips, "is_addressed_directly", return_value=False),
+    ):
+        yield
 
 
 def set_stopped(world, is_stopped):
@@ -119,11 +130,10 @@ def test_each_replica_keeps_its_host_name_and_addresses(world, event, mounts):
 
 @pytest.mark.parametrize("event", EVENTS)
 def test_a_running_replica_adopts_its_present_name_and_address_at_the_upgrade(world, event):
-    set_format(world, 6)
-    world.run(project(LOCAL, networks=("fixed",)))
-    before, (task,) = identities(world), world.running("shop_db")
+    with without_identities():
+        world.run(project(LOCAL, networks=("fixed",)))
+        before, (task,) = identities(world), world.running("shop_db")
 
-    set_format(world, 7)
     world.settle()
     assert [other.id for other in world.running("shop_db")] == [task.id]
     event(world)
@@ -133,12 +143,11 @@ def test_a_running_replica_adopts_its_present_name_and_address_at_the_upgrade(wo
 
 
 def test_a_stopped_replica_adopts_its_last_name_and_keeps_it_when_scaled_away(world):
-    set_format(world, 6)
-    world.run(project(LOCAL))
-    ((hostname, _),) = identities(world)
-    set_stopped(world, True)
+    with without_identities():
+        world.run(project(LOCAL))
+        ((hostname, _),) = identities(world)
+        set_stopped(world, True)
 
-    set_format(world, 7)
     set_stopped(world, False)
     scale_to_zero_and_back(world)
     world.settle()

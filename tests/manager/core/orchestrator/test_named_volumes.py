@@ -11,7 +11,6 @@ from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.operations.services import update_service
 from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.core.tasks.task_data import local_volumes
-from pyswarm.manager.migrations.format_8 import convert_services
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.keeps import ReplicaVolume
@@ -188,16 +187,15 @@ def test_an_upgrade_adopts_the_volume_of_a_running_task(world: VolumeWorld) -> N
     world.apply([Update(replace(world.snapshot.cluster, format=7))])
     world.run(mounting())
     (task,) = world.running("db")
-    assert (world.service("db").keeps, task.keeps_volumes) == (None, False)
+    assert not task.keeps_volumes
 
-    world.apply([Update(replace(world.snapshot.cluster, format=8)), *convert_services(world.snapshot)])
+    world.migrate()
     world.settle()
     assert [each.id for each in world.tasks("db")] == [task.id]
     data = data_of(world)
 
     world.run(mounting(image="db:2"))
     assert (len(data), data_of(world)) == (1, data)
-    assert not convert_services(world.snapshot)
 
 
 def test_a_node_cannot_make_a_service_mount_another_volume(world: VolumeWorld) -> None:

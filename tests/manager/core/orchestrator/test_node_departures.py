@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_cluster, a_location, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.manager.core.operations.dead_nodes import NEVER_JOINED_SECONDS, remove_if_dead
@@ -12,12 +12,12 @@ from pyswarm.manager.store.changes import Delete, Plan, Update
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import NotFound
-from pyswarm.proto.model.objects import Node, NodeDescription, Service, VolumeHome
+from pyswarm.proto.model.objects import Node, NodeDescription, Service
 from pyswarm.proto.model.spec import ClusterSpec, Mount
 from pyswarm.proto.model.states import Availability, MountType, NodeState, Role, TaskState, VolumePolicy
 
 DOWN = a_node(state=NodeState.DOWN)
-HOME = VolumeHome("db.1", node_id="n1", volumes=("data",))
+LOCATION = a_location("data")
 
 
 def fate(*objects: Any, after: float = 60.0, now: float = 60.0, since: float = 0.0, voters: Any = ()) -> Plan:
@@ -64,13 +64,10 @@ def test_a_manager_stays_and_its_status_records_that_once() -> None:
 
 
 def test_a_node_stays_as_long_as_a_service_would_wait_for_its_data() -> None:
-    task = a_task(service=database(), node="n1")
-    for trace in (HOME, replace(task, status=replace(task.status, running_at=1.0))):
-        assert changed(fate(DOWN, database(), a_revision(database()), trace)).status.message.endswith(
-            "it has data of service db"
-        )
-        assert is_removed(fate(DOWN, database(VolumePolicy.EMPTY), a_revision(database()), trace))
-    assert is_removed(fate(DOWN, HOME))
+    kept = changed(fate(DOWN, database(), a_revision(database()), LOCATION))
+    assert kept.status.message.endswith("it has data of service db")
+    assert is_removed(fate(DOWN, database(VolumePolicy.EMPTY), a_revision(database()), LOCATION))
+    assert is_removed(fate(DOWN, LOCATION))
 
 
 def test_a_node_that_never_had_a_session_is_removed_after_its_join_times_out() -> None:

@@ -13,7 +13,6 @@ from pyswarm.manager.api.explain.networks import networks_of_service
 from pyswarm.manager.core.dispatcher.assignments import assignments_of, difference
 from pyswarm.manager.core.orchestrator.revalidate import affects_decisions
 from pyswarm.manager.core.orchestrator.updates.port_waits import LOOPBACK_SECONDS
-from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import EndpointSpec, PortConfig, ServiceSpec, UpdateConfig
@@ -253,12 +252,3 @@ def test_a_task_that_stops_listening_later_is_reported_and_left_running() -> Non
     assert [each.id for each in world.running("web")] == [task.id]
     assert world.service("web").update_status.state is UpdateState.COMPLETED
     assert port_problem(world.service("web"), world.tasks("web")) is not None
-
-
-def test_nothing_new_is_stored_until_all_managers_are_upgraded() -> None:
-    world = updating(web(), always(LOOPBACK))
-    assert world.snapshot.cluster is not None
-    world.apply([Update(replace(world.snapshot.cluster, format=3))])
-    assert follow(world)[0].outcome is Convergence.CONVERGED
-    (task,) = world.fresh("web")
-    assert (task.state, task.port_wait, task.status.listeners) == (TaskState.RUNNING, None, None)

@@ -307,12 +307,10 @@ def test_a_rebalance_waits_beyond_its_timeout_for_a_pull_that_advances() -> None
     assert world.nodes_of("db") == ["n2"]
 
 
-@pytest.mark.parametrize("case", ["image is there", "old agents", "old managers"])
+@pytest.mark.parametrize("case", ["image is there", "old agents"])
 def test_the_first_pass_stops_the_old_task_if_a_prefetch_is_needless_or_impossible(case: str) -> None:
     image = "db:1@sha256:" + "0" * 64 if case == "image is there" else "db:1"
     world = VolumeWorld(nodes=1, old_agents=("n1",) if case == "old agents" else ())
-    if case == "old managers":
-        world.apply([Update(replace(world.snapshot.cluster, format=5))])
     world.run(mounting(image=image, reserve_cpus=2))
     world.update(mounting(image=image, reserve_cpus=1))
     world.round()

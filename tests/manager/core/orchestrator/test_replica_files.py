@@ -8,8 +8,6 @@ from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.manager.core.operations.renewals import restarted, spec_of_update
 from pyswarm.manager.core.operations.services import stop_or_start_service
 from pyswarm.manager.core.tasks.cluster_restarts import WAIT_SECONDS
-from pyswarm.manager.migrations.format_8 import convert_services
-from pyswarm.manager.store.changes import Update
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import ServiceSpec
@@ -141,41 +139,11 @@ def test_a_stacks_service_keeps_files_only_if_it_asks(persistence):
     assert (world.running_files() == files) is (persistence is Persistence.PERSISTENT)
 
 
-def as_in_format_7(world):
-    world.apply([Update(replace(world.service("db"), keeps=None))])
-
-
 def restart_as_older_client(world):
     service = world.service("db")
     template = replace(service.spec.task_template, restarts=0)
     template = replace(template, force_update=template.force_update + 1_000_000)
     world.update(spec_of_update(service, replace(service.spec, task_template=template), is_restart=False))
-
-
-def convert(world):
-    """The orchestrator decides between any two writes."""
-    while changes := convert_services(world.snapshot):
-        world.apply(changes[:1])
-        world.round(not_after=world.clock.now())
-
-
-@pytest.mark.parametrize("seconds_before_conversion", [0, 0.3, 120])
-def test_a_restart_that_format_7_has_stored_replaces_each_task_once_and_keeps_the_files(seconds_before_conversion):
-    world = deployed(project())
-    recreate(world)
-    world.run_for(120)
-    files, attempts = world.running_files(), {task.slot: task.attempt + 1 for task in world.running("db")}
-
-    as_in_format_7(world)
-    restart_as_older_client(world)
-    world.run_for(seconds_before_conversion)
-    convert(world)
-    world.run_for(120)
-
-    template = world.service("db").spec.task_template
-    assert (template.force_update, template.restarts) == (1, 1)
-    assert {task.slot: task.attempt for task in world.running("db")} == attempts
-    assert world.running_files() == files
 
 
 def test_an_older_clients_restart_keeps_the_files():

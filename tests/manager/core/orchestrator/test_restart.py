@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.restart import delay_of, restart_after_exit
 from pyswarm.manager.core.orchestrator.slots import slots_of
+from pyswarm.manager.migrations.format_7.task_history import with_earlier_attempts
 from pyswarm.proto.model.objects import FIRST_START_LABEL, Task, TaskStatus
 from pyswarm.proto.model.spec import GlobalMode, RestartPolicy, ServiceMode
 from pyswarm.proto.model.states import RestartCondition, TaskState
@@ -24,7 +25,9 @@ def waits(policy: RestartPolicy, *tasks: Task) -> float | None:
     """How long after the last one's death the next task starts."""
     last = tasks[-1]
     service = replace(WEB, spec=replace(WEB.spec, task_template=replace(WEB.spec.task_template, restart_policy=policy)))
-    verdict = restart_after_exit(service, slots_of(service, tasks)[1].newest, now=last.status.timestamp)
+    verdict = restart_after_exit(
+        service, slots_of(service, with_earlier_attempts(service, tasks))[1].newest, now=last.status.timestamp
+    )
     return None if verdict.start_after is None else verdict.start_after - last.status.timestamp
 
 

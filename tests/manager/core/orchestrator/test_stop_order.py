@@ -222,15 +222,10 @@ def make_cycle(world):
     world.update(replace(world.service("db").spec, depends_on=(Dependency("worker"),)))
 
 
-def use_older_managers(world):
-    world.apply([Update(replace(world.snapshot.cluster, format=6))])
-
-
-@pytest.mark.parametrize("change", [make_cycle, use_older_managers])
-def test_services_stop_together_where_there_can_be_no_order(change):
+def test_services_stop_together_where_there_can_be_no_order():
     world = SlowWorld()
     world.deploy(member("db"), member("worker", "db"))
-    change(world)
+    make_cycle(world)
     removed_at = world.remove_stack()
     world.pass_seconds(1)
     assert world.signalled == {"db": removed_at, "worker": removed_at}

@@ -65,14 +65,16 @@ def test_an_update_remembers_the_failure_of_a_slot_that_has_recovered(world):
         assert world.service("web").update_status.state is state
 
 
-def test_the_attempts_from_before_an_upgrade_still_count(world):
-    world.apply([Update(replace(world.snapshot.cluster, format=6))])
+def test_the_attempts_from_before_an_upgrade_still_count():
+    world = World()
     world.create(a_service_spec("web", image="broken", restart=RestartPolicy(max_attempts=5)))
+    world.broken.add("broken")
     times = failure_times(world)
     world.run_for(30)
-    assert [task.earlier for task in world.tasks("web")] == [None] * 4
+    assert len(world.tasks("web")) == 4
 
-    world.apply([Update(replace(world.snapshot.cluster, format=7))])
+    world.apply([Update(replace(task, earlier=None)) for task in world.tasks("web")])
+    world.migrate()
     world.settle()
     assert len(times) == 6
 

@@ -1,6 +1,5 @@
 """A job's run fails when its time limit passes, whichever manager leads."""
 
-import pytest
 from lib.specs.builders import a_node, a_service_spec
 from lib.worlds.world import WORK_SECONDS, World
 from msgspec.structs import replace
@@ -10,8 +9,7 @@ from pyswarm.common.values.cron import next_run_time
 from pyswarm.manager.api.explain.restarts import empty_slots
 from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.orchestrator.reconcile import reconcile
-from pyswarm.manager.store.changes import Create, Update
-from pyswarm.manager.store.formats import NotUpgradedYet, check_writable
+from pyswarm.manager.store.changes import Create
 from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.spec import CronSchedule, GlobalJob, ReplicatedJob, ServiceSpec
 from pyswarm.proto.model.states import JobState, TaskState
@@ -94,13 +92,6 @@ def test_a_schedule_continues_after_a_run_that_hung():
 
 def test_only_jobs_have_a_limit():
     assert [problem.message for problem in service_problems(limited(None))] == ["only jobs can have a time limit"]
-
-
-def test_a_limit_is_refused_until_all_managers_are_upgraded():
-    world = hanging(limited(ReplicatedJob()))
-    world.apply([Update(replace(world.snapshot.cluster, format=4))])
-    with pytest.raises(NotUpgradedYet, match="a job's time limit"):
-        check_writable([Update(world.service("job"))], world.snapshot)
 
 
 def test_the_limit_leaves_completed_tasks_as_they_are():

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from pyswarm.common.rules.tasks.health import assess
 from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL, with_inferred
 from pyswarm.manager.core.operations.renewals import recreated
-from pyswarm.manager.migrations.format_8 import convert_services
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.health import HealthReason, HealthState
 from pyswarm.proto.model.objects import PROJECT_LABEL, ContainerStatus, Listeners
@@ -106,8 +105,7 @@ def test_what_has_completed_does_not_run_again_when_it_gets_the_new_default(spec
 def test_an_upgrade_leaves_the_restart_default_to_the_next_deploy(listeners, deferred):
     world = running(replace(app(), labels={PROJECT_LABEL: "shop"}))
     report(world, listeners=listeners)
-    world.apply([Update(replace(world.service("app"), keeps=None))])
-    world.apply(convert_services(world.snapshot))
+    world.migrate()
     assert world.service("app").deferred_defaults == deferred
 
     exit_with_1(world)

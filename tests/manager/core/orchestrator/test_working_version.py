@@ -16,18 +16,21 @@ from pyswarm.proto.model.spec import Dependency, UpdateConfig
 from pyswarm.proto.model.states import Availability, UpdateState
 
 
-@pytest.fixture(params=[7, 6], ids=["stored", "with older managers"])
-def world(request):
+@pytest.fixture
+def world():
     world = VolumeWorld()
     world.limit_history(0)
-    set_format(world, request.param)
     world.missing.add("db:typo")
     world.broken.add("db:broken")
     return world
 
 
-def set_format(world, number):
-    world.apply([Update(replace(world.snapshot.cluster, format=number))])
+def upgrade_from_format_6(world):
+    """That format has left the working version to the task history."""
+    world.apply([Update(replace(world.service("db"), working_version=0))])
+    for task in sorted(world.tasks("db"), key=lambda task: task.version):  # the order of their last writes matters
+        world.apply([Update(replace(task, earlier=None))])
+    world.migrate()
 
 
 def pause_at(world, image, *mounts, **options):
@@ -67,11 +70,12 @@ def test_a_global_service_comes_back_after_a_reboot(world, node):
 )
 @pytest.mark.parametrize("upgrades", [False, True])
 def test_a_stopped_service_starts_again(world, image, options, upgrades):
+    world.limit_history(5 if upgrades else 0)
     pause_at(world, image, **options)
     set_stopped(world, True)
     assert images(world) == []
     if upgrades:
-        set_format(world, 7)
+        upgrade_from_format_6(world)
         world.run_for(10)
     set_stopped(world, False)
     assert images(world) == ["db:1"] * 3
@@ -80,7 +84,6 @@ def test_a_stopped_service_starts_again(world, image, options, upgrades):
 @pytest.mark.parametrize("options", [{}, {"is_global": True}, {"depends_on": (Dependency("cache", is_optional=True),)}])
 @pytest.mark.parametrize("is_stopped", [True, False], ids=["stopped", "crashed"])
 def test_a_bad_update_is_noticed_although_it_finds_no_task_to_replace(world, options, is_stopped):
-    set_format(world, 7)
     world.run(mounting(**options))
     before = images(world)
     set_stopped(world, is_stopped)
@@ -94,7 +97,6 @@ def test_a_bad_update_is_noticed_although_it_finds_no_task_to_replace(world, opt
 
 
 def test_a_version_that_never_started_does_not_become_the_working_one(world):
-    set_format(world, 7)
     world.create(mounting(image="db:broken"))
     world.run_for(120)
     world.update(mounting(image="db:typo"))
@@ -165,7 +167,6 @@ def test_it_outlasts_all_its_tasks_and_a_second_bad_update(world):
     world.update(mounting(image="db:another-typo"))
     world.run_for(120)
     before = [task.id for task in world.running("db")]
-    set_format(world, 7)
     world.run_for(10)
     assert [task.id for task in world.running("db")] == before
 
@@ -207,7 +208,6 @@ def test_a_slot_whose_old_task_was_stopped_for_a_rejected_one_is_refilled(world)
 def test_a_version_that_runs_in_every_slot_has_worked_although_its_update_stays_paused(world):
     pause_at(world, "db:broken")
     world.broken.clear()
-    set_format(world, 7)
     world.run_for(300)
     world.scale("db", 2)
     world.run_for(60)

@@ -14,15 +14,13 @@ from pyswarm.manager.core.leader.volume_owners import maintain_volume_owners
 from pyswarm.manager.core.ownership import volume_owners
 from pyswarm.manager.core.ownership.volume_names import VolumeUse, volumes_used
 from pyswarm.manager.core.ownership.volume_owners import is_named_after, possible_stacks, record_owners
-from pyswarm.manager.store.changes import Delete, Update
-from pyswarm.manager.store.formats import FORMAT
+from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import ClusterVolume, ManagedVolume, VolumeOwner
 
 
-async def test_the_leader_records_owners_once_all_managers_can_store_them_and_keeps_them() -> None:
+async def test_the_leader_records_owners_and_keeps_them() -> None:
     api = await AccessApi.start()
-    await api.writer.write((Update(replace(api.store.view.cluster, format=3)),))
     await api.create(volume("shop_admin_data")(a_service_spec("shop_admin")))
     _, commits = api.store.view_and_watch(("owner",))
 
@@ -34,8 +32,6 @@ async def test_the_leader_records_owners_once_all_managers_can_store_them_and_ke
     async with asyncio.TaskGroup() as group:
         loop = group.create_task(maintain_volume_owners(api.store, api.writer, run_inline))
         with commits:
-            await asyncio.sleep(0)
-            await api.writer.write((Update(replace(api.store.view.cluster, format=FORMAT)),))
             assert await next_owner() == ("shop_admin_data", "", True)
             await api.create(volume("blog_{{.Task.Slot}}")(in_stack("blog_db")))
             assert await next_owner() == ("blog_{{.Task.Slot}}", "blog", True)
@@ -51,7 +47,7 @@ def test_the_oldest_writer_owns_a_volume_and_a_second_pass_changes_nothing() -> 
         volume()(in_stack("blog_web")),
     )
     services = [replace(a_service(f"s{9 - n}", spec=spec), created_at=n) for n, spec in enumerate(specs)]
-    snapshot = Snapshot.of(replace(a_cluster(), format=FORMAT), *services, *map(a_revision, services))
+    snapshot = Snapshot.of(a_cluster(), *services, *map(a_revision, services))
     snapshot = snapshot.with_changes(record_owners(snapshot, services[2:]).changes, version=9)
     (owner,) = snapshot.all(VolumeOwner)
     assert (owner.stack, owner.service_id, owner.guests) == ("shop", "s8", ("blog_web", "reader"))

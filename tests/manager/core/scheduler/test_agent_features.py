@@ -3,8 +3,7 @@
 from typing import Any
 
 import pytest
-from lib.managers.features import create_service, update_service
-from lib.specs.builders import a_cluster, a_node, a_port, a_revision, a_service, a_task
+from lib.specs.builders import a_node, a_port, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import (
@@ -17,7 +16,6 @@ from pyswarm.common.rules.node_support.agent_features import (
 from pyswarm.common.rules.node_support.runtime_features import RUNTIME_FEATURES
 from pyswarm.manager.api.explain.verdicts import node_groups, remedies
 from pyswarm.manager.core.scheduler.schedule import schedule
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.networks import NetworkReference, PortMapping
 from pyswarm.proto.model.objects import Revision
@@ -61,24 +59,6 @@ def test_the_remedy_is_to_upgrade_the_node() -> None:
     assert remedies(snapshot, revision, node_groups(snapshot, revision)) == (
         "Upgrade node old and restart its pyswarmd: its agent lacks spec-templates.",
     )
-
-
-@pytest.mark.parametrize("is_update", [False, True])
-def test_a_template_is_refused_until_the_managers_store_the_features_of_nodes(is_update: bool) -> None:
-    stored = a_service("web")
-
-    def write(store_format: int, variable: str) -> None:
-        cluster = replace(a_cluster(), format=store_format)
-        spec = a_service("web", container=ContainerSpec(env=(variable,))).spec
-        if is_update:
-            update_service(Snapshot.of(cluster, stored, a_revision(stored)), stored.id, 0, spec)
-        else:
-            create_service(Snapshot.of(cluster), spec, new_id=lambda: "id")
-
-    write(2, "A={{.Task.Slot}}")
-    write(3, "A={{.Task.Slot | upper}}")
-    with pytest.raises(NotUpgradedYet, match=r"service web: .* until all managers are upgraded"):
-        write(2, "A={{.Task.Slot | upper}}")
 
 
 IN_PLACE = SecretReference("id", "key", FileTarget(in_place=True))
@@ -166,9 +146,3 @@ def test_a_task_waits_for_a_runtime_and_a_machine_that_can_isolate_it(
     assert (change.object.state is TaskState.PENDING) == bool(cause)
     assert cause in change.object.status.err
     assert remedy in " ".join(remedies(snapshot, revision, node_groups(snapshot, revision)))
-
-
-def test_a_new_placeholder_is_refused_until_the_managers_are_upgraded() -> None:
-    spec = a_service("web", container=ContainerSpec(hostname="{{.Task.Ordinal}}")).spec
-    with pytest.raises(NotUpgradedYet, match="task-placeholders"):
-        create_service(Snapshot.of(replace(a_cluster(), format=2)), spec, new_id=lambda: "id")

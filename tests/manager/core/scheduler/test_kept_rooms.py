@@ -341,19 +341,3 @@ def test_an_update_that_needs_nothing_more_makes_no_trial(kind: str) -> None:
         (TaskState.SHUTDOWN, None),
         (TaskState.READY, None),
     ]
-
-
-def test_with_older_managers_a_database_survives_a_crash_and_an_oversized_update_without_a_stored_booking() -> None:
-    def check_nothing_is_stored(world: VolumeWorld) -> None:
-        assert not any(task.booking or task.node_failures for task in world.snapshot.tasks())
-
-    world = RacingWorld()
-    world.apply([Update(replace(world.snapshot.cluster, format=6))])
-    world.after_round.append(check_nothing_is_stored)
-    world.run(mounting(LOCAL, **NEEDS["memory"]))
-    world.run(memory(6, "newcomer"))
-    crash(world)
-    world.settle()
-    for gib in (7, 9):
-        world.run(mounting(LOCAL, reserve_memory_bytes=gib * GIB))
-    assert world.versions("db") == [2]

@@ -18,7 +18,6 @@ from pyswarm.manager.core.leader.dirty import DirtySet
 from pyswarm.manager.core.operations.services import create_service
 from pyswarm.manager.core.orchestrator.reaper import reap
 from pyswarm.manager.core.tasks.task_data import new_location
-from pyswarm.manager.core.volumes import host_folders
 from pyswarm.manager.store.changes import Create, Delete, Update
 from pyswarm.manager.store.watch import Commit
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind
@@ -224,7 +223,6 @@ def test_an_agent_that_cannot_check_the_folder_is_not_tried():
 @pytest.mark.parametrize("was_removed", [False, True])
 def test_a_project_of_an_earlier_release_is_protected_without_a_new_deploy(was_removed: bool):
     world = FolderWorld(2, n1=FILLED, n2=EMPTY)
-    world.set_format(4)
     if was_removed:
         world.apply([Create(VolumeHome("shop_db.1", node_id="n1", host_paths=(PATH,)))])
     else:
@@ -232,7 +230,9 @@ def test_a_project_of_an_earlier_release_is_protected_without_a_new_deploy(was_r
         world.set_features("n2")
         world.run(project(name="shop_db"))
         world.set_features("n2", HOST_FOLDERS)
-    world.upgrade()
+    world.apply([Delete("location", location.id) for location in world.snapshot.all(DataLocation)])
+    world.apply([Update(replace(world.snapshot.cluster, has_data_locations=False))])
+    world.migrate()
     world.kill("n1")
     world.run(project(name="shop_db"))
     assert not world.starts
@@ -271,16 +271,6 @@ def test_a_short_task_history_does_not_make_a_task_try_nodes_for_ever(limit: int
     assert "is drained" in world.wait_reason("db")
     world.set_availability("n1", Availability.ACTIVE)
     assert (world.nodes_of("db"), len(world.tasks("db"))) == (["n1"], limit + 1)
-
-
-def test_the_assignments_of_many_new_replicas_read_the_project_once(monkeypatch: pytest.MonkeyPatch):
-    world, reads = FolderWorld(), []
-    world.create(project(read_only(BIND), replicas=30))
-    world.dead.update(("n1", "n2", "n3"))  # their agents start nothing
-    world.round()
-    monkeypatch.setattr(host_folders, "location_records", lambda snapshot: reads.append(snapshot) or snapshot)
-    assigned = [item.task for id in world.dead for item in assignments_of(world.snapshot, id).tasks.values()]
-    assert (sum(bool(task.required_folders) for task in assigned), len(reads)) == (30, 1)
 
 
 @pytest.mark.parametrize("mount", [LOCAL, replace(BIND, source="/srv/other")], ids=["a volume", "another folder"])

@@ -1,11 +1,9 @@
 """What a silence matches, and which ones are refused."""
 
 import pytest
-from lib.specs.builders import a_cluster, a_node
-from msgspec.structs import replace
+from lib.specs.builders import a_node
 
 from pyswarm.manager.features.alerts.silences import SILENCES_MAX, end_silence, set_silence, silenced_until
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.alerts import Alert
@@ -45,8 +43,3 @@ def test_the_number_of_silences_is_limited_and_expired_ones_make_room() -> None:
     with pytest.raises(FailedPrecondition, match="already has"):
         set_silence(snapshot, "", duration_seconds=5, now=1)
     assert len(set_silence(snapshot, "", duration_seconds=5, now=11).changes) == SILENCES_MAX + 1
-
-
-def test_silences_wait_for_the_last_managers_upgrade() -> None:
-    with pytest.raises(NotUpgradedYet):
-        set_silence(Snapshot.of(replace(a_cluster(), format=3)), "", duration_seconds=5, now=1)

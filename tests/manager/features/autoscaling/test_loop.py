@@ -22,7 +22,6 @@ from pyswarm.manager.features.autoscaling.explanation import with_autoscaling_fa
 from pyswarm.manager.features.autoscaling.loop import Autoscaler
 from pyswarm.manager.features.usage.port import MeanUsage
 from pyswarm.manager.store.changes import Create, Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.objects import TaskStatus
@@ -69,7 +68,7 @@ class Leader:
 @asynccontextmanager
 async def leading() -> AsyncIterator[Leader]:
     leader = Leader()
-    await leader.writer.write((Create(replace(a_cluster(version=0), format=FORMAT)), Create(a_node(version=0))))
+    await leader.writer.write((Create(a_cluster(version=0)), Create(a_node(version=0))))
     parts = {"store": leader.store, "writer": leader.writer, "clock": leader.clock, "consensus": leader.consensus}
     async with asyncio.TaskGroup() as group:
         loops = group.create_task(

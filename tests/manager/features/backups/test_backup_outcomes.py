@@ -17,7 +17,6 @@ from lib.raft.single_node import SingleNodeConsensus
 from lib.specs.builders import FakeClock, a_cluster, a_service
 from lib.util.entropy import SeededEntropy
 from lib.volumes.backup_node import weaken_key
-from msgspec.structs import replace
 
 from pyswarm.common.backup.backup_file import new_key
 from pyswarm.common.backup.cluster_repository import BACKUP_FILE, BackupSource, ClusterRepository
@@ -32,7 +31,6 @@ from pyswarm.manager.features.backups.image_saver import ImageSaver
 from pyswarm.manager.features.backups.targets import target_named
 from pyswarm.manager.features.backups.targets_servicer import BackupTargetsServicer
 from pyswarm.manager.store.changes import Create
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Unavailable
@@ -116,7 +114,7 @@ def empty_target(tmp_path_factory: pytest.TempPathFactory) -> Path:
 async def leader(empty_target: Path, tmp_path_factory: pytest.TempPathFactory) -> Leader:
     leader = Leader(tmp_path_factory.mktemp("l"))  # short, for the socket
     shutil.copytree(empty_target, leader.url)
-    await leader.writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+    await leader.writer.write([Create(a_cluster(version=0))])
     return leader
 
 

@@ -29,7 +29,6 @@ from pyswarm.manager.features.backups.image_saver import ImageSaver
 from pyswarm.manager.features.backups.loop import back_up_cluster
 from pyswarm.manager.features.backups.targets import remove_target, target_named
 from pyswarm.manager.store.changes import Create, Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.objects import ClusterImage
@@ -113,7 +112,7 @@ async def running_leader(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Leade
     monkeypatch.setattr(ImageSaver, "_save_from_holders", leader.save_from_holders)
     monkeypatch.setattr(cluster_backup_writer, "repository_of", lambda _, target: leader.targets[target.id])
     monkeypatch.setattr(cluster_backup_writer, "_write_file", lambda *arguments: arguments[-1].close())
-    await leader.writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+    await leader.writer.write([Create(a_cluster(version=0))])
     await leader.writer.write([Create(replace(a_node("n1"), version=0))])
     async with asyncio.TaskGroup() as group:
         backups = back_up_cluster(leader.store, leader.writer, leader.clock, leader.saver, strict_failures())

@@ -15,7 +15,6 @@ from lib.sim.virtual_time import on_a_virtual_clock
 from lib.specs.builders import a_cluster
 from lib.util.entropy import SeededEntropy
 from lib.util.timeouts import TIMEOUT_SECONDS
-from msgspec.structs import replace
 
 from pyswarm.common.backup.backup_file import new_key
 from pyswarm.common.backup.cluster_repository import BackupSource
@@ -28,7 +27,6 @@ from pyswarm.manager.features.backups import targets as backup_targets
 from pyswarm.manager.features.backups.image_saver import ImageSaver
 from pyswarm.manager.features.backups.loop import TAKEOVER_DELAY_SECONDS, back_up_cluster
 from pyswarm.manager.store.changes import Create
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import Unavailable
@@ -50,7 +48,7 @@ async def test_a_new_volume_is_backed_up_to_every_target_that_is_not_paused(monk
     monkeypatch.setattr(backup_targets, "VOLUME_DELAY_SECONDS", 0.0)
     store, recent = Store(), BackupStatus(SYSTEM_CLOCK.now(), SYSTEM_CLOCK.now())
     writer = Writer(SingleNodeConsensus(store), store, clock=SYSTEM_CLOCK, entropy=SeededEntropy(1))
-    await writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+    await writer.write([Create(a_cluster(version=0))])
     targets = [
         BackupTarget(id=id, is_paused=id == "asleep", cluster_backup=recent) for id in ("asleep", "broken", "ok")
     ]
@@ -82,7 +80,7 @@ async def test_a_bug_about_one_target_spares_the_others_and_is_retried_slowly(mo
     monkeypatch.setattr(cluster_backup_writer, "_upload", upload)
     store, clock = Store(), LoopClock()
     writer = Writer(SingleNodeConsensus(store), store, clock=clock, entropy=SeededEntropy(1))
-    await writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+    await writer.write([Create(a_cluster(version=0))])
     recent = BackupStatus(clock.now(), clock.now())
     await writer.write([Create(BackupTarget(id=id, cluster_backup=recent)) for id in ("bad", "ok")])
     failures = LoopFailures("backups", FailureLog(clock))
@@ -97,7 +95,7 @@ async def test_a_bug_about_one_target_spares_the_others_and_is_retried_slowly(mo
 async def test_the_state_is_backed_up_during_a_long_upload_of_images(monkeypatch: pytest.MonkeyPatch) -> None:
     store, clock = Store(), LoopClock()
     writer = Writer(SingleNodeConsensus(store), store, clock=clock, entropy=SeededEntropy(1))
-    await writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+    await writer.write([Create(a_cluster(version=0))])
     target, image = BackupTarget(id="nas", key=new_key()), ClusterImage("web:1@sha256:1", digest="sha256:1")
     await writer.write([Create(target)])
     versions: list[int] = []
@@ -150,7 +148,7 @@ class SlowTarget:
         return backup_targets.target_named(self.store.view, "nas")
 
     async def create(self) -> None:
-        await self.writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+        await self.writer.write([Create(a_cluster(version=0))])
         await self.writer.write([Create(BackupTarget(id="nas", cluster_backup=self.recent))])
 
     async def lead_until_mid_upload(self) -> asyncio.Task[None]:

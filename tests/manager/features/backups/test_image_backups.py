@@ -85,13 +85,12 @@ def test_an_engine_node_gets_no_task_that_names_a_built_image_without_its_digest
 
 
 @pytest.mark.parametrize(
-    ("is_own", "origin", "format", "has_no_registry"),
-    [(False, None, 5, False), (True, None, 5, True), (False, BuildOrigin(), 5, True), (True, None, 4, False)],
+    ("is_own", "origin", "has_no_registry"), [(False, None, False), (True, None, True), (False, BuildOrigin(), True)]
 )
 def test_a_push_records_that_an_image_is_in_no_registry(
-    is_own: bool, origin: BuildOrigin | None, format: int, has_no_registry: bool
+    is_own: bool, origin: BuildOrigin | None, has_no_registry: bool
 ) -> None:
-    snapshot = Snapshot.of(replace(a_cluster(), format=format), a_node("n1"))
+    snapshot = Snapshot.of(a_cluster(), a_node("n1"))
     options = {"size_bytes": 1, "node_id": "n1", "now": 0.0, "serving": (), "origin": origin, "is_own": is_own}
     (change,) = push_image(snapshot, "web:1", digest_of(b"web"), **options).changes
     assert change.object.has_no_registry == has_no_registry

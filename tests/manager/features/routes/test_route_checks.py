@@ -13,8 +13,6 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.api.needs import NeedsServicer
 from pyswarm.manager.api.path_queries import PathQueries
 from pyswarm.manager.core.references.proxy_network import backend_address
-from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound, ResourceExhausted
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID, NetworkReference, NetworkSpec
 from pyswarm.proto.model.routes import PROXY_NAME, ResponseHeader, Route, RouteOptions
@@ -230,11 +228,3 @@ async def test_the_first_public_host_shows_the_terms() -> None:
     assert not (await api.deploy("shop", WEB)).warnings
     assert "terms" in (await api.deploy("blog", routed("blog_web", "blog.example.com"))).warnings[0]
     assert not (await api.deploy("wiki", routed("wiki_web", "wiki.example.com"))).warnings
-
-
-async def test_routes_wait_for_all_managers_to_be_upgraded() -> None:
-    api = await RouteApi.start()
-    await api.writer.write((Update(replace(api.store.view.cluster, format=2)),))
-    for write in (api.control.PlanStack(stack_request("shop", WEB), None), api.update_proxy(replicas=1)):
-        with pytest.raises(NotUpgradedYet):
-            await write

@@ -92,25 +92,6 @@ def test_a_route_moves_once_the_new_services_tasks_have_joined_and_moves_back_at
     assert world.running("shop_blue") == blue_tasks
 
 
-def test_the_third_release_can_read_a_pending_handover_while_it_may_become_the_leader(world: World) -> None:
-    def set_format(number: int) -> None:
-        world.apply([Update(replace(world.snapshot.cluster, format=number))])
-
-    set_format(3)
-    deploy(world, IDLE_BLUE, GREEN)
-    update_proxy(world)
-    assert (
-        proxy_files(world.snapshot)["https.map"]
-        == f"shop.test/ {backend_address(world.service(BLUE.name))}:8000\n".encode()
-    )
-    references = world.service(PROXY.id).spec.task_template.container_spec.configs
-    (loaded,) = (world.snapshot.config(each.config_id) for each in references if each.path.endswith("/https.map"))
-    assert loaded.spec.data.startswith(b"shop.test/ services/")
-    set_format(4)
-    update_proxy(world)
-    assert proxy_files(world.snapshot)["https.map"] == loaded.spec.data
-
-
 def with_options(spec: ServiceSpec, options: RouteOptions) -> ServiceSpec:
     """Replace the options of the last route."""
     *routes, last = spec.endpoint_spec.routes

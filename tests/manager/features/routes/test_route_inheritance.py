@@ -12,8 +12,6 @@ from pyswarm.manager.features.routes.handover import proxy_files
 from pyswarm.manager.features.routes.option_guards import with_current_protection
 from pyswarm.manager.features.routes.protection import protection_warnings
 from pyswarm.manager.features.routes.table import all_routes
-from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import EndpointSpec, ServiceSpec
@@ -145,13 +143,6 @@ async def test_a_client_that_drops_the_field_cannot_open_the_path():
         await api.deploy("shop", dropped)
     (warning,) = (await api.deploy("shop", service("shop_web", HOST, "path=/reports,inherit=false"))).warnings
     assert "a.test/reports loses its allow" in warning
-
-
-async def test_inheriting_waits_for_the_last_manager():
-    api = await RouteApi.start()
-    await api.writer.write((Update(replace(api.store.view.cluster, format=4)),))
-    with pytest.raises(NotUpgradedYet, match="the route option inherit"):
-        await api.create(service("shop_web", HOST, REPORTS))
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,6 @@ from msgspec.structs import replace
 
 from pyswarm.cli.flags.values import parse_route
 from pyswarm.common.rules.tasks.served_ports import routed_ports
-from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.routes import Route
@@ -29,14 +27,6 @@ ADMIN = "host=a.test,path=/admin,target=80,allow=10.0.0.1"
 
 def test_a_route_without_options_has_no_field_that_an_older_manager_refuses() -> None:
     assert not to_message(Route("a.test"), types_pb2.Route).HasField("options")
-
-
-async def test_options_wait_for_the_last_manager() -> None:
-    api = await RouteApi.start()
-    await api.writer.write((Update(replace(api.store.view.cluster, format=3)),))
-    await api.create(OPEN)
-    with pytest.raises(NotUpgradedYet, match="a route with options"):
-        await api.update(PROTECTED)
 
 
 async def test_removing_options_warns_and_replaces_no_task() -> None:

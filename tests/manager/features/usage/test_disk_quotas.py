@@ -49,13 +49,9 @@ def test_only_an_excess_and_its_large_changes_are_stored(quota: int, stored: int
     assert changes(user(quota, stored), used=used) == (() if written is None else (Update(user(quota, written)),))
 
 
-def test_nothing_is_stored_until_all_managers_are_upgraded():
-    assert changes(user(), used=999, format=5) == ()
-
-
 def test_all_nodes_retained_copies_and_cluster_volumes_add_up_without_other_stacks():
     snapshot = Snapshot.of(
-        Cluster("c", format=6),
+        Cluster("c"),
         user(),
         a_service("shop_foreign", labels={STACK_LABEL: "blog"}),
         ManagedVolume("v1", name="shop_old", copies=(VolumeCopy(size_bytes=100),)),

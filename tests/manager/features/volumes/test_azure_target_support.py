@@ -7,7 +7,6 @@ from lib.specs.builders import a_cluster
 from msgspec.structs import replace
 
 from pyswarm.manager.features.backups.targets import new_target
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Node, NodeStatus
@@ -31,7 +30,7 @@ def node_with_restic(directory: Path, name: str, script: str) -> Node:
 
 
 def create(url: str, *nodes: Node) -> None:
-    snapshot = Snapshot.of(replace(a_cluster(), format=FORMAT), *nodes)
+    snapshot = Snapshot.of(a_cluster(), *nodes)
     new_target(snapshot, name="offsite", url=url, credentials_secret="", key="")
 
 

@@ -16,7 +16,6 @@ from pyswarm.manager.features.backups.targets import new_target, remove_target
 from pyswarm.manager.features.volumes import requests
 from pyswarm.manager.features.volumes.cluster import requests as cluster_requests
 from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.alerts import Alert
@@ -24,7 +23,7 @@ from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.volumes import BackupTarget, ManagedVolume
 
-CLUSTER = replace(a_cluster(), format=FORMAT)
+CLUSTER = a_cluster()
 NIGHTLY = "0 2 * * *"
 
 

@@ -25,6 +25,7 @@ from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.model.confinement import Allowance
+from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.node_loss import NodeLoss, Outcome
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, ClusterImage, HostFolder
 from pyswarm.proto.model.spec import Mount, ServiceSpec, VolumeSpec, mounts_of
@@ -315,7 +316,12 @@ def test_slow_predictions_take_turns_and_pause():
 async def test_the_leader_raises_the_alert_after_five_minutes():
     world, leader = running(db(SYNC, LOGS)), AlertWorld()
     leader.put(
-        *world.snapshot.nodes(), world.volume(), world.service("db"), *world.snapshot.revisions(), *world.tasks("db")
+        *world.snapshot.nodes(),
+        world.volume(),
+        world.service("db"),
+        *world.snapshot.revisions(),
+        *world.tasks("db"),
+        *world.snapshot.all(DataLocation),
     )
     leader.pools.by_node = world.reports.by_node
     assert "VolumeStandbyBlocked" not in await leader.run(240)

@@ -23,7 +23,6 @@ from pyswarm.manager.features.volumes.preemption import preempting
 from pyswarm.manager.features.volumes.results import apply_result
 from pyswarm.manager.features.volumes.schedule import plan_schedule
 from pyswarm.manager.features.volumes.transitions import unfinished_operations
-from pyswarm.manager.migrations.format_8 import convert_services
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.alerts import Alert
@@ -73,7 +72,7 @@ def pretend_backups(world: OperationWorld) -> None:
 
 
 def as_of_last_release(world: OperationWorld) -> None:
-    world.apply([Update(replace(service, keeps=None)) for service in world.snapshot.services()])
+    world.apply([Update(replace(world.snapshot.cluster, format=7))])
 
 
 def test_the_first_target_covers_later_volumes_of_every_slot(world: OperationWorld) -> None:
@@ -196,8 +195,8 @@ def test_an_upgraded_cluster_with_a_target_waits_for_each_services_next_deploy(w
     world.run(mounting(LOCAL), mounting(chosen, name="chosen"))
     as_of_last_release(world)
     assert targets(world) == [("chosen", "another")]
-    while world.apply(convert_services(world.snapshot)):
-        assert targets(world) == [("chosen", "another")]
+    world.migrate()
+    assert targets(world) == [("chosen", "another")]
     assert [BACKUPS in noticeable_defaults(world.service(name)) for name in ("db", "chosen")] == [True, False]
 
     world.run(mounting(LOCAL, image="db:2"))
@@ -207,8 +206,7 @@ def test_an_upgraded_cluster_with_a_target_waits_for_each_services_next_deploy(w
 def test_anonymous_volumes_that_the_upgrade_names_wait_for_the_next_deploy_too(world: OperationWorld) -> None:
     world.run(mounting())
     as_of_last_release(world)
-    while world.apply(convert_services(world.snapshot)):
-        pass
+    world.migrate()
     assert noticeable_defaults(world.service("db")) == []
 
     world.image_volumes = {"db:1": ("/var/lib/db",)}
@@ -245,8 +243,7 @@ def test_a_target_that_is_created_after_the_upgrade_covers_the_running_services(
     world = OperationWorld()
     world.run(mounting(LOCAL))
     as_of_last_release(world)
-    while world.apply(convert_services(world.snapshot)):
-        pass
+    world.migrate()
     world.apply([Create(BackupTarget("offsite"))])
     assert targets(world) == [("pg", "offsite")]
 

@@ -4,7 +4,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import pytest
-from lib.specs.builders import a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_location, a_node, a_revision, a_service, a_task
 from lib.worlds.volume_world import mounting
 from msgspec.structs import replace
 
@@ -19,7 +19,6 @@ from pyswarm.manager.features.volumes.cluster.snapshots import expired_snapshots
 from pyswarm.manager.store.changes import Delete, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
-from pyswarm.proto.model.objects import VolumeHome
 from pyswarm.proto.model.spec import Mount, VolumeSpec
 from pyswarm.proto.model.states import MountType, NodeState
 from pyswarm.proto.model.volumes import (
@@ -52,7 +51,7 @@ MOVE = VolumeOperation(
     destination_node_id="n2",
 )
 DATABASE = a_service("db", spec=mounting(Mount(MountType.VOLUME, "data", "/data"), on="n1"))
-DATABASE_WITH_DATA = [DATABASE, a_revision(DATABASE), VolumeHome("db.1", node_id="n1", volumes=("data",))]
+DATABASE_WITH_DATA = [DATABASE, a_revision(DATABASE), a_location("data")]
 
 
 def snapshot_of(*objects: Any, down: str = "") -> Snapshot:

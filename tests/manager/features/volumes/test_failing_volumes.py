@@ -11,7 +11,6 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.manager.core.leader.failures import FailureLog, LoopFailures
 from pyswarm.manager.features.volumes import policies, schedule
 from pyswarm.manager.store.changes import Plan
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.volumes import BackupPolicy, BackupTarget, ManagedVolume, VolumeOperation
 
@@ -37,7 +36,7 @@ def fail_for_bad(monkeypatch: pytest.MonkeyPatch, module: object, name: str) -> 
 
 
 def plan_backups(failures: LoopFailures, *objects: Any) -> Plan:
-    common = (replace(a_cluster(), format=FORMAT), a_node("n1"), BackupTarget("store"))
+    common = (a_cluster(), a_node("n1"), BackupTarget("store"))
     snapshot = Snapshot.of(*common, *objects, version=1)
     return schedule.plan_schedule(snapshot, now=NOW, new_id=SYSTEM_ENTROPY.new_id, isolate=failures.isolate)
 

@@ -4,7 +4,7 @@ import random
 from itertools import count
 
 import pytest
-from lib.specs.builders import a_node
+from lib.specs.builders import a_location, a_node
 from msgspec.structs import replace
 
 from pyswarm.cli.projects.mounts.volume_names import data_volume_name
@@ -24,7 +24,7 @@ from pyswarm.manager.features.volumes.transitions import advance
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import NotFound, PermissionDenied
-from pyswarm.proto.model.objects import STACK_LABEL, VolumeHome
+from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.model.volumes import (
     Backup,
@@ -62,7 +62,7 @@ class Records:
         self.snapshot = self.snapshot.with_changes(changes, version=self.snapshot.version + 1)
 
     def up(self, node: str, slot: int = 1) -> None:
-        self.apply(Create(VolumeHome(f"shop_web.{slot}", node_id=node, hostname=node, volumes=(NAME,))))
+        self.apply(Create(a_location(NAME, node, service="shop_web", slot=slot)))
 
     def down(self, used_seconds: float = 60, size_bytes: int = 1, *, name: str = NAME, node: str = "n1") -> str:
         created_at, self.now = self.now, self.now + used_seconds
@@ -169,7 +169,9 @@ def test_copies_follow_the_only_successor_unless_their_record_has_backups(record
     records.up("n2")
     records.hand_over()
     assert (records.volume.node_id, records.retained_after()) == ("n2", ids)
-    records.apply(Delete("home", "shop_web.1"), Update(replace(records.volume, backups=(Backup("b1"),))))
+    records.apply(
+        Delete("location", a_location(NAME, "n2").id), Update(replace(records.volume, backups=(Backup("b1"),)))
+    )
     records.up("n1")
     records.hand_over()
     assert records.volume.node_id == "n2"
@@ -276,9 +278,3 @@ def test_a_cluster_volume_of_the_same_name_gets_no_copies(records: Records) -> N
     records.apply(Create(ManagedVolume("v2", name=NAME, node_id="n2", cluster=ClusterVolume())))
     records.hand_over()
     assert records.snapshot.count("volume") == 2
-
-
-def test_the_time_in_use_is_not_stored_while_a_manager_is_older(records: Records, monkeypatch) -> None:
-    monkeypatch.setattr(rules, "can_store", lambda *_: False)
-    records.down()
-    assert records.volume.copies[0].used_seconds == 0

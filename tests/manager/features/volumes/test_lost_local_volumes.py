@@ -21,7 +21,7 @@ from pyswarm.manager.features.volumes.requests import forget
 from pyswarm.manager.features.volumes.restore.request import restore
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition
-from pyswarm.proto.model.objects import TaskStatus, VolumeHome
+from pyswarm.proto.model.objects import TaskStatus
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import ServiceSpec
 from pyswarm.proto.model.states import TaskState, VolumePolicy
@@ -106,14 +106,6 @@ def test_a_removed_service_requires_nothing_and_its_successor_inherits_the_volum
     assert required(world) == {"pg": RequiredVolume("db", is_inherited=True)}
     world.settle()
     assert required(world) == {"pg": RequiredVolume("db")}
-
-
-def test_nothing_is_recorded_until_all_managers_can_read_it():
-    world = VolumeWorld()
-    world.apply([Update(replace(world.snapshot.cluster, format=3))])
-    world.run(mounting(LOCAL))
-    (home,) = world.snapshot.all(VolumeHome)
-    assert (home.writer_id, home.written_volumes) == ("", ())
 
 
 def test_a_machine_that_has_joined_again_is_reattached_first_and_must_have_the_volume():

@@ -1,7 +1,7 @@
 """A stack's volumes are known after its removal, and only its own unused ones can be removed."""
 
 import pytest
-from lib.specs.builders import a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_location, a_node, a_revision, a_service, a_task
 from lib.worlds.volume_world import OperationWorld, mounting
 from msgspec.structs import replace
 
@@ -23,7 +23,8 @@ from pyswarm.manager.features.volumes.local.stack_volumes import (
 from pyswarm.manager.store.changes import Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied
-from pyswarm.proto.model.objects import STACK_LABEL, VolumeHome
+from pyswarm.proto.model.data_locations import DataLocation
+from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.spec import Mount, ServiceSpec
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.model.users import UserRole
@@ -109,14 +110,14 @@ def test_a_moved_stack_starts_afresh_on_any_node_and_keeps_its_retained_copy():
     assert not required_volumes_on(world.snapshot, "n2")
 
 
-def home(slot: int, node_id: str, *volumes: str) -> VolumeHome:
-    return VolumeHome(f"shop_db.{slot}", version=1, node_id=node_id, hostname=node_id, volumes=volumes)
+def location(volume: str, node_id: str = "n1", *, slot: int = 1) -> DataLocation:
+    return a_location(volume, node_id, service="shop_db", slot=slot)
 
 
 def test_neither_a_cluster_volume_nor_another_name_is_one_of_the_stacks_local_volumes():
     snapshot = Snapshot.of(
         a_node("n1"),
-        home(1, "n1", "shop_data", "shop_pool", "shop_{{.Task.ID}}"),
+        *map(location, ("shop_data", "shop_pool", "shop_{{.Task.ID}}")),
         ManagedVolume("v1", name="shop_pool", node_id="n1", cluster=ClusterVolume()),
         VolumeOwner("media", stack="shop"),
     )
@@ -127,7 +128,7 @@ def test_neither_a_cluster_volume_nor_another_name_is_one_of_the_stacks_local_vo
 
 
 def test_the_stacks_own_service_keeps_a_volume_but_a_name_that_is_all_placeholders_does_not():
-    others = (home(1, "n1", "shop_data"), a_service("s1", spec=service("bank", "{{.Node.Hostname}}")))
+    others = (location("shop_data"), a_service("s1", spec=service("bank", "{{.Node.Hostname}}")))
     check_removable(Snapshot.of(*others), "shop", "shop_data", "n1")
     with pytest.raises(FailedPrecondition, match="in use by service shop_db"):
         check_removable(
@@ -146,41 +147,27 @@ def test_only_a_task_of_a_removed_service_with_that_volume_counts_as_stopping():
 
 def test_a_volume_of_the_same_name_on_another_node_is_not_forgotten():
     records = (ManagedVolume(f"v{number}", version=1, name="shop_data", node_id=f"n{number}") for number in (1, 2))
-    snapshot = Snapshot.of(a_node("n1"), home(1, "n1", "shop_data"), home(2, "n2", "shop_data"), *records)
+    snapshot = Snapshot.of(a_node("n1"), location("shop_data"), location("shop_data", "n2", slot=2), *records)
     assert forget_volume(snapshot, "shop_data", "n1").changes == (
-        Delete("home", "shop_db.1", 1),
+        Delete("location", location("shop_data").id, 1),
         Delete("volume", "v1", 1),
     )
     assert remaining_data(snapshot, "shop_data", "n1") == ""
     assert "has left the cluster" in remaining_data(snapshot, "shop_data", "n2")
 
 
-@pytest.mark.parametrize(("others", "nodes"), [(["shop_log"], ["n2"]), (["shop_log", "shop_cache"], [])])
-def test_a_slots_record_is_rewritten_only_if_its_other_volumes_are_on_one_node(others: list[str], nodes: list[str]):
-    moved = (
-        ManagedVolume(name, name=name, node_id="n2", former_node_ids=("n1",), relocated_at=5.0)
-        for name in ("shop_data", "shop_log")
-    )
-    changes = forget_volume(Snapshot.of(home(1, "n1", "shop_data", *others), *moved), "shop_data", "n2").changes
-    assert [change.object.node_id for change in changes if isinstance(change, Update)] == nodes
-
-
 @pytest.mark.parametrize(("stack", "names"), [("shop", ["shop_data", "shop_log"]), ("bank", [])])
 def test_a_volume_is_listed_for_its_own_stacks_tasks_and_locations_and_for_its_record(stack: str, names: list[str]):
     database = a_service("s1", spec=service(stack, "shop_data"))
     snapshot = Snapshot.of(
-        *(a_node("n1"), database, a_revision(database), a_task(service=database, node="n1")),
-        replace(home(1, "n1", "shop_log"), id=f"{stack}_cache.1"),
+        *(a_node("n1"), database, a_revision(database)),
+        a_location("shop_data", service=database.spec.name),
+        a_location("shop_log", service=f"{stack}_cache"),
+        a_location("shop_saved", service="", slot=0),
         ManagedVolume("v1", name="shop_saved", node_id="n1", relocated_at=1.0),
         *(VolumeOwner(name, stack="shop") for name in ("shop_data", "shop_log", "shop_saved")),
     )
     assert [volume.name for volume in stack_volumes(snapshot, "shop")] == [*names, "shop_saved"]
-
-
-def test_a_slots_record_still_names_the_other_volumes_that_it_has_written():
-    record = replace(home(1, "n1", "shop_data", "shop_log"), written_volumes=("shop_data", "shop_log"))
-    (update,) = forget_volume(Snapshot.of(record), "shop_data", "n1").changes
-    assert update.object.written_volumes == ("shop_log",)
 
 
 def test_a_nodes_report_gains_its_lost_volumes_and_hides_nothing_else_from_a_viewer(monkeypatch):

@@ -4,7 +4,6 @@ from contextlib import nullcontext
 
 import pytest
 from lib.worlds.pool_world import PoolWorld, database
-from msgspec.structs import replace
 
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Scope
@@ -19,8 +18,6 @@ from pyswarm.manager.features.backups.target_contents import (
 )
 from pyswarm.manager.features.volumes import requests
 from pyswarm.manager.features.volumes.cluster.requests import create, remove
-from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import FORMAT, NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, PermissionDenied
 from pyswarm.proto.model.users import UserRole
@@ -104,20 +101,11 @@ def test_one_volume_of_a_running_set_is_not_replaced() -> None:
         world.restore(PG._replace(may_replace=True))
 
 
-def test_protection_waits_for_older_managers_and_for_a_running_backup() -> None:
+def test_protection_waits_for_a_running_backup() -> None:
     world = PoolWorld()
     world.create(database("pg"))
     world.until(lambda: world.running("db"))
     volumes = [TargetVolume("pg", world.volume().id)]
-
-    def set_format(format: int) -> None:
-        assert world.snapshot.cluster is not None
-        world.apply([Update(replace(world.snapshot.cluster, format=format))])
-
-    set_format(3)
-    with pytest.raises(NotUpgradedYet):
-        check_protectable(world.snapshot, "offsite", volumes)
-    set_format(FORMAT)
     check_protectable(world.snapshot, "offsite", volumes)
     world.start(requests.back_up, target="", is_live=False)
     with pytest.raises(FailedPrecondition, match="a backup of volume pg is in progress"):

@@ -26,7 +26,6 @@ from pyswarm.manager.features.volumes.feature import volumes as volumes_feature
 from pyswarm.manager.features.volumes.jobs import jobs_on
 from pyswarm.manager.features.volumes.reports import VolumeReportsServicer
 from pyswarm.manager.store.changes import Create, Plan
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.codec.messages import to_message
@@ -83,7 +82,7 @@ class Leader:
 @asynccontextmanager
 async def leading() -> AsyncIterator[Leader]:
     leader = Leader()
-    await leader.writer.write([Create(replace(a_cluster(version=0), format=FORMAT))])
+    await leader.writer.write([Create(a_cluster(version=0))])
     for node in map(a_node, "ab"):
         description = replace(node.description, features=(VOLUME_JOBS,))
         await leader.writer.write([Create(replace(node, version=0, description=description))])

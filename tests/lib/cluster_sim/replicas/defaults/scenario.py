@@ -23,11 +23,12 @@ from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
 from pyswarm.manager.core.leader.runner import Loop
 from pyswarm.manager.core.operations.services import remove_service, stop_or_start_service
 from pyswarm.manager.features.volumes.inventory.loop import InventoryLoop
-from pyswarm.manager.member.recover import make_only_manager, write_entry
+from pyswarm.manager.member.recover import make_only_manager
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store.changes import Create, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Restored
+from pyswarm.manager.store.unreplicated import write_entry
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.objects import Cluster, Service
 from pyswarm.proto.model.spec import ClusterSpec, ServiceSpec

@@ -12,9 +12,9 @@ from pyswarm.proto.model.objects import ManagerStatus
 from pyswarm.proto.model.states import NodeState
 
 
-def a_manager_in_format(stored_format: int):
+def a_manager():
     node = replace(a_node("n1"), manager_status=ManagerStatus(raft_id="r1"))
-    return leader_of([replace(a_cluster(), format=stored_format), node])
+    return leader_of([a_cluster(), node])
 
 
 async def connect(leader: Leader) -> FakeMachine:
@@ -39,9 +39,8 @@ async def is_down_after(leader: Leader, seconds: float) -> bool:
 @pytest.mark.long
 @on_a_virtual_clock
 @pytest.mark.parametrize("has_new_leader", [True, False])
-@pytest.mark.parametrize("stored_format", [3, 2])
-async def test_the_node_gets_the_time_for_a_restart_and_no_more(stored_format: int, has_new_leader: bool):
-    async with a_manager_in_format(stored_format) as leader:
+async def test_the_node_gets_the_time_for_a_restart_and_no_more(has_new_leader: bool):
+    async with a_manager() as leader:
         await announce_and_stop(leader)
         if has_new_leader:
             await leader.lead()
@@ -51,7 +50,7 @@ async def test_the_node_gets_the_time_for_a_restart_and_no_more(stored_format: i
 
 @on_a_virtual_clock
 async def test_a_restart_that_is_over_does_not_excuse_a_later_failure():
-    async with a_manager_in_format(3) as leader:
+    async with a_manager() as leader:
         await announce_and_stop(leader)
         await time_passes()
         (await connect(leader)).disconnect()

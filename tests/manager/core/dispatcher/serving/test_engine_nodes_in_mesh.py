@@ -11,7 +11,6 @@ from lib.specs.builders import a_cluster, a_node, a_revision, a_task
 from msgspec import defstruct
 from msgspec.structs import replace
 
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.codec.digests import digest_of
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.network_views import Share
@@ -29,7 +28,7 @@ ADDRESS = "192.0.2.7"
 
 
 def a_leader(*tasks: Task) -> AbstractAsyncContextManager[Leader]:
-    cluster = replace(a_cluster(), format=FORMAT)
+    cluster = a_cluster()
     return leader_of([cluster, a_peer_node(1), a_node("engine"), FRONT, a_revision(FRONT), *tasks])
 
 

@@ -32,8 +32,8 @@ TIMEOUT_SECONDS = grace_seconds(0.5)
 
 
 @asynccontextmanager
-async def running(*, instance_id: str = "a", stored_format: int = 3) -> AsyncIterator[tuple[Leader, FakeMachine]]:
-    async with leader_of([replace(a_cluster(), format=stored_format), a_node("n1")]) as leader:
+async def running(*, instance_id: str = "a") -> AsyncIterator[tuple[Leader, FakeMachine]]:
+    async with leader_of([a_cluster(), a_node("n1")]) as leader:
         await leader.lead()
         original = FakeMachine(leader, ORIGINAL, instance_id)
         await time_passes(2.2)
@@ -144,10 +144,9 @@ async def test_a_copy_does_not_take_the_session_while_the_originals_worker_resta
 
 
 @on_a_virtual_clock
-@pytest.mark.parametrize("stored_format", [2, 3])
 @pytest.mark.parametrize("was_refused", [False, True])
-async def test_a_copy_that_reaches_a_new_leader_first_does_not_win(stored_format: int, was_refused: bool):
-    async with running(stored_format=stored_format) as (leader, _):
+async def test_a_copy_that_reaches_a_new_leader_first_does_not_win(was_refused: bool):
+    async with running() as (leader, _):
         await leader.lead()
         copy = FakeMachine(leader, COPY, "b", was_refused=was_refused)
         await time_passes(NEW_LEADER_SECONDS)
@@ -247,7 +246,7 @@ async def test_a_copy_does_not_take_the_session_while_the_eviction_of_the_origin
 @on_a_virtual_clock
 async def test_nodes_that_have_all_moved_do_not_wait_for_the_eviction_of_their_former_selves():
     node_ids = ["n1", "n2", "n3"]
-    async with leader_of([replace(a_cluster(), format=3), *map(a_node, node_ids)]) as leader:
+    async with leader_of([a_cluster(), *map(a_node, node_ids)]) as leader:
         await leader.lead()
         machines = [FakeMachine(leader, ORIGINAL, "a", node_id=node_id) for node_id in node_ids]
         await time_passes(2.2)

@@ -9,7 +9,6 @@ from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.values.logins import password_login
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.logins import ANONYMOUS, StoredLogin
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
@@ -17,7 +16,7 @@ from pyswarm.worker.agent.dispatcher.assignments import read_assignments
 from pyswarm.worker.agent.tasks.images import AssignedLogins
 
 OWN, NEW, SHARED = (password_login("me", password) for password in ("own", "new", "shared"))
-CLUSTER = replace(a_cluster(), format=FORMAT)
+CLUSTER = a_cluster()
 IMAGE, OTHER_IMAGE = "a.test/web:1", "b.test/db:1"
 WEB = replace(a_service("web", image=IMAGE), logins=(StoredLogin("a.test", "web", OWN),))
 DB = a_service("db", image=OTHER_IMAGE)

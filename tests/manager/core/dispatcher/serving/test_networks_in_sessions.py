@@ -21,7 +21,6 @@ from pyswarm.manager.core.dispatcher.serving import assigner, hub, messages, net
 from pyswarm.manager.core.dispatcher.serving.descriptions import description_in
 from pyswarm.manager.core.dispatcher.serving.node_watch import SessionOver
 from pyswarm.manager.store.changes import Delete
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.networks import NetworkTrouble
@@ -38,7 +37,7 @@ KEY = Secret("key", spec=SecretSpec("key", data=b"K"))
 WEB = a_service_on("web", "net", container=ContainerSpec(secrets=(SecretReference("key", "key"),)))
 PLAIN, FRONT = a_service_on("plain"), a_service_on("front", published=8080)
 T1, T2 = (replace(a_task(f"t{n}", service=WEB, node=f"n{n}", slot=n), addresses=(f"10.0.0.{n}",)) for n in (1, 2))
-UPGRADED = replace(a_cluster(), format=FORMAT)
+UPGRADED = a_cluster()
 
 
 def a_leader(*objects: Object) -> AbstractAsyncContextManager[Leader]:
@@ -385,24 +384,6 @@ async def test_a_number_is_not_proposed_again_once_the_manager_has_stopped_leadi
         await leader.stop()
         with pytest.raises(Unavailable, match="leadership"):
             await opening
-
-
-@on_a_virtual_clock
-async def test_what_older_managers_cannot_read_is_written_when_the_last_is_upgraded_in_the_same_session():
-    tasks = [a_task(id, service=PLAIN, node="n1") for id in ("shut", "open")]
-    async with leader_of([a_cluster(), a_node("n1"), PLAIN, a_revision(PLAIN), *tasks]) as leader:
-        agent = await connected(leader, "n1", description=described(1))
-        for task_id, is_shut in (("shut", True), ("open", True), ("open", False)):
-            report_shut(agent, task_id, is_shut=is_shut)
-        report_problems(agent, "too early")
-        await time_passes(1.0)
-        node = stored(leader, "n1")
-        assert (node.number, node.description.data_path, node.status.network_troubles) == (0, None, ())
-        assert node.description.allowance is None
-        assert not any(task.status.is_shut for task in leader.store.view.tasks())
-        await change(leader, UPGRADED)
-        assert (stored(leader, "n1").description, agent.views.place.number) == (described(1), 1)
-        assert [task.id for task in leader.store.view.tasks() if task.status.is_shut] == ["shut"]
 
 
 def test_a_data_path_is_validated_in_a_session_and_left_out_at_joining():

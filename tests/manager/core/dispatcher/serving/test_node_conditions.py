@@ -11,9 +11,7 @@ from pyswarm.manager.core.dispatcher.conditions import REPORTED_MAX
 from pyswarm.manager.core.dispatcher.networks.data_paths import TEXT_MAX
 from pyswarm.manager.core.dispatcher.serving.descriptions import description_in
 from pyswarm.proto.model.conditions import CLOCK_SKEW, DISK_FULL, MEMORY_PRESSURE, NodeCondition
-from pyswarm.proto.model.confinement import Allowance
 from pyswarm.proto.model.objects import Node, NodeDescription
-from pyswarm.proto.model.resources import Resources
 from pyswarm.proto.model.states import NodeState
 from pyswarm.proto.v1 import ca_pb2, types_pb2
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
@@ -107,19 +105,6 @@ async def test_conditions_are_bounded_and_printable():
         kept = stored(leader).status.conditions
         assert len(kept) == REPORTED_MAX
         assert all(len(each.message) == TEXT_MAX and each.message.isprintable() for each in kept)
-
-
-@on_a_virtual_clock
-async def test_fields_of_format_3_are_written_when_the_format_rises_in_the_same_session():
-    older = NodeDescription(hostname="n1", allowance=Allowance(gpus=True))
-    newer = replace(older, allocatable=Resources(memory_bytes=1), features=("x",))
-    async with leader_of([FORMAT_2, a_node("n1")]) as leader:
-        await connect(leader, description=newer, conditions=conditions(DISK_FULL))
-        await time_passes(0.5)
-        assert (stored(leader).description, since_by_type(leader)) == (older, {})
-        await leader.write(FORMAT_3)
-        await time_passes(0.5)
-        assert (stored(leader).description, list(since_by_type(leader))) == (newer, [DISK_FULL])
 
 
 def test_fields_of_newer_formats_are_left_out_at_joining():

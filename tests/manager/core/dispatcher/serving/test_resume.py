@@ -13,7 +13,7 @@ from lib.network.expected_views import a_peer_node, a_service_on, an_overlay, sa
 from lib.scale.direct_pool import DirectPool
 from lib.scale.sessions import Leader, LoopClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.specs.builders import a_cluster, a_revision, a_task
+from lib.specs.builders import a_cluster, a_location, a_revision, a_task
 from lib.util.entropy import SeededEntropy
 from msgspec.structs import replace
 
@@ -24,7 +24,7 @@ from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.logins import StoredLogin
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.proto.model.object_union import Object
-from pyswarm.proto.model.objects import Secret, Task, TaskStatus, VolumeHome
+from pyswarm.proto.model.objects import Secret, Task, TaskStatus
 from pyswarm.proto.model.spec import ClusterSpec, ContainerSpec, Mount, MountType, SecretReference, SecretSpec
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
@@ -65,7 +65,7 @@ OBJECTS = [
     *NODES,
     *(an_overlay(id, number=number) for id, number in NETWORKS.items()),
     *a_service_with_everything("web", "net", published=8080),
-    VolumeHome("web.1", node_id="n1", volumes=("data-web",), writer_id="web", written_volumes=("data-web",)),
+    a_location("data-web", service="web", has_run=True),
     OWN,
     FAR,
 ]
@@ -308,7 +308,7 @@ async def change_the_store(rng: random.Random, leader: Leader) -> None:
     elif action == "node":
         await leader.write(a_peer_node(rng.randint(2, 3), hostname=rng.choice("hi")))
     elif action == "volume":
-        await leader.write(VolumeHome("web.1", node_id=rng.choice(["n1", "n2"]), volumes=("data-web",)))
+        await leader.write(a_location("data-web", rng.choice(["n1", "n2"]), service="web"))
     elif tasks and action == "stop":
         await leader.write(replace(rng.choice(tasks), desired_state=TaskState.SHUTDOWN))
     elif tasks and action == "end":

@@ -33,7 +33,7 @@ from pyswarm.proto.v1 import dispatcher_pb2 as pb
 
 ROOTS = TwoRoots()
 PHASES = (ROOTS.trust, ROOTS.reissue, ROOTS.retire)
-CLUSTER = replace(a_cluster(spec=ClusterSpec(heartbeat_period_seconds=600)), format=3, root_ca=ROOTS.before)
+CLUSTER = replace(a_cluster(spec=ClusterSpec(heartbeat_period_seconds=600)), root_ca=ROOTS.before)
 SETTLE_SECONDS = 20.0
 
 
@@ -218,11 +218,9 @@ async def test_a_node_that_was_skipped_keeps_its_roots_and_says_that_it_must_rej
         assert any("must join the cluster again" in str(vars(record)) for record in caplog.records)
 
 
-@pytest.mark.parametrize("stored_format", [2, 3])
 @on_a_virtual_clock
-async def test_nothing_is_stored_without_a_rotation(stored_format: int):
+async def test_nothing_is_stored_without_a_rotation():
     async with one_agent() as agent:
-        await agent.leader.write(replace(CLUSTER, format=stored_format))
         version = agent.leader.store.view.version
         agent.follower.notice("", is_report_due=True)
         await time_passes(1.0)

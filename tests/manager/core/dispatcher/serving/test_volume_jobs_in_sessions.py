@@ -6,13 +6,12 @@ from typing import Any
 import pytest
 from lib.scale.sessions import Leader, LoopClock, leader_of, time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
-from lib.specs.builders import a_cluster, a_node, a_revision, a_service, a_task
+from lib.specs.builders import a_cluster, a_location, a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import VOLUME_JOBS
 from pyswarm.manager.core.dispatcher.serving import node_jobs
 from pyswarm.manager.core.leader.failures import FailureLog
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.objects import Node, Secret
 from pyswarm.proto.model.spec import SecretSpec
 from pyswarm.proto.model.volumes import (
@@ -62,7 +61,7 @@ def a_native_node(id: str) -> Node:
 
 
 def a_leader() -> AbstractAsyncContextManager[Leader]:
-    return leader_of([replace(a_cluster(), format=FORMAT), a_native_node("n1"), a_native_node("n2"), a_node("old")])
+    return leader_of([a_cluster(), a_native_node("n1"), a_native_node("n2"), a_node("old")])
 
 
 def credentials(key: str) -> Secret:
@@ -92,7 +91,9 @@ async def test_jobs_follow_a_move_and_the_moved_volume_is_protected_from_prune()
         assert source.jobs == destination.jobs == []
 
         copies = (VolumeCopy("c1", "n1", state=CopyState.RETIRING),)
-        await leader.write(replace(VOLUME, node_id="n2", relocated_at=1.0, copies=copies))
+        await leader.write(
+            replace(VOLUME, node_id="n2", relocated_at=1.0, copies=copies), a_location("data", "n2", service="", slot=0)
+        )
         await time_passes()
         assert [job.action for job in source.jobs] == [VolumeJob.RETIRE]
         assert (source.items["volume"], destination.items["volume"]) == ({}, {"data": ""})

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 import pytest
+from lib.managers.migration import with_locations
 from lib.specs.builders import GIB, a_node, a_revision, a_service, a_service_spec, a_task
 from lib.worlds.world import World
 from msgspec.structs import replace
@@ -35,7 +36,7 @@ def next_node(service: Service, last: Task, *others: Task) -> str:
     waiting = a_task("next", service=service, state=TaskState.PENDING, desired=TaskState.READY, created_at=9.0)
     nodes = [a_node(f"n{n}") for n in (1, 2, 3)]
     services = [service, a_revision(service), crowd, a_revision(crowd)]
-    snapshot = Snapshot.of(*nodes, *services, *crowding, last, *others, waiting, version=1)
+    snapshot = with_locations(Snapshot.of(*nodes, *services, *crowding, last, *others, waiting, version=1))
     (change,) = schedule(snapshot, [waiting], now=10.0).changes
     assert isinstance(change, Update)
     assert isinstance(change.object, Task)
@@ -207,20 +208,6 @@ def test_a_node_that_was_removed_is_named():
     world.apply(remove_node(world.snapshot, first.node_id, force=True, now=world.clock.now()).changes)
     world.settle()
     assert waits(world).startswith(f"waits for node {first.node_id}, which has its volumes and was removed")
-
-
-def test_while_older_managers_exist_no_task_waits_for_its_data():
-    world = World(nodes=2)
-    cluster = world.snapshot.cluster
-    assert cluster is not None
-    world.apply([Update(replace(cluster, format=1))])
-    world.create(with_data())
-    world.settle()
-    (first,) = world.running("db")
-    world.kill(first.node_id)
-    world.settle()
-    assert [task.node_id != first.node_id for task in world.running("db")] == [True]
-    assert not world.snapshot.count("home")
 
 
 def test_a_task_that_may_start_empty_starts_elsewhere_and_stays_there():

@@ -19,7 +19,6 @@ from pyswarm.manager.features.routes.certificates import jobs, loop, schedule
 from pyswarm.manager.features.routes.certificates.keys import names_outside_local_ca, sign_locally
 from pyswarm.manager.features.routes.certificates.status import certificate_status
 from pyswarm.manager.store.changes import Create, Delete, Update
-from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.objects import VERSION_LABEL, VERSION_OF_LABEL, Secret
@@ -59,7 +58,7 @@ class World:
     @classmethod
     async def routing(cls, *hosts):
         world = cls()
-        await world.write(Create(replace(a_cluster(version=0), format=FORMAT)))
+        await world.write(Create(a_cluster(version=0)))
         proxy = Proxy(id=PROXY_NAME, spec=ProxySpec(acme_directory="https://one.invalid"))
         await world.write(*map(Create, (proxy, a_service(), a_service(PROXY_NAME), a_task(service=PROXY_NAME))))
         await world.route(*map(Route, hosts))

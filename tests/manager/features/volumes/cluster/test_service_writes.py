@@ -15,7 +15,6 @@ from pyswarm.manager.api.control.writes import spec_depends_on_others
 from pyswarm.manager.core.operations.stacks import remove_stack
 from pyswarm.manager.core.volumes.cluster_state import cluster_of
 from pyswarm.manager.store.changes import Create, Update
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, PermissionDenied
 from pyswarm.proto.model.objects import STACK_LABEL
@@ -82,14 +81,6 @@ def test_specs_that_contradict_the_cluster_are_refused(
     world.run(*earlier)
     with pytest.raises(FailedPrecondition, match=message):
         world.run(spec)
-
-
-def test_cluster_volumes_wait_for_all_managers_to_be_upgraded() -> None:
-    world = ClusterVolumeWorld()
-    assert world.snapshot.cluster is not None
-    world.apply([Update(replace(world.snapshot.cluster, format=2))])
-    with pytest.raises(NotUpgradedYet, match="cluster-volumes"):
-        world.run(mounting(cluster()))
 
 
 def test_writes_with_cluster_volumes_are_serialized() -> None:

@@ -10,7 +10,6 @@ from pyswarm.manager.features.volumes.cluster.requests import fail_over, take_sn
 from pyswarm.manager.features.volumes.requests import move
 from pyswarm.manager.features.volumes.restore.request import restore
 from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import NotUpgradedYet, check_writable
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.v1.volume_jobs_pb2 import VolumeJob
 
@@ -185,14 +184,3 @@ def test_restored_managers_keep_the_snapshots_that_they_do_not_know():
 def test_invalid_options_are_refused(key: str, value: str, error: str):
     with pytest.raises(InvalidArgument, match=error):
         cluster_options({key: value})
-
-
-@pytest.mark.parametrize("options", [{"snapshot-schedule": "off"}, {"snapshot-keep": "last=1"}])
-def test_the_options_are_not_stored_while_a_manager_cannot_read_them(options: dict[str, str]):
-    world = running(keep="", schedule="")
-    world.apply([Update(replace(world.snapshot.cluster, format=3))])
-    check_writable(update(world.snapshot, world.volume(), {"standby": "1m"}, now=1).changes, world.snapshot)
-    with pytest.raises(NotUpgradedYet, match="snapshot-"):
-        update(world.snapshot, world.volume(), options, now=1)
-    with pytest.raises(NotUpgradedYet, match="snapshot-"):
-        world.update(database("pg", **options))

@@ -18,7 +18,6 @@ from pyswarm.manager.features.volumes.cluster.requests import create
 from pyswarm.manager.features.volumes.cluster.sync_nodes import sync_warnings
 from pyswarm.manager.features.volumes.requests import move
 from pyswarm.manager.store.changes import Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.alerts import Alert
 from pyswarm.proto.model.networks import DataPath
@@ -122,12 +121,6 @@ def test_a_volume_on_such_a_node_is_not_converted():
     with pytest.raises(FailedPrecondition, match="cannot be converted: its node n1") as refusal:
         world.set_options(**SYNC)
     assert "volume move" in refusal.value.remedy
-
-
-def test_older_managers_are_refused():
-    world = SyncWorld()
-    world.apply([Update(replace(world.snapshot.cluster, format=4))])
-    assert_refused(world, NotUpgradedYet, "`standby: sync` is not available until all managers are upgraded")
 
 
 # -- states

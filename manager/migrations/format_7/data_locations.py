@@ -1,7 +1,7 @@
 """Derive the `DataLocation` records from what formats 1 to 6 stored (pure).
 
 Those formats have the tasks, one `VolumeHome` and one `FolderHome` for each slot, and the time of each volume's last
-move. volume_homes.py keeps writing them while older managers remain, and leader/upgrade.py stores the result.
+move.
 """
 
 from collections import defaultdict
@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from pyswarm.manager.core.tasks.task_data import (
     MountReader,
-    data_node,
     data_node_id,
     has_run,
     has_used,
@@ -23,8 +22,10 @@ from pyswarm.manager.core.tasks.task_data import (
     new_location,
     placed_at,
 )
-from pyswarm.manager.store.changes import Change, Expect
-from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.core.volumes.location_draft import LocationDraft
+from pyswarm.manager.migrations.format_7.reason_codes import with_task_codes
+from pyswarm.manager.store.changes import Change, Create, Delete, Update
+from pyswarm.manager.store.kinds import KIND_OF
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, StorageKind, UseState
 from pyswarm.proto.model.objects import FolderHome, HostFolder, Revision, Service, Task, VolumeHome
@@ -47,42 +48,44 @@ class _Sighting(NamedTuple):
     folder: HostFolder | None = None
 
 
-def are_locations_stored(snapshot: Snapshot) -> bool:
-    cluster = snapshot.cluster
-    return cluster is not None and cluster.has_data_locations and can_store(snapshot, DataLocation.__name__)
+def store_locations(snapshot: Snapshot) -> Iterator[Change]:
+    """Make the stored records equal to the derived ones. A leader that was interrupted may have stored some."""
+    if snapshot.cluster is None or snapshot.cluster.has_data_locations:
+        return
+
+    derived = _with_outlived_marked(snapshot, Snapshot.of(*_derive_locations(snapshot)))
+    for location in derived.all(DataLocation):
+        stored = snapshot.find(DataLocation, location.id)
+        if stored is None:
+            yield Create(location)
+            continue
+        location = replace(location, version=stored.version, created_at=stored.created_at, updated_at=stored.updated_at)
+        if location != stored:
+            yield Update(location)
+
+    for stored in snapshot.all(DataLocation):
+        if derived.find(DataLocation, stored.id) is None:
+            yield Delete("location", stored.id)
 
 
-def expect_old_format(snapshot: Snapshot) -> tuple[Change, ...]:
-    """Make a write of the old records conflict with the end of their conversion, which would miss it."""
-    cluster = snapshot.cluster
-    if cluster is None or not can_store(snapshot, DataLocation.__name__):
-        return ()
-    return (Expect("cluster", cluster.id, cluster.version),)
+def finish_locations(snapshot: Snapshot) -> Iterator[Change]:
+    if (cluster := snapshot.cluster) and not cluster.has_data_locations:
+        yield Update(replace(cluster, has_data_locations=True))
 
 
-class LocationInputs:
-    """A cache key: equal for snapshots that give the same records, such as those that differ in stateless tasks."""
-
-    def __init__(self, snapshot: Snapshot) -> None:
-        self.snapshot = snapshot
-        service_ids = _services_with_mounts(snapshot)
-        tasks = [task for id in service_ids for task in snapshot.tasks_of_service(id)]
-        homes, volumes = list(snapshot.all(VolumeHome)), list(snapshot.all(ManagedVolume))
-        node_ids = {task.node_id for task in tasks} | {home.node_id for home in homes}
-        self._objects = (
-            (tasks, homes, volumes, list(snapshot.all(FolderHome))),
-            [(snapshot.service(id), snapshot.revisions_of_service(id)) for id in service_ids],
-            {id: data_node(snapshot, id) for id in node_ids.union(volume.node_id for volume in volumes)},
-        )
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, LocationInputs) and self._objects == other._objects
-
-    def __hash__(self) -> int:
-        return 0
+def delete_homes(snapshot: Snapshot) -> Iterator[Change]:
+    homes: tuple[Home, ...] = (*snapshot.all(VolumeHome), *snapshot.all(FolderHome))
+    return (Delete(KIND_OF[type(home)].name, home.id) for home in homes)
 
 
-def derive_locations(snapshot: Snapshot) -> list[DataLocation]:
+def _with_outlived_marked(snapshot: Snapshot, derived: Snapshot) -> Snapshot:
+    draft = LocationDraft(snapshot, derived)
+    for storage in dict.fromkeys(location.storage for location in derived.all(DataLocation)):
+        draft.mark_outlived(storage)
+    return derived.with_changes(draft.changes(), version=0)
+
+
+def _derive_locations(snapshot: Snapshot) -> list[DataLocation]:
     by_slot: defaultdict[tuple[Storage, str, int | str], list[_Sighting]] = defaultdict(list)
     by_copy: defaultdict[tuple[Storage, str], list[_Sighting]] = defaultdict(list)
     for original in (*_in_homes(snapshot), *_in_tasks(snapshot), *_in_moves(snapshot)):
@@ -103,12 +106,12 @@ def derive_locations(snapshot: Snapshot) -> list[DataLocation]:
     return [_location(snapshot, sightings) for sightings in by_copy.values()]
 
 
-def slot_of(home: Home) -> tuple[str, int]:
+def _slot_of(home: Home) -> tuple[str, int]:
     service_name, _, slot = home.id.rpartition(".")
     return service_name, int(slot)
 
 
-def relocation_of(snapshot: Snapshot, volume: str, node_id: str, *, used_at: float) -> ManagedVolume | None:
+def _relocation_of(snapshot: Snapshot, volume: str, node_id: str, *, used_at: float) -> ManagedVolume | None:
     """Return the record of the data that a node had under this name at `used_at`, if it is on another node now."""
     node_ids = {node_id, data_node_id(snapshot, node_id)}
     later = [
@@ -135,14 +138,14 @@ def _in_homes(snapshot: Snapshot) -> Iterator[_Sighting]:
     for home in snapshot.all(VolumeHome):
         yield from _in_volume_home(snapshot, home)
     for folder_home in snapshot.all(FolderHome):
-        use = DataUse(*slot_of(folder_home), has_run=True)
+        use = DataUse(*_slot_of(folder_home), has_run=True)
         for folder in folder_home.folders:
             storage = Storage(folder.path, StorageKind.FOLDER, folder_home.stack)
             yield _Sighting(storage, use, folder.node_id, folder.node_name, folder_home.updated_at, folder=folder)
 
 
 def _in_volume_home(snapshot: Snapshot, home: VolumeHome) -> Iterator[_Sighting]:
-    service_name, slot = slot_of(home)
+    service_name, slot = _slot_of(home)
     service = snapshot.service_by_name(service_name)
     spec = ServiceSpec(name=service_name) if service is None else service.spec
     writer_id = home.writer_id or ("" if service is None else service.id)
@@ -162,7 +165,7 @@ def _in_tasks(snapshot: Snapshot) -> Iterator[_Sighting]:
     """Yield a sighting for the slot of each task that may have written, oldest first, and one for each unended task."""
     mounts = MountReader(snapshot)
     for service_id in _services_with_mounts(snapshot):
-        for task in snapshot.tasks_of_service(service_id):
+        for task in map(with_task_codes, snapshot.tasks_of_service(service_id)):
             if not task.node_id or task.state < TaskState.ASSIGNED:
                 continue
             for storage, use in mounts.of_task(task):
@@ -188,7 +191,7 @@ def _in_moves(snapshot: Snapshot) -> Iterator[_Sighting]:
 
 
 def _after_moves(snapshot: Snapshot, sighting: _Sighting) -> _Sighting:
-    moved = relocation_of(snapshot, sighting.storage.name, sighting.node_id, used_at=sighting.at)
+    moved = _relocation_of(snapshot, sighting.storage.name, sighting.node_id, used_at=sighting.at)
     return sighting if moved is None else sighting._replace(node_id=moved.node_id, node_name=moved.node_name)
 
 

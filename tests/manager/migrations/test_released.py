@@ -1,36 +1,24 @@
-"""What released versions have stored opens whole, and is written out as they wrote it.
-
-`released/7de8cba` is of the version of that commit: `pyswarm backup` of a cluster of one manager and one worker, with
-replicated and global services, jobs, a schedule, a stack, a secret and configs, and the key that opens it.
-`released/7e450e6c` is the same cluster after an upgrade to that version, with a stack on overlay networks added.
-`released/f4c4e27c` adds a route with its proxy, a cluster volume with a backup target, a StatefulSet and a user.
-`released/6106a13d` adds a project that was deployed with `up`, a protected route and a notification destination.
-`released/1ea9e419` adds a second project.
-`released/5497112b` adds a third, a paused update, and `ledger`, whose previous version has its volume on the worker.
-"""
+"""What released versions have stored opens whole, and is written out as they wrote it."""
 
 from pathlib import Path
 
 import pytest
 from lib.managers.backups import CLOCK
+from lib.managers.migration import migrated
+from lib.managers.released_backups import RELEASED, read_backup
 from lib.util.entropy import SeededEntropy
 from msgspec import msgpack
-from msgspec.structs import replace
 
-from pyswarm.common.backup.backup_file import BackupReader, parse_key
-from pyswarm.manager.core.leader.upgrade import plan_location_upgrade
 from pyswarm.manager.core.scheduler.mounts.destination import destination_of
 from pyswarm.manager.core.volumes.locations import VolumeLocations, keeps_data
 from pyswarm.manager.member.restore import restore
 from pyswarm.manager.raft.disk.recovery import replay_state
 from pyswarm.manager.sealing.keys import open_sealer
-from pyswarm.manager.store.changes import Delete, Update
+from pyswarm.manager.store.changes import Delete
 from pyswarm.manager.store.formats import FORMAT
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.paths import NodePaths
-
-RELEASED = Path(__file__).with_name("released")
 
 SERVICES = {"full": 3, "nightly": 0, "everywhere": 2, "sums": 0, "web_web": 6, "keeper": 1}
 """How many tasks of each ran."""
@@ -53,15 +41,6 @@ each_release = pytest.mark.parametrize(
     ],
     ids=["format 1", "format 2", "format 3", "format 4", "format 5", "format 6"],
 )
-
-
-def read_backup(commit: str) -> tuple[Store, list[bytes]]:
-    folder = RELEASED / commit
-    with BackupReader(folder / "cluster-backup", parse_key((folder / "backup.key").read_text())) as backup:
-        chunks = list(backup.chunks())
-    store = Store()
-    store.restore(backup.metadata.version, chunks)
-    return store, chunks
 
 
 def untyped_records(stream: bytes) -> list[bytes]:
@@ -91,15 +70,12 @@ def test_the_state_is_written_with_exactly_the_fields_and_values_that_it_was_rel
 
 
 def upgraded_without_tasks(snapshot: Snapshot) -> Snapshot:
-    assert snapshot.cluster is not None
-    version = snapshot.version
-    snapshot = snapshot.with_changes([Update(replace(snapshot.cluster, format=FORMAT))], version=version + 1)
-    snapshot = snapshot.with_changes(plan_location_upgrade(snapshot).changes, version=version + 2)
-    return snapshot.with_changes([Delete("task", task.id) for task in snapshot.tasks()], version=version + 3)
+    snapshot = migrated(snapshot)
+    return snapshot.with_changes([Delete("task", task.id) for task in snapshot.tasks()], version=snapshot.version + 1)
 
 
 @each_release
-def test_each_replica_would_return_to_its_volumes_before_and_after_the_upgrade(
+def test_each_replica_would_return_to_its_volumes_after_the_upgrade_also_without_its_tasks(
     commit: str, services: dict[str, int]
 ) -> None:
     released = read_backup(commit)[0].view
@@ -109,7 +85,7 @@ def test_each_replica_would_return_to_its_volumes_before_and_after_the_upgrade(
     ]
     assert len(running) == sum(services[service.spec.name] for service in stateful) > 0
 
-    for snapshot in (released, upgraded_without_tasks(released)):
+    for snapshot in (migrated(released), upgraded_without_tasks(released)):
         for service, task in running:
             destination = destination_of(VolumeLocations(snapshot), service, service.spec.task_template, task.slot)
             assert [node.node_id for node in destination.volume_nodes] == [task.node_id], service.spec.name
@@ -150,7 +126,9 @@ def test_a_cluster_is_restored_completely_from_the_released_state(
     assert all(secret.spec.data for secret in snapshot.secrets())
     # The previous test shows that this state has every field and value of the file.
     released = read_backup(commit)[0].view
-    for objects in (Snapshot.services, Snapshot.secrets, Snapshot.configs, Snapshot.stacks):
+    assert (snapshot.cluster.format, snapshot.cluster.is_migrating) == (FORMAT, False)
+    assert {each.id: each.spec for each in snapshot.services()} == {each.id: each.spec for each in released.services()}
+    for objects in (Snapshot.secrets, Snapshot.configs, Snapshot.stacks):
         assert {each.id: each for each in objects(snapshot)} == {each.id: each for each in objects(released)}
     assert {node.id for node in snapshot.nodes()} == {"k231bz80kxqjuphffrgl3pdts", made["node_id"]}, (
         "the worker, and this"

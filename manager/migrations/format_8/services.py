@@ -1,21 +1,33 @@
-"""Convert the services of format 7 (pure). No conversion makes a revision, so no task is replaced."""
+"""Store with each service what its replicas keep, and which new defaults wait for its next deploy (pure)."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.persistence import decide_keeps
-from pyswarm.common.rules.tasks.servers import has_served
+from pyswarm.common.rules.tasks.servers import SERVERS_ONLY, has_served
 from pyswarm.common.specs.inferred_settings import RESTART_LABEL, is_inferred
 from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS
-from pyswarm.manager.migrations.default_backups import gains_backups
-from pyswarm.manager.migrations.restart_counters import revisions_with_restarts, service_with_restarts
+from pyswarm.manager.migrations.format_8.default_backups import gains_backups
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import PROJECT_LABEL, Service
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition
+
+
+def store_keeps(snapshot: Snapshot) -> Iterator[Update]:
+    for service in snapshot.services():
+        if (keeps := decide_keeps(service.spec)) != service.keeps:
+            yield Update(replace(service, keeps=keeps))
+
+
+def defer_defaults(snapshot: Snapshot) -> Iterator[Update]:
+    for service in snapshot.services():
+        deferred = tuple(name for name, applies in _DEFERRED.items() if applies(snapshot, service))
+        if deferred != service.deferred_defaults:
+            yield Update(replace(service, deferred_defaults=deferred))
 
 
 def _may_lose_restarts(snapshot: Snapshot, service: Service) -> bool:
@@ -28,22 +40,7 @@ def _may_lose_restarts(snapshot: Snapshot, service: Service) -> bool:
 
 
 _DEFERRED: Final[Mapping[str, Callable[[Snapshot, Service], bool]]] = {
-    "restart-servers-only": _may_lose_restarts,
+    SERVERS_ONLY: _may_lose_restarts,
     BACKUPS: gains_backups,
 }
 """By the names in core/tasks/deferred_defaults.py: whether that default would change something for a service."""
-
-
-def convert_services(snapshot: Snapshot) -> list[Update]:
-    """Return the next independent writes for the services that are not converted yet."""
-    changes: list[Update] = []
-    for service in snapshot.services():
-        if service.keeps is None:
-            revisions = [Update(revision) for revision in revisions_with_restarts(snapshot, service)]
-            changes += revisions or [Update(_converted(snapshot, service_with_restarts(service)))]
-    return changes
-
-
-def _converted(snapshot: Snapshot, service: Service) -> Service:
-    deferred = tuple(name for name, applies in _DEFERRED.items() if applies(snapshot, service))
-    return replace(service, keeps=decide_keeps(service.spec), deferred_defaults=deferred)

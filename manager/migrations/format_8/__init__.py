@@ -1,0 +1,1 @@
+"""Convert format 7 to format 8 (pure). No conversion makes a revision, so no task is replaced."""

@@ -1,0 +1,82 @@
+"""Migrate the store at the start of a leader's term, and again once the last manager is upgraded.
+
+The migration is made of ordinary writes, so the managers' states stay equal, and any leader can continue it.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from typing import Any, Final
+
+from pyswarm.common.clock import Clock
+from pyswarm.common.log import get_logger
+from pyswarm.manager.core.leader.failures import FailureLog
+from pyswarm.manager.core.leader.runner import Loop, run_loops
+from pyswarm.manager.migrations.steps import changes_of, pending_steps
+from pyswarm.manager.raft.port import Consensus, Member
+from pyswarm.manager.store import formats
+from pyswarm.manager.store.store import Store
+from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.errors import SwarmError
+from pyswarm.proto.v1 import raft_pb2 as pb
+
+log = get_logger(__name__)
+
+POLL_SECONDS: Final = 2.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class Migrator:
+    store: Store
+    writer: Writer
+    consensus: Consensus
+    clock: Clock
+    failure_log: FailureLog
+    ping: Callable[[str], Awaitable[pb.RaftPingResponse]]
+
+    async def lead_when_migrated(self, lead: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run `lead`, which has the leader's loops and opens its API, whenever no step of the migration is due."""
+        await self._migrate(has_older_managers=len(self.consensus.members()) > 1)
+
+        if formats.has_older_managers(self.store.view):
+            async with asyncio.TaskGroup() as group:
+                leading = group.create_task(lead(), name="lead-previous-format")
+                await self._wait_for_all_managers()
+                leading.cancel()
+            await self._migrate(has_older_managers=False)
+
+        await lead()
+
+    async def _migrate(self, *, has_older_managers: bool) -> None:
+        if pending_steps(self.store.view, has_older_managers=has_older_managers):
+            loop = Loop("store-format", lambda _: self._run_steps(has_older_managers=has_older_managers))
+            await run_loops([loop], self.failure_log)
+
+    async def _run_steps(self, *, has_older_managers: bool) -> None:
+        for step in pending_steps(self.store.view, has_older_managers=has_older_managers):
+            # In a thread: a scan of all tasks could delay the heartbeats beyond the followers' election timeout.
+            changes = await asyncio.to_thread(changes_of, step, self.store.view, now=self.clock.now())
+            if not changes:
+                continue
+
+            log.info("migrating the store", step=step.__name__, changes=len(changes))
+            outcome = await self.writer.write_batch(changes, are_stamped=True)
+            if outcome.conflicted_parts:
+                raise outcome.conflicted_parts[0].conflict
+
+    async def _wait_for_all_managers(self) -> None:
+        """A manager that does not respond may come back with the previous release, so it counts until it is removed."""
+        while True:
+            members = tuple(self.consensus.members())
+            are_upgraded = await asyncio.gather(*map(self._is_upgraded, members))
+            if all(are_upgraded) and members == tuple(self.consensus.members()):
+                return
+            await asyncio.sleep(POLL_SECONDS)
+
+    async def _is_upgraded(self, member: Member) -> bool:
+        try:
+            response = await self.ping(member.api_addr)
+        except SwarmError as error:
+            log.debug("failed to ask a manager for its store format", node=member.node_id, reason=error.message)
+            return False
+        return response.node_id == member.node_id and response.format >= formats.FORMAT
