@@ -22,6 +22,7 @@ from pyswarm.common.concurrency.dedicated_thread import run_in_dedicated_thread
 from pyswarm.common.log import get_logger
 from pyswarm.common.problems import raise_if_any
 from pyswarm.common.specs.storage.volume_options import volume_problems
+from pyswarm.common.stored_paths import path_exists
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.v1 import types_pb2 as types
 
@@ -157,10 +158,13 @@ class MountedVolumes:
             return
         if point is not None:
             self._detach(name, point)
+        was_used = path_exists(self._volumes.directory(name))
+        former_origin = self._volumes.origin_of(name) if was_used else origin
         self._volumes.set_origin(name, origin)
         try:
             self._mounter.mount(self._file_system(name, origin), self._volumes.directory(name))
         except FailedPrecondition as error:
+            self._volumes.set_origin(name, former_origin)  # for the rollback of the update that has brought the options
             raise FailedPrecondition(f"volume {name}: {error.message}", remedy=error.remedy) from error
 
     def _file_system(self, name: str, origin: VolumeOrigin) -> FileSystem:

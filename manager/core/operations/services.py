@@ -46,6 +46,7 @@ from pyswarm.manager.core.tasks.keeps import with_keeps
 from pyswarm.manager.core.tasks.managed_objects import check_unmanaged
 from pyswarm.manager.core.tasks.removals import record_removals
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
+from pyswarm.manager.core.volumes.kept_options import check_keeps_options
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import (
@@ -343,6 +344,7 @@ def changed_service(
     """
     check_windows_settings(spec)
     _check_root(snapshot, spec)
+    check_keeps_options(snapshot, service, spec)
     if not rollback:
         _check_backup_targets(snapshot, spec, service)
         check_database_mounts(spec, service.spec)

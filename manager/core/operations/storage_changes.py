@@ -1,7 +1,6 @@
 """Refuse a spec whose service would not get the storage that it asks for, or would leave its data unawares (pure).
 
-As in Docker, a mount without options gets the node's volume of that name, whatever storage that stands for. So options
-cannot be removed. Those that are changed are applied by the node.
+volumes/kept_options.py refuses to remove the options of a mounted volume, which applies to rollbacks too.
 """
 
 import posixpath
@@ -10,9 +9,10 @@ from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
 from pyswarm.common.rules.storage.mount_claims import writes_data
 from pyswarm.common.rules.storage.persistence import requested_persistence
 from pyswarm.common.specs.storage.replica_volumes import first_generation
-from pyswarm.common.specs.storage.volume_options import LOCAL, is_cluster_mount, is_named_volume
+from pyswarm.common.specs.storage.volume_options import is_cluster_mount, is_named_volume
 from pyswarm.manager.core.tasks.task_data import name_in_slot
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
+from pyswarm.manager.core.volumes.kept_options import NEW_NAME_REMEDY, has_options, without_options
 from pyswarm.manager.core.volumes.locations import locations_of_service, locations_of_volume, name_list
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
@@ -20,36 +20,22 @@ from pyswarm.proto.model.data_locations import DataLocation, StorageKind
 from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Service
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, mounts_of, named_containers
-from pyswarm.proto.model.states import Persistence, UpdateState
-
-_NEW_NAME = "Give the volume another name. It starts empty, and the old storage keeps its data."
+from pyswarm.proto.model.states import Persistence
 
 
 def check_storage_changes(snapshot: Snapshot, service: Service | None, spec: ServiceSpec) -> None:
     """Raise FailedPrecondition. `service` is the one that `spec` updates, if there is one."""
     if service is not None:
-        _check_keeps_options(service, spec)
         _check_keeps_project_folders(service, spec)
         _check_keeps_anonymous_data(snapshot, service, spec)
     if STACK_LABEL in spec.labels:
         _check_earlier_options(snapshot, service, spec)
 
 
-def _check_keeps_options(service: Service, spec: ServiceSpec) -> None:
-    removed = _with_options(service.spec) & _without_options(spec)
-    if service.previous_spec is not None and service.update_status.state is not UpdateState.COMPLETED:
-        removed -= _without_options(service.previous_spec)  # this takes back an update that has failed
-    if removed:
-        raise FailedPrecondition(
-            f"service {spec.name}: the driver or driver_opts of volume {name_list(removed)} cannot be removed: "
-            "the nodes would go on mounting the old storage under that name",
-            remedy=f"{_NEW_NAME} To copy the data, mount both volumes once. To stay there, keep the options.",
-        )
-
-
 def _check_earlier_options(snapshot: Snapshot, service: Service | None, spec: ServiceSpec) -> None:
     """A node's volume keeps its options when the service is removed. Its record stays for as long as it does."""
-    added = _without_options(spec) - {mount.source for mount in (_named_mounts(service.spec) if service else ())}
+    mounted = {mount.source for mount in (_named_mounts(service.spec) if service else ())}
+    added = without_options(spec.task_template) - mounted
     if PROJECT_LABEL in spec.labels:
         added &= {mount.source for mount in _named_mounts(spec) if mount.volume}  # the others are external
 
@@ -60,7 +46,7 @@ def _check_earlier_options(snapshot: Snapshot, service: Service | None, spec: Se
             raise FailedPrecondition(
                 f"service {spec.name}: volume {name} on node {location.node_name} still has the driver or driver_opts "
                 "of an earlier deploy, so the node would mount the old storage",
-                remedy=f"{_NEW_NAME} To stay there, restore the options.",
+                remedy=f"{NEW_NAME_REMEDY} To stay there, restore the options.",
             )
 
 
@@ -116,26 +102,12 @@ def _starts_empty(snapshot: Snapshot, mount: Mount, service_name: str) -> bool:
     name = name_in_slot(mount.source, service_name, 1)
     if is_cluster_mount(mount):
         is_known = find_cluster_volume(snapshot, name) is not None
-    elif is_named_volume(mount) and not _has_options(mount):
+    elif is_named_volume(mount) and not has_options(mount):
         is_known = bool(mount.seed_image or mount.merge_image)
     else:
         return False
     return not is_known and not any(locations_of_volume(snapshot, name))
 
 
-def _with_options(spec: ServiceSpec) -> set[str]:
-    return {mount.source for mount in _named_mounts(spec) if _has_options(mount) and not is_cluster_mount(mount)}
-
-
-def _without_options(spec: ServiceSpec) -> set[str]:
-    """One mount with options is enough, also if the service has others of that volume."""
-    mounts = _named_mounts(spec)
-    return {mount.source for mount in mounts} - {mount.source for mount in mounts if _has_options(mount)}
-
-
 def _named_mounts(spec: ServiceSpec) -> list[Mount]:
     return list(filter(is_named_volume, mounts_of(spec.task_template)))
-
-
-def _has_options(mount: Mount) -> bool:
-    return mount.volume is not None and (mount.volume.driver not in ("", LOCAL) or bool(mount.volume.options))

@@ -102,6 +102,19 @@ async def test_a_refused_mount_fails_its_container_alone(tmp_path: Path) -> None
         await volumes.hold("b", volume(NFS))
 
 
+@pytest.mark.parametrize("was_used", [True, False])
+async def test_options_that_cannot_be_mounted_do_not_outlast_a_rollback(tmp_path: Path, was_used: bool) -> None:
+    by_name = [types.Mount(type=types.VOLUME, source="data")]
+    async with daemon(tmp_path, Kernel()) as volumes:
+        if was_used:
+            await volumes.hold("a", volume({}))
+            (tmp_path / "volumes/data/_data").mkdir()
+        for _ in range(2):
+            with pytest.raises(FailedPrecondition, match="Permission denied"):
+                await volumes.hold("b", volume({"type": "nfs", "device": "nas:/refused"}))
+        assert bool(volumes.volumes_to_mount(by_name)) != was_used
+
+
 async def test_an_unresponsive_server_blocks_only_its_volume_and_leaves_no_mount(tmp_path: Path) -> None:
     kernel = Kernel()
     async with daemon(tmp_path, kernel, seconds=0.05) as volumes:

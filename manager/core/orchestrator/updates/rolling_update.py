@@ -44,6 +44,7 @@ from pyswarm.manager.core.references.payloads import with_references
 from pyswarm.manager.core.references.proxy_network import as_requested, prepare_proxy_network
 from pyswarm.manager.core.tasks.keeps import with_keeps
 from pyswarm.manager.core.tasks.replica_count import scale_changes, with_current_count
+from pyswarm.manager.core.volumes.kept_options import check_keeps_options
 from pyswarm.manager.store.changes import Change, Create, Expect, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import SwarmError
@@ -356,9 +357,11 @@ def _on_failure(
 def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str, hooks: Sequence[Hooks]) -> UpdateStep:
     """Return the service with its previous spec as a new revision; automatic rollback happens once.
 
-    Raises if the service's previous ports, routes, secrets, configs or networks are taken or gone.
+    Raises if the service's previous ports, routes, secrets, configs or networks are taken or gone, or if its
+    volumes have got options.
     """
     assert service.previous_spec is not None
+    check_keeps_options(snapshot, service, service.previous_spec)
     requested = as_requested(service.previous_spec)
     for each in hooks:
         requested = each.revert_service(snapshot, service, requested) if each.revert_service else requested

@@ -5,9 +5,11 @@ from lib.managers.features import apply_stack
 from lib.worlds.volume_world import BIND, LOCAL, NFS, PLUGIN, VolumeWorld, mounting
 from msgspec.structs import replace
 
+from pyswarm.manager.core.operations.services import update_service
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
-from pyswarm.proto.model.spec import VolumeSpec, mounts_of
+from pyswarm.proto.model.spec import UpdateConfig, VolumeSpec, mounts_of
+from pyswarm.proto.model.states import FailureAction
 
 FOLDER = replace(LOCAL, volume=VolumeSpec(options={"type": "none", "o": "bind", "device": "/mnt/old"}))
 DISK = replace(LOCAL, volume=VolumeSpec(options={"type": "ext4", "device": "/dev/sdb"}))
@@ -69,3 +71,28 @@ def test_a_stack_file_may_replace_a_project_only_with_the_volumes_of_its_folders
     with pytest.raises(FailedPrecondition, match="without its data"):
         world.update(db(BIND))
     world.update(db(folder))
+
+
+def test_a_rollback_does_not_pretend_to_leave_storage_that_a_task_has_mounted():
+    world = VolumeWorld()
+    world.run(db(LOCAL))
+    world.run(db(NFS))
+    service = world.service("db")
+    with pytest.raises(FailedPrecondition, match="volume pg cannot be removed"):
+        update_service(world.snapshot, service.id, 0, service.spec, hooks=(), rollback=True)
+
+
+@pytest.mark.parametrize("has_mounted", [True, False])
+def test_a_failed_update_is_rolled_back_only_if_no_task_has_mounted_its_options(has_mounted):
+    world, config = VolumeWorld(), UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_seconds=30)
+    world.run(db(LOCAL))
+    if has_mounted:
+        world.crash_after["db:2"] = 5
+    else:
+        world.missing.add("db:2")
+    world.update(replace(mounting(NFS, image="db:2", labels={STACK_LABEL: "shop"}), update_config=config))
+    world.run_for(20)
+
+    service = world.service("db")
+    assert tuple(mounts_of(service.spec.task_template)) == (NFS if has_mounted else LOCAL,)
+    assert ("volume pg cannot be removed" in service.update_status.message) == has_mounted
