@@ -3,6 +3,7 @@
 import asyncio
 import os
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -18,11 +19,12 @@ from pyswarm.agent_runtime.volume import ANONYMOUS_LABEL
 from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.origin import origin_of
 from pyswarm.agent_runtime.volume.plugins import Plugins, is_plugin_installed
-from pyswarm.agent_runtime.volume.volumes import Volume, Volumes, read_volume
+from pyswarm.agent_runtime.volume.volumes import AdoptedUse, Volume, Volumes, read_volume
 from pyswarm.common.log import get_logger
 from pyswarm.common.problems import raise_if_any
 from pyswarm.common.rules.node_support.rootless import needs_root, volume_requirement
 from pyswarm.common.specs.storage.cluster_volumes import CLUSTER
+from pyswarm.common.specs.storage.replica_volumes import spare_volume_name
 from pyswarm.common.specs.storage.volume_options import volume_problems
 from pyswarm.common.values.container_name import CONTAINER_LABEL, TASK_LABEL
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, SwarmError
@@ -104,12 +106,22 @@ class NodeVolumes:
             # Only the containers of a task with companions have a name.
             place = labels.get(TASK_LABEL), labels.get(CONTAINER_LABEL, request.container), volume.target
             if place == (request.task_id, request.container, request.target):
+                adopt = partial(
+                    self._volumes.adopt,
+                    spare_name=spare_volume_name(request.name, request.task_id),
+                    use=self._use_of(volume, request.name),
+                )
                 with disk_errors(f"move the files into volume {request.name}", self._volumes.root):
-                    await asyncio.to_thread(self._volumes.adopt, Path(volume.directory), request.name, request.labels)
+                    await asyncio.to_thread(adopt, Path(volume.directory), request.name, request.labels)
                 if (entry := self._inventory.find(volume.record.id)) is not None:
                     entry.record = replace(entry.record, adopted_volumes=entry.record.adopted_volumes | {request.name})
                 return True
         return False
+
+    def _use_of(self, volume: AnonymousVolume, name: str) -> AdoptedUse:
+        if not volume.record.is_alive:
+            return AdoptedUse.ENDED
+        return AdoptedUse.BOTH if name in containers_by_volume(self._inventory.running()) else AdoptedUse.SOLE
 
     async def remove(self, name: str) -> None:
         """Remove a volume and wait until its files are gone. Raises NotFound, or FailedPrecondition if it is in use."""

@@ -17,6 +17,7 @@ import os
 import threading
 import zlib
 from collections.abc import Callable, Mapping
+from enum import Enum, auto
 from itertools import count
 from pathlib import Path
 from typing import Final
@@ -27,7 +28,7 @@ from msgspec.structs import replace
 
 from pyswarm.agent_runtime.kernel.descriptors import directory_descriptor
 from pyswarm.agent_runtime.kernel.files.copying import copy_attributes, copy_directory
-from pyswarm.agent_runtime.kernel.files.trees import remove_tree
+from pyswarm.agent_runtime.kernel.files.trees import remove_partial, remove_tree
 from pyswarm.agent_runtime.kernel.syscalls import exchange, syncfs
 from pyswarm.agent_runtime.volume import DATA
 from pyswarm.agent_runtime.volume.origin import VolumeOrigin, has_cluster_driver
@@ -52,6 +53,16 @@ SEAL: Final = "sealed"
 CONVERTED: Final = "converted"
 _SEEDED: Final = "seeded"
 DIRECTORY: Final = VolumeOrigin()
+
+
+class AdoptedUse(Enum):
+    """Which containers run on an anonymous volume, and on the named one that it is to become."""
+
+    SOLE = auto()
+    """Only the anonymous volume's."""
+    BOTH = auto()
+    ENDED = auto()
+    """Not the anonymous volume's."""
 
 
 class Volume(Struct, frozen=True):
@@ -225,27 +236,59 @@ class Volumes:
             if path_exists(temporary):
                 remove_tree(str(temporary))
 
-    def adopt(self, directory: Path, name: str, labels: Mapping[str, str]) -> None:
+    def adopt(self, directory: Path, name: str, labels: Mapping[str, str], *, spare_name: str, use: AdoptedUse) -> None:
         """Make an anonymous volume's `directory` the data of a named one. Its mounts follow the rename, and a link
-        stays in its place. Raises FailedPrecondition if both have files, and OSError.
+        stays in its place. If both have files, those that are not in use become the volume `spare_name`.
+
+        Raises FailedPrecondition and OSError. A volume that was missing is then still missing.
         """
         check_volume_name(name)
         self.check_unsealed(name)
-        data = self.directory(name)
         if directory.is_symlink():
-            if directory.readlink() != data:
-                raise FailedPrecondition(f"its files are already in volume {directory.readlink().parent.name}")
+            if (owner := directory.readlink().parent.name) not in (name, spare_name):
+                raise FailedPrecondition(f"its files are already in volume {owner}")
             return
+
+        if _has_files(self.directory(name)) and path_exists(directory):  # otherwise a crash came before the link
+            if use is AdoptedUse.SOLE:
+                self._rename_into(self.directory(name), spare_name, {})
+            elif _has_files(directory):
+                name, labels = spare_name, {}
+            else:
+                return  # there is nothing to carry over
+
+        if path_exists(directory):
+            self._move_into(directory, name, labels, may_copy=use is AdoptedUse.ENDED)
+        directory.symlink_to(self.directory(name))
+
+    def _move_into(self, directory: Path, name: str, labels: Mapping[str, str], *, may_copy: bool) -> None:
+        try:
+            self._rename_into(directory, name, labels)
+        except OSError as error:
+            if error.errno != errno.EXDEV or not may_copy:
+                raise
+            temporary = self.root / f".copy-{self._unique_suffix}-{next(self._removal_counter)}"
+            try:
+                temporary.mkdir()
+                with directory_descriptor(directory) as source, directory_descriptor(temporary) as target:
+                    copy_directory(source, "/", target)
+                    syncfs(target)
+                self._rename_into(temporary, name, labels)
+            finally:
+                remove_partial(temporary)
+            remove_tree(str(directory))
+
+    def _rename_into(self, directory: Path, name: str, labels: Mapping[str, str]) -> None:
         with self._lock:
+            is_new = not self.exists(name)
             self._create(name, labels, DIRECTORY)
-            if path_exists(directory):  # otherwise a crash came before the link
-                if path_exists(data) and any(data.iterdir()):
-                    if any(directory.iterdir()):
-                        raise FailedPrecondition(f"volume {name} already has other files")
-                    return  # there is nothing to carry over
-                directory.rename(data)
-            directory.symlink_to(data)
-        for parent in (data.parent, self.root):
+            try:
+                directory.rename(self.directory(name))
+            except OSError:
+                if is_new:  # a task that waits for the volume must not get it empty
+                    self.erase(self.unlink(name))
+                raise
+        for parent in (self.root / name, self.root):
             sync_directory(parent)
 
     def is_seeded(self, name: str) -> bool:
@@ -268,7 +311,10 @@ class Volumes:
                     remedy=f"Use another name, or remove the existing volume: `pyswarm volume rm {name}`.",
                 )
             write_volume(self.root / name, replace(volume, options=dict(origin.options), driver=origin.driver))
-            self._origins[name] = origin
+            if origin.is_mounted:
+                self._origins[name] = origin
+            else:
+                del self._origins[name]
 
     def unlink(self, name: str) -> Path:
         """Remove a volume with one atomic, non-blocking rename, and return the directory for `erase`. Raises NotFound.
@@ -402,6 +448,10 @@ class Volumes:
     def find(self, name: str) -> Volume | None:
         """Return a volume, or None if it does not exist. It may be removed concurrently."""
         return read_volume(self.root / name)
+
+
+def _has_files(directory: Path) -> bool:
+    return path_exists(directory) and any(directory.iterdir())
 
 
 def read_volume(directory: Path) -> Volume | None:

@@ -49,6 +49,11 @@ def replica_volume_name(service: str, container: str, target: str, *, is_per_nod
     return f"{service}-{last_part}-{digest}" + ("" if is_per_node else f"-{SLOT}")
 
 
+def spare_volume_name(name: str, task_id: str) -> str:
+    """Return the volume for the files that must give way, when a task's anonymous volume gets a name that has some."""
+    return f"{name}.other-{task_id}"
+
+
 def first_generation(name: str) -> str:
     match = REPLICA_VOLUME_NAME.fullmatch(name)
     return name if match is None else match[1] + match[3]

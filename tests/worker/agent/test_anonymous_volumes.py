@@ -1,10 +1,13 @@
 """The agent names the anonymous volumes of a task that keeps them, and reports that."""
 
+import pytest
 from lib.fakes.task_harness import TaskHarness
+from lib.util.timeouts import eventually
 from msgspec.structs import replace
 
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.states import TaskState
+from pyswarm.worker.agent.tasks import anonymous_volumes
 
 
 def keep_volumes(harness: TaskHarness) -> None:
@@ -45,10 +48,15 @@ async def test_those_of_a_running_container_are_renamed_once(driven: TaskHarness
     assert driven.runtime.calls.count("start") == 1
 
 
-async def test_a_task_whose_volume_cannot_be_renamed_keeps_running(driven: TaskHarness) -> None:
+async def test_a_volume_that_cannot_be_renamed_is_reported_and_tried_again(
+    driven: TaskHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(anonymous_volumes, "RETRY_SECONDS", 0.005)
     await start(driven, keeps_volumes=False)
-    driven.runtime.failures["adopt_volume"] = FailedPrecondition("volume web-data already has other files")
+    driven.runtime.failures["adopt_volume"] = FailedPrecondition("the disk is full")
 
     keep_volumes(driven)
-    status = await driven.until_reported(lambda _: "adopt_volume" in driven.runtime.calls)
-    assert (status.state, status.named_volumes) == (TaskState.RUNNING, ())
+    status = await driven.until_reported(lambda status: status.named_volumes)
+    assert status.state is TaskState.RUNNING
+    await eventually(lambda: driven.runtime.adopted)
+    assert [request.target for request in driven.runtime.adopted] == ["/data"]

@@ -28,7 +28,7 @@ from pyswarm.proto.model.spec import TaskSpec, mounts_of
 from pyswarm.proto.model.states import MountType, RestartCondition, TaskState
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.worker.agent.healthcheck.checks import Checks
-from pyswarm.worker.agent.tasks.anonymous_volumes import adopt_volumes
+from pyswarm.worker.agent.tasks.anonymous_volumes import VolumeAdoption
 from pyswarm.worker.agent.tasks.attached_client import AttachedClient
 from pyswarm.worker.agent.tasks.companion_steps import next_companion_step
 from pyswarm.worker.agent.tasks.companions import Companions
@@ -84,6 +84,7 @@ class TaskController:
         self._main = members_of(accepted)[-1]
         self._health = HealthWatch(context, self._record, self._container, self._woken.set, self._main)
         self._listeners = ListenerWatch(context.network, self._record, self._container, self._woken.set)
+        self._adoption = VolumeAdoption(context, self._record, self._woken.set)
         self._folders = FolderWatch(self._record, context.node.hostname, self._report_start_blocker, self._woken.set)
         self._hooks = PostStartHooks(context.runtime, self._record, self._container, self._woken.set)
         one_off = accepted.spec.one_off
@@ -205,7 +206,7 @@ class TaskController:
 
     async def _step(self, group: asyncio.TaskGroup) -> bool:
         """Perform one step, and return whether another may follow immediately."""
-        await self._adopt_volumes()
+        await self._adoption.update(self.container)
         checks = await self._health.update(group)
         self._hooks.update(group)
         if self.client is not None:
@@ -351,18 +352,6 @@ class TaskController:
         self._record.set_boot(boot_identity())
         self._has_rebooted = False
         self._record_state(TaskState.READY, "prepared")
-
-    async def _adopt_volumes(self) -> None:
-        """Name the volumes of a task that was prepared before the managers asked for that."""
-        accepted = self._record.accepted
-        if not accepted.task.keeps_volumes or accepted.has_named_volumes or not self._container.is_alive:
-            return
-        volumes = []
-        for member in members_of(accepted):
-            if (container := self.container(member.id)) is not None:
-                volumes += await adopt_volumes(self._context, accepted, member, container)
-        self._record.record_named_volumes(volumes)
-        self._context.update_mounts(self._record.accepted)
 
     async def _choose_host_ports(self) -> None:
         if not self.status.host_ports and any(map(is_chosen_by_node, self._record.accepted.ports)):

@@ -163,14 +163,14 @@ class TaskRecord:
                 self._persist()
                 self._report(self.task_id, self.status)
 
-    def record_named_volumes(self, volumes: Sequence[ReplicaVolume]) -> None:
+    def record_named_volumes(self, volumes: Sequence[ReplicaVolume], *, is_complete: bool = True) -> None:
         """Before the task is prepared, they are journaled and reported with its next status."""
-        accepted = replace(self.accepted, has_named_volumes=True)
+        accepted = replace(self.accepted, has_named_volumes=is_complete)
         if volumes:
             status = replace(self.status, named_volumes=tuple(volumes))
             accepted = replace(accepted, spec=with_added_volumes(accepted.spec, volumes), status=status)
-        self.accepted = accepted
-        if self.state >= TaskState.READY:
+        has_changed, self.accepted = accepted != self.accepted, accepted
+        if has_changed and self.state >= TaskState.READY:
             self._persist()
             self._report(self.task_id, self.status)
 

@@ -31,6 +31,7 @@ from pyswarm.worker.docker.engine.images import EngineImages, NodeLogin, docker_
 from pyswarm.worker.docker.engine.info import EngineInfo
 from pyswarm.worker.docker.engine.inspection import DIGEST_LABEL, Signal, address_of
 from pyswarm.worker.docker.engine.logs import read_logs
+from pyswarm.worker.docker.engine.volume_adoption import adopt_volume
 from pyswarm.worker.runtime.port import ExecResult
 
 log = get_logger(__name__)
@@ -243,10 +244,7 @@ class EngineRuntime:
         """The Engine's writable layers cannot be reached. They go with their containers."""
 
     async def adopt_volume(self, request: pb.AdoptVolumeRequest) -> bool:
-        raise FailedPrecondition(
-            f"Docker Engine cannot rename the anonymous volume at {request.target}",
-            remedy="Copy its files before the task is replaced. The next task's volume has a name from the start.",
-        )
+        return await adopt_volume(self._client, await self._own.get(request.task_id), request)
 
     async def merge_folders(self, container_id: str, *, since: float) -> None:
         """An Engine node gets no task with a `merge_image`, so it has nothing to merge or undo."""

@@ -26,7 +26,7 @@ from pyswarm.proto.model.spec import ConfigReference, ContainerSpec, FileTarget,
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import types_pb2
 from pyswarm.proto.v1.types_pb2 import BIND, VOLUME, Mount
-from pyswarm.worker.docker.engine import execs
+from pyswarm.worker.docker.engine import execs, volume_adoption
 from pyswarm.worker.docker.engine.client import EngineClient
 from pyswarm.worker.docker.engine.runtime import EngineRuntime, container_address
 from pyswarm.worker.docker.engine.windows_files import WindowsFiles
@@ -108,6 +108,28 @@ async def test_the_images_health_check_reaches_the_agent_and_not_the_engine(subj
     inspection = dockerd.inspect("box")
     assert inspection["Config"]["Healthcheck"]["Test"] == ["NONE"]
     assert inspection["HostConfig"]["RestartPolicy"]["Name"] == "no"
+
+
+async def test_an_adopted_volume_outlives_its_container(
+    subject: Subject, dockerd: Dockerd, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(volume_adoption, "Path", lambda path: inside(dockerd.host, Path(path)))
+    dockerd.docker("run", "--rm", "-v", "db:/data", IMAGE, "sh", "-c", "echo older > /data/rows")
+    runtime, mounts = subject.runtime, [Mount(type=VOLUME, target="/data")]
+    await runtime.create("box", subject.config("echo before >> /data/rows; sleep 600", mounts=mounts))
+    await runtime.start("box")
+
+    for _ in range(2):
+        assert await runtime.adopt_volume(pb.AdoptVolumeRequest(task_id="box", target="/data", name="db"))
+    assert not await runtime.adopt_volume(pb.AdoptVolumeRequest(task_id="box", target="/none", name="none"))
+    await runtime.execute("box", ["sh", "-c", "echo after >> /data/rows"], timeout_seconds=30)
+    await runtime.remove("box", force=True)
+
+    mounted = ("-v", "db:/db", "-v", "db.other-box:/other")
+    rows = dockerd.docker("run", "--rm", *mounted, IMAGE, "cat", "/db/rows", "/other/rows")
+    assert rows.split() == ["before", "after", "older"]
+    dockerd.docker("volume", "rm", "db", "db.other-box")
+    assert not dockerd.docker("volume", "ls", "-q").split()
 
 
 async def test_anonymous_volumes_go_with_the_container_and_named_ones_stay(subject: Subject, dockerd: Dockerd) -> None:
