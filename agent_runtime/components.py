@@ -19,6 +19,7 @@ from pyswarm.agent_runtime.container.file_settlement import FileSettlement
 from pyswarm.agent_runtime.container.inventory import Inventory
 from pyswarm.agent_runtime.container.launch import Launcher
 from pyswarm.agent_runtime.container.locks import ContainerLocks
+from pyswarm.agent_runtime.container.mounts.database_journals import DatabaseJournals
 from pyswarm.agent_runtime.container.mounts.init_layers import InitLayers
 from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.mounts.seeds import VolumeSeeder
@@ -197,6 +198,7 @@ async def assemble(
         eraser=eraser,
         written_files=WrittenFileKeeper(kept_files, host),
         settlement=FileSettlement(state=state, store=kept_files),
+        journals=DatabaseJournals(paths.runtime / "database-journals", preparer),
         persistent_volumes=persistent_volumes,
         clock=SYSTEM_CLOCK,
         tasks=tasks,

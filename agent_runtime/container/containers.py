@@ -20,6 +20,7 @@ from pyswarm.agent_runtime.container.lifecycle import Action, Request, action_fo
 from pyswarm.agent_runtime.container.locks import ContainerLocks
 from pyswarm.agent_runtime.container.logs.drivers import settings_of, with_default_log_driver
 from pyswarm.agent_runtime.container.mounts import etc_mounts, limited_layer
+from pyswarm.agent_runtime.container.mounts.database_journals import DatabaseJournals
 from pyswarm.agent_runtime.container.mounts.persistent_volumes import PersistentVolumes
 from pyswarm.agent_runtime.container.mounts.seeds import VolumeSeeder
 from pyswarm.agent_runtime.container.mounts.written_files import WrittenFileKeeper
@@ -66,6 +67,7 @@ class Containers:
     eraser: BackgroundEraser
     written_files: WrittenFileKeeper
     settlement: FileSettlement
+    journals: DatabaseJournals
     persistent_volumes: PersistentVolumes
     clock: Clock
     tasks: asyncio.TaskGroup
@@ -216,6 +218,9 @@ class Containers:
             if action_for(entry.record, Request.START) is Action.LAUNCH:
                 if entry.record.config.restartable:
                     await transitions.prepare_next_run(self.inventory, entry, network)
+                if await self.journals.prepare(entry.record, (other.record for other in self.inventory)):
+                    await self.launcher.discard_held(entry)
+                    await self.journals.restore(entry.record)
                 await self._start(entry, has_health_check=network is not None and network.has_health_check)
             return entry.record
 
@@ -300,6 +305,7 @@ class Containers:
             if entry.record.is_alive:
                 raise FailedPrecondition(f"container {container_id} still uses its files", remedy="Stop it first.")
             await self._wait_until_unmounted(entry)
+            await self.journals.save(entry.record)
             await self.settlement.settle(entry, discard=discard)
 
         await self.locks.run_locked(container_id, settle)
@@ -346,6 +352,7 @@ class Containers:
             if action_for(entry.record, request) is Action.KILL:
                 await self.stopping.kill_all(entry)
             await self._wait_until_unmounted(entry)
+            await self.journals.save(entry.record)
             await self.written_files.keep(entry.record, is_last_chance=True)
             if set_files_aside and entry.record.has_files:
                 await self.settlement.settle(entry, discard=False)

@@ -263,11 +263,10 @@ class _Rewriter:
             reason += "; a copy on each node"
         if _is_outside(volume.path):
             reason += "; not shared with other projects"
-        if location.is_file and not mount.read_only and self._is_database(path):
-            # Once it is deployed, mounting the directory instead would leave the data behind.
-            if self._deployed.is_known and not volume.is_deployed:
-                raise failure(mount.node.location, f"{display_path(path)} {MOUNTED_ALONE}", _DATABASE_ALONE_REMEDY)
-            reason += "; a journal beside it is not kept"
+        # Once it is deployed, mounting the directory instead would leave the data behind.
+        is_new = self._deployed.is_known and not volume.is_deployed
+        if is_new and location.is_file and not mount.read_only and self._is_database(path):
+            raise failure(mount.node.location, f"{display_path(path)} {MOUNTED_ALONE}", _DATABASE_ALONE_REMEDY)
         self._add_row(mount, kind, reason, volume.name)
 
         options: dict[str, _Value] = {

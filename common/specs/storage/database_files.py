@@ -11,8 +11,8 @@ from pyswarm.proto.model.states import MountType
 _EXTENSIONS: Final = frozenset("db db3 sqlite sqlite3 duckdb rdb aof mdb bolt boltdb kdbx".split())  # noqa: SIM905
 
 MOUNTED_ALONE: Final = (
-    "is a database file in a mount of its own. A journal that the program writes beside it would be lost with the "
-    "container, and with it recent transactions"
+    "is a database file in a mount of its own. A journal that the program writes beside it has the recent "
+    "transactions, and would be missing from each copy, move and backup of the file"
 )
 
 

@@ -352,7 +352,7 @@ def test_a_deployed_file_that_has_become_a_database_stays_mounted(folder: Folder
     folder.write({"data.json": "x"})
     first = folder.plan(web=["./data.json:/data.json"])
     folder.write({"data.json": "SQLite format 3\0"})
-    assert "a journal beside it is not kept" in folder.plan(first.running()).plan.rows[0].reason
+    assert [row.name for row in folder.plan(first.running()).plan.rows] == [row.name for row in first.plan.rows]
 
 
 def test_configuration_inside_a_data_directory_is_shipped(folder: Folder) -> None:
