@@ -553,6 +553,16 @@ _RULES: Final = (
         resolution="No files of service {name} are set aside any more.",
     ),
     AlertRule(
+        "PyswarmDataLeftBehind",
+        "warning",
+        "",
+        "",
+        "Service {service} has failed over without the data that it has in {copy}.",
+        _WHY_SERVICE,
+        hold_seconds=0,
+        resolution="Service {name} has not left data behind recently.",
+    ),
+    AlertRule(
         "PyswarmDefaultsPending",
         "warning",
         "",

@@ -172,7 +172,7 @@ def explain_service(snapshot: Snapshot, service: Service, commits: Commits, now:
         *schedule_facts(service),
         *move_facts(snapshot, service, tasks, health),
         *member_facts(snapshot, service, tasks, now),
-        *keeps_facts(service),
+        *keeps_facts(snapshot, service),
         *describe_deferred_defaults(service),
         *pending_facts(tasks),
         *failure_facts(failed),

@@ -2,6 +2,7 @@
 
 from pyswarm.common.specs.storage.failover import always_fails_over
 from pyswarm.common.specs.storage.volume_options import is_node_local_volume
+from pyswarm.manager.core.tasks.run_guard import waits_for_silent_nodes
 from pyswarm.proto.model.keeps import Keeps
 from pyswarm.proto.model.objects import PROJECT_LABEL, Service
 from pyswarm.proto.model.spec import mounts_of
@@ -36,6 +37,8 @@ def _kept(service: Service, keeps: Keeps, *, is_new: bool) -> list[str]:
 
 def _failover_cost(service: Service, keeps: Keeps) -> str:
     spec = service.spec
+    if waits_for_silent_nodes(spec):
+        return "runs again elsewhere only once it is known to have stopped"
     if spec.mode.replicated is None or always_fails_over(spec):
         return ""
     if any(map(is_node_local_volume, mounts_of(spec.task_template))):

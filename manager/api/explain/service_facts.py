@@ -26,6 +26,7 @@ from pyswarm.manager.core.tasks.names import task_name
 from pyswarm.manager.core.tasks.placement import is_drained
 from pyswarm.manager.core.tasks.prefetch import awaits_scheduler
 from pyswarm.manager.core.tasks.revisions import active_fallback_revision, fallback_revision
+from pyswarm.manager.core.volumes.left_copies import describe_left_copy, left_copies
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.objects import ClusterImage, Service, Task
@@ -42,8 +43,10 @@ def health_fact(health: ServiceHealth) -> str:
     return f"{health.state}{since}: {health.message}"
 
 
-def keeps_facts(service: Service) -> list[str]:
-    return [f"each replica {text}"] if (text := describe_keeps(service)) else []
+def keeps_facts(snapshot: Snapshot, service: Service) -> list[str]:
+    kept = [f"each replica {text}"] if (text := describe_keeps(service)) else []
+    left = left_copies(snapshot, service)[-CAUSES_MAX:]
+    return [*kept, *(f"it has left data in {describe_left_copy(copy)}" for copy in left)]
 
 
 def update_facts(service: Service) -> list[str]:
