@@ -164,18 +164,34 @@ def _reason_to_skip_privileged_tests(config: pytest.Config) -> str | None:
 
 
 def _priority(item: pytest.Item) -> int:
-    """Rank the kinds of tests by how long they take, so that no slow one starts last."""
-    kinds = [*(item.get_closest_marker(name) is not None for name in ("e2e", "kernel")), "/sim/" in str(item.path)]
-    return [*kinds, True].index(True)
+    """Rank the kinds of tests by how long they take, so that no slow one starts last.
+
+    The shared lab comes first, so that it is down before its worker starts other labs.
+    """
+    markers = (item.get_closest_marker(name) is not None for name in ("e2e", "kernel"))
+    return [_uses_shared_lab(item), *markers, "/sim/" in str(item.path), True].index(True)
 
 
 def _group(item: pytest.Item) -> str:
-    """Return the xdist group of a test: by default its file, but tests that share something costly stay together."""
-    if "lab_cluster" in getattr(item, "fixturenames", ()):
-        return "shared lab"
-    if item.get_closest_marker("e2e"):
-        return "own labs"  # one at a time: starved of CPU, a lab's managers declare healthy nodes down
-    return "parsed sources" if item.path.parent.name == "architecture" else str(item.path)
+    """Return the xdist group of a test: by default its file, but tests that share something costly stay together.
+
+    Labs form two groups, so that at most two run at once: starved of CPU, managers declare healthy nodes down.
+    """
+    if not item.get_closest_marker("e2e"):
+        return "parsed sources" if item.path.parent.name == "architecture" else str(item.path)
+    follows_shared_lab = item.path.parent.name in _FOLDERS_AFTER_SHARED_LAB
+    return "shared lab" if _uses_shared_lab(item) or follows_shared_lab else "own labs"
+
+
+_FOLDERS_AFTER_SHARED_LAB = {"kubernetes", "migration", "operations", "projects", "unattended"}
+"""The folders of tests/e2e that make both groups take about as long.
+
+The other labs must not overlap: they forward this machine's ports, or suspend a btrfs, which blocks its other mounts.
+"""
+
+
+def _uses_shared_lab(item: pytest.Item) -> bool:
+    return "lab_cluster" in getattr(item, "fixturenames", ())
 
 
 @pytest.hookimpl(wrapper=True)
