@@ -108,6 +108,7 @@ def test_the_tutorial_works_with_root(cluster: Cluster, tmp_path: Path) -> None:
     cluster.recover()
 
 
+@pytest.mark.thorough
 @pytest.mark.timeout(400)
 def test_the_tutorial_works_without_root_from_the_users_shell() -> None:
     with new_student() as student:

@@ -41,6 +41,7 @@ def test_a_machine_that_is_listed_twice_is_refused(machines: SshMachines, up: tu
     assert "are the same machine" in machines.deploy(*up, "--dry-run", "--manager=a", f"--worker={A.public}", status=1)
 
 
+@pytest.mark.thorough
 @pytest.mark.e2e
 def test_clones_at_two_sites_form_a_cluster_and_keep_their_nodes_under_new_destinations(
     machines: SshMachines, up: tuple[str | Path, ...]

@@ -14,7 +14,7 @@ from lib.runtime.own_node import busybox_image
 
 RELEASE = "1ea9e419"
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
 
 def deploy(developer: Developer, *, node: str) -> None:
@@ -60,7 +60,6 @@ def test_a_folder_comes_back_before_the_next_up_and_after_one_on_another_node(de
     assert "only an admin" in developer.fails(*way_back, "--as", f"{developer.name}_dir.other")
 
 
-@pytest.mark.exhaustive
 def test_a_released_versions_folder_survives_each_stage_of_an_upgrade(tmp_path: Path) -> None:
     old, new = release.built(RELEASE), release.importable(release.REPOSITORY, tmp_path / "new")
     with formed_lab(managers=1, workers=1, version=old) as lab:
