@@ -101,7 +101,6 @@ class StackDeploy(Struct, frozen=True):
     unchanged_since: int = 0
     is_undoable: bool = False
     amends: bool = False
-    may_open_loopback_ports: bool = False
     joined_names: frozenset[str] = frozenset()
 
     @property

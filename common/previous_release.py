@@ -7,6 +7,7 @@ code. Stored data is a different matter: it must open for ever, and manager/migr
 Every command imports this module, so it imports nothing of pyswarm.
 """
 
+from collections.abc import Collection
 from typing import Final
 
 # Its managers, as this release's clients and agents meet them.
@@ -15,6 +16,12 @@ MANAGERS_NEED_CLIENT_FLAGS: Final = True
 """They take a request without `removes_newer_fields`, `removes_route_options` or `reads_copy_id` for that of a client
 which does not know those features. This release's managers ignore the flags.
 """
+
+
+def managers_ignore_port_labels(labels: Collection[str]) -> bool:
+    """They would store a label that restricts a port, and open the port. A request's `has_port_labels` stops them."""
+    return "com.pyswarm.ports.private" in labels or "com.pyswarm.ports.loopback" in labels
+
 
 # Its agents and runtimes, as this release's managers and clients meet them.
 

@@ -153,7 +153,11 @@ class ControlClient:
 
     async def create_service(self, spec: ServiceSpec, *, logins: Mapping[str, Login] | None = None) -> Service:
         """Create a service. `logins` are keyed by registry; the service stores the login for pulling its image."""
-        request = pb.CreateServiceRequest(spec=to_message(spec, types_pb2.ServiceSpec), logins=_login_messages(logins))
+        request = pb.CreateServiceRequest(
+            spec=to_message(spec, types_pb2.ServiceSpec),
+            logins=_login_messages(logins),
+            has_port_labels=previous_release.managers_ignore_port_labels(spec.labels),
+        )
         return from_message(await self._stub.CreateService(request, timeout=CALL_TIMEOUT_SECONDS), Service)
 
     async def update_service(
@@ -165,6 +169,7 @@ class ControlClient:
             version=service.version,
             spec=to_message(spec, types_pb2.ServiceSpec),
             rollback=rollback,
+            has_port_labels=previous_release.managers_ignore_port_labels(spec.labels),
             logins=_login_messages(logins),
             removes_newer_fields=previous_release.MANAGERS_NEED_CLIENT_FLAGS,
             removes_route_options=previous_release.MANAGERS_NEED_CLIENT_FLAGS,
@@ -422,7 +427,8 @@ def _apply_request(deploy: StackDeploy) -> pb.ApplyStackRequest:
         unchanged_since=deploy.unchanged_since,
         is_undoable=deploy.is_undoable,
         amends=deploy.amends,
-        may_open_loopback_ports=deploy.may_open_loopback_ports,
+        may_open_loopback_ports=True,
+        has_port_labels=any(previous_release.managers_ignore_port_labels(spec.labels) for spec in deploy.services),
         joined_names=sorted(deploy.joined_names),
     )
 

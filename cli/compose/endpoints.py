@@ -1,63 +1,68 @@
 """Parse a service's `ports`, in short and long syntax. The routes among them are in routes.py."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
-from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.compose.document import FilePosition, Node, Table, failure, located
+from pyswarm.cli.compose.document import Node, Table, failure, located
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.known_keys import PORT
 from pyswarm.cli.compose.merge import drop_replaced
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.routes import is_route
 from pyswarm.common.values.ports import (
-    ANY_ADDRESSES,
     LOOPBACK,
     PORT_MAX,
+    WILDCARD,
     check_protocol,
-    parse_short_port,
+    is_loopback_ipv4,
+    parse_bound_port,
     port_range,
-    without_address,
+    served_address,
+    split_address,
 )
 from pyswarm.proto.model.spec import PortConfig
 from pyswarm.proto.model.states import PublishMode, keywords
 
-LOOPBACK_KEY = "x-loopback"
-"""Makes a port's `host_ip` count, which Docker's `stack deploy` ignores. `pyswarm up` sets it."""
-
-
-class RestrictedPort(Struct, frozen=True):
-    """A port that the file binds to one address, and that would be published on all addresses."""
-
-    port: PortConfig
-    address: str
-    location: FilePosition
-
 
 def ports_of(service: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
-    """Return the service's published ports. Raises InvalidStackFile."""
-    entries = _entries(service, warnings)
-    for item in _restricted(service, entries):
-        warnings.add(
-            item.location,
-            f"{service.name('ports')}:",
-            f"the address {item.address} is ignored: the port is published on every address of the node; "
-            "use a firewall to restrict access",
-        )
-    # Drop duplicates, as files often list a port for both IPv4 and IPv6. Keep all entries without a published port.
-    return tuple({port if port.published_port else index: port for index, (_, port) in enumerate(entries)}.values())
-
-
-def restricted_ports_of(service: Section) -> tuple[RestrictedPort, ...]:
-    return _restricted(service, _entries(service, Warnings()))
-
-
-def _entries(service: Section, warnings: Warnings) -> Sequence[tuple[Node, PortConfig]]:
-    """Return each port with its entry, omitting those that a later file replaces."""
+    """Return the service's published ports, with the addresses of `served_address`. Raises InvalidStackFile."""
     nodes = [node for node in service.items("ports") if not is_route(node)]
-    entries = [(node, (node, port)) for node in nodes for port in _ports(service, node, warnings)]
-    return drop_replaced(entries, lambda entry: _identity(entry[1]))
+    parsed = [(node, (node, port)) for node in nodes for port in _ports(service, node, warnings)]
+    entries = drop_replaced(parsed, lambda entry: _identity(entry[1]))
+
+    # Files often list a port for both IPv4 and IPv6. Entries without a published port each get their own.
+    ports: dict[PortConfig | int, PortConfig] = {}
+    for index, port in enumerate(_without_ipv6_twins(service, entries, warnings)):
+        key = (replace(port, host_ip="") if port.host_ip == WILDCARD else port) if port.published_port else index
+        if key not in ports or port.host_ip:
+            ports[key] = port
+    return tuple(ports.values())
+
+
+def _without_ipv6_twins(
+    service: Section, entries: Sequence[tuple[Node, PortConfig]], warnings: Warnings
+) -> Iterator[PortConfig]:
+    """Leave out a port on ::1 that is also on an IPv4 loopback address, where it would be served anyway."""
+    on_ipv4 = {
+        replace(port, host_ip=LOOPBACK)
+        for node, port in entries
+        if is_loopback_ipv4(port.host_ip) and not _is_on_ipv6_loopback(service, node, port)
+    }
+    for node, port in entries:
+        if not _is_on_ipv6_loopback(service, node, port):
+            yield port
+        elif port not in on_ipv4:
+            warnings.add(node.location, f"{service.name('ports')}:", f"a port on ::1 is served on {LOOPBACK} instead")
+            yield port
+
+
+def _is_on_ipv6_loopback(service: Section, node: Node, port: PortConfig) -> bool:
+    if port.host_ip != LOOPBACK:
+        return False
+    if isinstance(node, Table):
+        return "." not in Section(node, service.name("ports")).text("host_ip")
+    return "." not in split_address(service.text_of("ports", node))[0]
 
 
 def _identity(port: PortConfig) -> tuple[int, str] | None:
@@ -67,33 +72,23 @@ def _identity(port: PortConfig) -> tuple[int, str] | None:
 def _ports(service: Section, node: Node, warnings: Warnings) -> tuple[PortConfig, ...]:
     if isinstance(node, Table):
         return _long_ports(Section(node, service.name("ports")), warnings)
-    _, text = without_address(service.text_of("ports", node))
+    text = service.text_of("ports", node)
     with located(node.location, service.name("ports")):
-        return parse_short_port(text)
-
-
-def _restricted(service: Section, entries: Iterable[tuple[Node, PortConfig]]) -> tuple[RestrictedPort, ...]:
-    ports = (RestrictedPort(port, _address(service, node), node.location) for node, port in entries)
-    return tuple(item for item in ports if item.address not in ANY_ADDRESSES and not item.port.host_ip)
-
-
-def _address(service: Section, node: Node) -> str:
-    if isinstance(node, Table):
-        return Section(node, service.name("ports")).text("host_ip")
-    address, _ = without_address(service.text_of("ports", node))
-    return address
+        return parse_bound_port(text)
 
 
 def _long_ports(port: Section, warnings: Warnings) -> tuple[PortConfig, ...]:
     port.check_keys(PORT, warnings)
     with located(port.location, port.name("protocol")):
         protocol = check_protocol(port.text("protocol") or "tcp")
+    with located(port.location, port.name("host_ip")):
+        host_ip = served_address(port.text("host_ip"))
     config = PortConfig(
         name=port.text("name"),
         protocol=protocol,
         target_port=_port_number(port, "target", minimum=1),
         publish_mode=port.choice("mode", keywords(PublishMode), PublishMode.INGRESS),
-        host_ip=(port.text("host_ip") or LOOPBACK) if port.flag(LOOPBACK_KEY) else "",
+        host_ip=host_ip,
     )
     return tuple(replace(config, published_port=number) for number in _published_numbers(port))
 

@@ -12,7 +12,7 @@ from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.merge import drop_replaced_by_keys
 from pyswarm.cli.compose.routes import is_route, read_route
 from pyswarm.common.rules.node_support.windows import split_short_mount
-from pyswarm.common.values.ports import parse_short_port, without_address
+from pyswarm.common.values.ports import parse_short_port, split_address
 from pyswarm.common.values.routes import route_key
 from pyswarm.proto.errors import InvalidArgument, InvalidStackFile
 
@@ -46,7 +46,7 @@ def _port_keys(node: Node) -> Keys:
         published = _text(node, "published")
         return [(published, _text(node, "protocol") or "tcp")] if published else []
     try:
-        ports = parse_short_port(without_address(node.text)[1]) if isinstance(node, Scalar) else ()
+        ports = parse_short_port(split_address(node.text)[1]) if isinstance(node, Scalar) else ()
     except InvalidArgument:
         return []  # a variable, or refused when the service is read
     return [(str(port.published_port), port.protocol) for port in ports if port.published_port]

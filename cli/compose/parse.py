@@ -13,7 +13,6 @@ from pyswarm.cli.compose.containers.variables import ReadText, with_env_files_in
 from pyswarm.cli.compose.dependencies import with_one_shot_restart_defaults, without_cycles
 from pyswarm.cli.compose.deploy import warn_about_member_groups
 from pyswarm.cli.compose.document import FilePosition, Node, Table, failure, located, raise_together
-from pyswarm.cli.compose.endpoints import RestrictedPort, restricted_ports_of
 from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.fixed_addresses import with_fixed_addresses
 from pyswarm.cli.compose.interpolation import Interpolation
@@ -46,7 +45,6 @@ class StackFile(Struct, frozen=True):
     `external_networks` must already exist; each comes with the position that names it. `implies_networks` is true if
     the files have no `networks`. `document` is the merged tree, with positions. `on_default_network` has the services
     that list no network. `expected_networks` says which external networks must be internal or encrypted.
-    `restricted_ports` is keyed by the services' full names.
     """
 
     services: tuple[ServiceSpec, ...]
@@ -59,7 +57,6 @@ class StackFile(Struct, frozen=True):
     document: Table | None = None
     on_default_network: frozenset[str] = frozenset()
     expected_networks: tuple[NetworkSpec, ...] = ()
-    restricted_ports: Mapping[str, tuple[RestrictedPort, ...]] = {}
 
 
 def _no_file_access(file: str) -> str:
@@ -166,7 +163,6 @@ def _stack_of(
         top.table,
         frozenset(stack_service_name(stack, name) for name in networks.on_default),
         networks.expected,
-        {stack_service_name(stack, name): restricted_ports_of(services.section(name)) for name in names},
     )
 
 

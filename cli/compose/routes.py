@@ -24,7 +24,7 @@ from pyswarm.common.values.routes import (
     parse_target_port,
     route_key,
 )
-from pyswarm.proto.model.routes import ResponseHeader, Route, RouteOptions
+from pyswarm.proto.model.routes import NO_INHERITANCE, ResponseHeader, Route, RouteOptions
 
 _ROUTE_ONLY_KEYS = ROUTE.supported - PORT.all_keys
 
@@ -43,17 +43,22 @@ def routes_of(service: Section, secrets: DeclaredPayloads, warnings: Warnings) -
         users = users and declared_name(f"{path}.basic_auth", "secrets", node, users, secrets)
         routes.append(replace(route, certificate=name, options=replace(route.options, basic_auth=users)))
     if protected:
-        _warn_of_lost_protection(protected, entries, warnings)
+        _check_keeps_protection(path, protected, entries)
     return tuple(routes)
 
 
-def _warn_of_lost_protection(protected: list[Route], entries: list[tuple[Node, Route]], warnings: Warnings) -> None:
+def _check_keeps_protection(path: str, protected: list[Route], entries: list[tuple[Node, Route]]) -> None:
     last_entries = {route_key(route): (node, route) for node, route in entries}
     for earlier in protected:
         node, route = last_entries[route_key(earlier)]
-        if keys := " and ".join(lost_protection(earlier.options, route.options)):
-            predicate = f"loses its {keys}: this entry replaces the earlier file's route with all its options"
-            warnings.add(node.location, format_address(route), predicate, noun="route")
+        keys = " and ".join(lost_protection(earlier.options, route.options))
+        if keys and route.options.inherit != NO_INHERITANCE:
+            raise failure(
+                node.location,
+                f"{path}: route {format_address(route)} would lose its {keys}: "
+                "this entry replaces the earlier file's route with all its options",
+                f"Repeat {keys} in this entry. If that is meant, add inherit: false.",
+            )
 
 
 def is_route(node: Node) -> bool:

@@ -21,6 +21,7 @@ from pyswarm.cli.compose.volumes import per_node_labels
 from pyswarm.cli.flags.update_order import with_default_order
 from pyswarm.common.rules.node_support.windows import credential_spec_of, parse_isolation
 from pyswarm.common.specs.devices.gpu_reservations import with_gpus_reserved
+from pyswarm.common.specs.port_access import with_wildcards_as_label
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.model.networks import NetworkReference
 from pyswarm.proto.model.spec import ContainerSpec, EndpointSpec, LogDriver, ServiceSpec
@@ -68,6 +69,7 @@ def service_of(service: Section, name: str, context: StackContext, warnings: War
             routes=routes_of(service, context.secrets, warnings),
         ),
     )
+    spec = with_wildcards_as_label(spec)
     deploy = service.section("deploy")
     no_order = {key: deploy.section(key).get("order") is None for key in ("update_config", "rollback_config")}
     return with_default_order(spec, for_update=no_order["update_config"], for_rollback=no_order["rollback_config"])

@@ -7,12 +7,35 @@ from msgspec.structs import replace
 
 from pyswarm.cli.flags.merge import merged
 from pyswarm.cli.flags.values import is_route, parse_publish, parse_route
+from pyswarm.common.specs.port_access import Access, labelled_targets, target_of, with_label
+from pyswarm.common.values.ports import WILDCARD
 from pyswarm.common.values.routes import ANY_HOST, format_address, parse_host, parse_path, route_key
 from pyswarm.proto.model.routes import NO_OPTIONS, Route
-from pyswarm.proto.model.spec import EndpointSpec, PortConfig
+from pyswarm.proto.model.spec import EndpointSpec, PortConfig, ServiceSpec
 
 _PORT_RANGE = re.compile(r"[0-9\s-]*")
 _ROUTE_TARGET = re.compile(r":[0-9]{1,5}/https?$", re.IGNORECASE)
+
+
+def with_published_flags(spec: ServiceSpec, *, added: Sequence[str], removed: Sequence[str] = ()) -> ServiceSpec:
+    """Apply the changes, and keep the labels about the ports' access in step.
+
+    They lose a target that is no longer published. An added port is declared public only by the address 0.0.0.0,
+    which also lifts its restriction. The caller then applies `with_wildcards_as_label`.
+    """
+    if not (added or removed):
+        return spec
+    endpoint = with_published(spec.endpoint_spec, added=added, removed=removed)
+    gone = set(map(target_of, spec.endpoint_spec.ports)) - set(map(target_of, endpoint.ports))
+    stale = {access: set(gone) for access in Access}
+    for port in _ports_in(added):
+        for access in (Access.PRIVATE, Access.LOOPBACK) if port.host_ip == WILDCARD else (Access.PUBLIC,):
+            stale[access].add(target_of(port))
+
+    both = replace(spec, endpoint_spec=replace(endpoint, ports=(*spec.endpoint_spec.ports, *endpoint.ports)))
+    for access, targets in stale.items():
+        both = with_label(both, access, labelled_targets(both, access) - targets)
+    return replace(both, endpoint_spec=endpoint)
 
 
 def with_published(endpoint: EndpointSpec, *, added: Sequence[str], removed: Sequence[str] = ()) -> EndpointSpec:

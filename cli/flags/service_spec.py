@@ -12,7 +12,7 @@ from pyswarm.cli.flags.merge import merged, merged_versions
 from pyswarm.cli.flags.networks import with_networks
 from pyswarm.cli.flags.option_table import Flags, given_fields, with_flags
 from pyswarm.cli.flags.privileges import with_privileges
-from pyswarm.cli.flags.publish import with_published
+from pyswarm.cli.flags.publish import with_published, with_published_flags
 from pyswarm.cli.flags.removal import resolve_removals
 from pyswarm.cli.flags.shell_words import words_of
 from pyswarm.cli.flags.update_order import default_update_order, with_default_order
@@ -21,6 +21,7 @@ from pyswarm.common.specs.autoscale import manual_scaling_error, parse_autoscale
 from pyswarm.common.specs.constraint import label_preferences
 from pyswarm.common.specs.devices.generic_resources import parse_reservation
 from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL, without_inferred
+from pyswarm.common.specs.port_access import with_wildcards_as_label
 from pyswarm.common.specs.storage.failover import FAILOVER_LABEL
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.resources import ResourceRequirements, Resources
@@ -71,6 +72,7 @@ def new_spec(
         mode=_new_mode(flags),
         endpoint_spec=with_published(EndpointSpec(), added=flags.get("publish", ())),
     )
+    spec = with_wildcards_as_label(spec)
     return _with_default_order(_with_autoscale(_with_shared_flags(spec, flags), flags), flags)
 
 
@@ -139,15 +141,9 @@ def changed_spec(
         placement=placement,
         force_update=template.force_update + (1 if flags.get("force") else 0),
     )
-    changed = replace(
-        spec,
-        labels=_changed_labels(spec.labels, flags, "label"),
-        task_template=template,
-        endpoint_spec=with_published(
-            spec.endpoint_spec, added=flags.get("publish_add", ()), removed=flags.get("publish_rm", ())
-        ),
-    )
-    changed = _with_shared_flags(changed, flags)
+    changed = with_published_flags(spec, added=flags.get("publish_add", ()), removed=flags.get("publish_rm", ()))
+    changed = replace(changed, labels=_changed_labels(changed.labels, flags, "label"), task_template=template)
+    changed = _with_shared_flags(with_wildcards_as_label(changed), flags)
     # If start-first was the default order and no longer is, for example because a volume was added, reset the order. A
     # stored stop-first is kept, because the user may have chosen it.
     defaults = default_update_order(spec), default_update_order(changed)

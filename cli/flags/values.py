@@ -10,7 +10,7 @@ from pyswarm.common.docker_api.mount_options import as_cluster_mount
 from pyswarm.common.rules.node_support.windows import check_named_pipe
 from pyswarm.common.specs.storage.mount_text import with_recursion, with_service_propagation
 from pyswarm.common.specs.storage.volume_options import LOCAL
-from pyswarm.common.values.ports import check_protocol, parse_short_port
+from pyswarm.common.values.ports import check_protocol, parse_bound_port, parse_short_port
 from pyswarm.common.values.route_options import (
     OPTION_KEYS,
     SWITCH_OPTIONS,
@@ -62,9 +62,9 @@ def parse_env(texts: Iterable[str], environment: Mapping[str, str]) -> tuple[str
 
 
 def parse_publish(text: str) -> tuple[PortConfig, ...]:
-    """Return the ports in `8080:80/tcp`, or in `published=8080,target=80,protocol=tcp,mode=host`."""
+    """Return the ports in `[ADDRESS:]8080:80/tcp`, or in `published=8080,target=80,protocol=tcp,mode=host`."""
     if "=" not in text:
-        return parse_short_port(text)
+        return parse_bound_port(text)
     fields = _fields(text, "port", {"published", "target", "protocol", "mode", "name"}, flags=frozenset())
     if "target" not in fields:
         raise InvalidArgument(f'port "{text}" has no target', remedy="Use target=PORT[,published=PORT].")

@@ -108,6 +108,7 @@ class ContainerPort:
     protocol: str
     host_port: int
     source: Reader
+    host_ip: str = ""
 
 
 @dataclass(frozen=True)

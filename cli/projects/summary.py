@@ -44,6 +44,8 @@ class ServiceSummary(Struct, frozen=True):
     keeps: str = ""
     """What each replica keeps, if the service is new or that changes."""
     new_defaults: tuple[str, ...] = ()
+    ports: tuple[str, ...] = ()
+    """Who can reach its published ports, if the service is new or that changes."""
 
 
 class BuildSummary(Struct, frozen=True):
@@ -121,8 +123,9 @@ def summarize_services(
         service = planned.pop(spec.name, pb.PlannedService())
         nodes = tuple(dict.fromkeys(task.node for task in service.tasks if task.node))
         unplaced = tuple(dict.fromkeys(f"no node fits: {task.why_not}" for task in service.tasks if task.why_not))
+        ports = tuple(service.ports)
         if service.change.action == "created":
-            yield ServiceSummary(spec.name, "create", unplaced, nodes, spec, keeps=service.keeps)
+            yield ServiceSummary(spec.name, "create", unplaced, nodes, spec, keeps=service.keeps, ports=ports)
             continue
         reasons = dict.fromkeys(_reasons(spec, deployed.get(spec.name, spec), service.differences, unbuilt))
         if spec.name in restarted and not reasons:
@@ -131,7 +134,7 @@ def summarize_services(
             action = "update" if reasons else _ACTIONS.get(service.change.action, "unchanged")
             replaces_tasks = bool(service.stopped) or "image" in reasons or "shipped files" in reasons
             summary = ServiceSummary(spec.name, action, (*reasons, *unplaced), nodes, spec, replaces_tasks)
-        yield replace(summary, keeps=service.keeps, new_defaults=tuple(service.new_defaults))
+        yield replace(summary, keeps=service.keeps, new_defaults=tuple(service.new_defaults), ports=ports)
     yield from (ServiceSummary(name, "remove", replaces_tasks=True) for name in planned)
 
 

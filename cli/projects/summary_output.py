@@ -100,6 +100,7 @@ def _replica_lines(services: Sequence[ServiceSummary]) -> Iterator[str]:
             getting[default].append(service.name)
 
     yield from (f"Each replica of {first_few(names)} {text}." for text, names in keeping.items())
+    yield from (f"Service {service.name}: {text}." for service in services for text in service.ports)
     yield from (f"New default for {first_few(names)}: {text}." for text, names in getting.items())
 
 

@@ -33,6 +33,7 @@ from pyswarm.common.validation.confinement import tuning_problems
 from pyswarm.common.validation.container import container_problems
 from pyswarm.common.validation.network import data_path_problems
 from pyswarm.common.validation.network_attachments import reference_problems
+from pyswarm.common.validation.port_labels import port_label_problems
 from pyswarm.common.validation.resources import requirement_problems
 from pyswarm.common.validation.routes import routes_problems
 from pyswarm.common.validation.user_namespace import user_namespace_problems
@@ -67,6 +68,8 @@ GROUP_ID_MAX: Final = 2**32 - 2
 MAX_REPLICAS: Final = 1_000_000
 """This is more than any cluster can run. It catches typos that would create a huge number of tasks."""
 
+PORTS_MAX: Final = 2500
+"""One Raft entry holds a service's ports several times: in its current and earlier specs, and in its stack's."""
 MAX_SERVICE_BYTES: Final = 500 * 1024
 """A service is stored with its current and previous spec, and written with its revision. All of that must fit in one
 Raft entry (manager/store/batch.py).
@@ -112,6 +115,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from task_volume_problems(template)
     yield from failover_problems(spec)
     yield from default_label_problems(spec.labels)
+    yield from port_label_problems(spec)
     yield from cluster_use_problems(spec)
     yield from single_node_problems(spec)
     yield from single_node_label_problems(spec)
@@ -144,7 +148,8 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from routes_problems(spec)
     if template.networks:
         yield from reference_problems(spec)
-    yield from size_problems(spec, MAX_SERVICE_BYTES)
+    if len(spec.endpoint_spec.ports) <= PORTS_MAX:
+        yield from size_problems(spec, MAX_SERVICE_BYTES)
 
 
 def _name_problems(what: str, name: str) -> Iterator[Problem]:
@@ -276,6 +281,13 @@ def _update_problems(what: str, config: UpdateConfig) -> Iterator[Problem]:
 def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
     if endpoint.mode not in ("", "vip", "dnsrr"):
         yield Problem(f"endpoint mode {endpoint.mode!r} is unknown", "Endpoint modes are vip and dnsrr.")
+    if len(endpoint.ports) > PORTS_MAX:
+        yield Problem(
+            f"it publishes {len(endpoint.ports):,} ports, and the maximum is {PORTS_MAX:,}",
+            "Narrow the range in `ports` and in the program's settings. For a wider one, remove `ports` and run the "
+            "service on the host's network, with `network_mode: host`.",
+        )
+        return
     published: set[tuple[str, int]] = set()
     for port in endpoint.ports:
         label = f"{port.published_port}:{port.target_port}/{port.protocol}"
@@ -288,7 +300,8 @@ def _endpoint_problems(endpoint: EndpointSpec) -> Iterator[Problem]:
         if port.host_ip and not is_loopback_ipv4(port.host_ip):
             yield Problem(
                 f"port {label}: {port.host_ip[:80]!r} is not an IPv4 loopback address",
-                "Use 127.0.0.1 to keep the port off the network. A port cannot be limited to another address.",
+                "Use 127.0.0.1 to keep the port off the network. Otherwise remove the address, and list the target in "
+                "the service's label com.pyswarm.ports.private or com.pyswarm.ports.public.",
             )
         yield from _unset_problems(f"port {label}: publish mode", port.publish_mode)
         if endpoint.mode == "dnsrr" and port.publish_mode is PublishMode.INGRESS:

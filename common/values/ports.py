@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable
+from ipaddress import IPv6Address, ip_address
 
 from msgspec.structs import replace
 
@@ -20,14 +21,44 @@ _WITH_ADDRESS = re.compile(
     re.DOTALL,
 )
 """IPv4, IPv6 with or without brackets, or empty, as left by an unset variable in `${ADDRESS}:443:443`."""
-ANY_ADDRESSES = ("", "0.0.0.0", "::")
-"""The wildcard addresses. A published port listens on every address anyway."""
-_ANY_ADDRESS = "0.0.0.0:"
+WILDCARD = "0.0.0.0"
+"""In front of a port, it opens the port to everyone. Clients turn it into a label (common/specs/port_access.py)."""
 LOOPBACK = "127.0.0.1"
 _LOOPBACK_IPV4 = re.compile(r"127(?:\.(?:25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}")
 PROTOCOLS = ("tcp", "udp")
 PORT_MAX = 65535
-_REMEDY = "Write [PUBLISHED:]TARGET[/tcp|udp], for example 8080:80 or 9000-9002:9000-9002/udp."
+_REMEDY = "Write [[ADDRESS:]PUBLISHED:]TARGET[/tcp|udp], for example 8080:80 or 9000-9002:9000-9002/udp."
+
+
+def parse_bound_port(text: str) -> tuple[PortConfig, ...]:
+    """Return the ports in `[ADDRESS:]8080:80`, whose `host_ip` is that of `served_address`."""
+    address, rest = split_address(text)
+    host_ip = served_address(address)
+    return tuple(replace(port, host_ip=host_ip) for port in parse_short_port(rest))
+
+
+def served_address(address: str) -> str:
+    """Return "", WILDCARD or an IPv4 loopback address for what a user has written. Raises InvalidArgument."""
+    if not address:
+        return ""
+    try:
+        parsed = ip_address(address)
+    except ValueError as error:
+        remedy = f"Write {LOOPBACK} to keep the port off the network, or {WILDCARD} to open it to everyone."
+        raise InvalidArgument(f'"{address[:80]}" is not an IP address', remedy=remedy) from error
+    if isinstance(parsed, IPv6Address):
+        parsed = parsed.ipv4_mapped or parsed
+
+    if parsed.is_unspecified:
+        return WILDCARD
+    if parsed.is_loopback:
+        return str(parsed) if parsed.version == 4 else LOOPBACK
+    raise InvalidArgument(
+        f"a port cannot be published only on {address}: "
+        "each node has its own addresses, and the service may run on any of them",
+        remedy="To serve a LAN, VPC or VPN, remove the address, and list the target port in the service's label "
+        f"com.pyswarm.ports.private. To keep the port off the network, write {LOOPBACK} instead.",
+    )
 
 
 def parse_short_port(text: str) -> tuple[PortConfig, ...]:
@@ -35,13 +66,8 @@ def parse_short_port(text: str) -> tuple[PortConfig, ...]:
 
     A range of published ports with one target publishes that target on each of them, as Docker does.
     """
-    match = _SHORT.fullmatch(text.strip().removeprefix(_ANY_ADDRESS))
+    match = _SHORT.fullmatch(text.strip())
     if match is None:
-        if text.count(":") >= 2:
-            raise InvalidArgument(
-                f'port "{text}" includes a host address',
-                remedy="Remove the address: ports are published on every address of the node.",
-            )
         hint = " To route a host name, write HOST:TARGET/https." if "." in text else ""
         raise InvalidArgument(f'"{text}" is not a port', remedy=_REMEDY + hint)
     protocol = check_protocol(match["protocol"] or "tcp")
@@ -59,13 +85,12 @@ def parse_short_port(text: str) -> tuple[PortConfig, ...]:
     )
 
 
-def without_address(text: str) -> tuple[str, str]:
-    """Split `127.0.0.1:8080:80` into its address ("" if missing or a wildcard) and the rest."""
+def split_address(text: str) -> tuple[str, str]:
+    """Split `127.0.0.1:8080:80` into its address, which may be "", and the rest."""
     match = _WITH_ADDRESS.fullmatch(text.strip())
     if match is None:
         return "", text
-    address = match["address"].strip("[]")
-    return "" if address in ANY_ADDRESSES else address, match["port"]
+    return match["address"].strip("[]"), match["port"]
 
 
 def is_loopback_ipv4(address: str) -> bool:

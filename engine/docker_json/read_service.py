@@ -31,6 +31,7 @@ from pyswarm.proto.model.spec import (
     ServiceSpec,
     TaskSpec,
     UpdateConfig,
+    is_private_protocol,
     split_bound_protocol,
 )
 from pyswarm.proto.model.states import FailureAction, UpdateOrder, keywords
@@ -148,5 +149,7 @@ def _update(body: RecordingObject) -> UpdateConfig:
 
 
 def _port(body: RecordingObject) -> PortConfig:
-    protocol, host_ip = split_bound_protocol(body.text("Protocol").lower() or "tcp")
-    return from_json(body, PortConfig(protocol=protocol, host_ip=host_ip), PORT_CONFIG)
+    bound_protocol = body.text("Protocol").lower() or "tcp"
+    protocol, host_ip = split_bound_protocol(bound_protocol)
+    port = PortConfig(protocol=protocol, host_ip=host_ip, is_private=is_private_protocol(bound_protocol))
+    return from_json(body, port, PORT_CONFIG)

@@ -5,7 +5,7 @@ from typing import Final
 
 from pyswarm.common.docker_api.cluster.meta_json import Json
 from pyswarm.common.docker_api.cluster.node_json import node_json
-from pyswarm.common.docker_api.cluster.service_json import ports_json, service_json
+from pyswarm.common.docker_api.cluster.service_json import published_json, service_json
 from pyswarm.common.docker_api.cluster.task_json import task_json
 from pyswarm.common.docker_api.drivers import DRIVERS
 from pyswarm.common.docker_api.shown_ids import shown_id
@@ -107,7 +107,7 @@ class TaskResponses:
             status |= {"State": "starting", "Message": "running, but not ready for connections"}
         ports = revision.ports if revision is not None and task.state is TaskState.RUNNING else ()
         ports = with_host_ports(ports, task.status.host_ports)
-        host_ports = ports_json([port for port in ports if port.publish_mode is PublishMode.HOST])
+        host_ports = published_json([port for port in ports if port.publish_mode is PublishMode.HOST])
         status["PortStatus"] = {"Ports": host_ports} if host_ports else {}
         if task.job_iteration or (service is not None and service.spec.mode.is_job):
             result["JobIteration"] = {"Index": task.job_iteration}

@@ -35,7 +35,7 @@ class EntryTooLarge(InvalidArgument):
     def __init__(self, *, changes: int, size: int) -> None:
         super().__init__(
             f"{changes} changes of {size} bytes together exceed the {ENTRY_BYTES_MAX} bytes that one write may have",
-            remedy="Make it smaller: fewer objects at once, or less in each (labels, environment, configs, secrets).",
+            remedy="Make it smaller: fewer objects at once, or less in each (ports, labels, variables, secrets).",
         )
 
 
@@ -73,6 +73,12 @@ def encoded(changes: Sequence[Change]) -> Part:
     """Encode the changes as a single part, whatever its size."""
     change_tuple = tuple(changes)
     return Part(change_tuple, msgspec.Raw(_encoder.encode(change_tuple)))
+
+
+def check_fits_one_entry(changes: Sequence[Change]) -> None:
+    """Raise EntryTooLarge in a dry run, as the write would."""
+    if (size := len(encoded(changes).encoded)) > ENTRY_BYTES_MAX:
+        raise EntryTooLarge(changes=len(changes), size=size)
 
 
 def encoded_parts(changes: Sequence[Change], *, bytes_max: int = PART_BYTES) -> Iterator[Part]:

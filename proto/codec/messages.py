@@ -12,7 +12,7 @@ every sub-message, except an empty `Route.options`, which older versions would r
 A release cannot decode a message with an enum value that it does not know, so one such value would break all its
 listings. New values are therefore never added to a released protobuf enum: see FLAGGED_VALUES.
 
-`PortConfig.host_ip` has no protobuf field. It is sent as a part of the protocol: see `PortConfig.bound_protocol`.
+`PortConfig.host_ip` and `is_private` have no protobuf fields. They are sent in `PortConfig.bound_protocol`.
 """
 
 from collections.abc import Callable, Mapping
@@ -30,7 +30,7 @@ from msgspec.structs import FieldInfo
 from pyswarm.proto.errors import UPGRADE_REMEDY, InvalidArgument, Reason
 from pyswarm.proto.model.fields import plain_fields
 from pyswarm.proto.model.routes import NO_OPTIONS, RouteOptions
-from pyswarm.proto.model.spec import Mount, PortConfig, UpdateConfig, split_bound_protocol
+from pyswarm.proto.model.spec import Mount, PortConfig, UpdateConfig, is_private_protocol, split_bound_protocol
 from pyswarm.proto.model.states import FailureAction, MountType
 
 R = TypeVar("R", bound=Struct)
@@ -150,7 +150,9 @@ def sent_values(enum: type[IntEnum]) -> list[IntEnum]:
 
 @cache
 def _sent_fields(record_class: type[Struct]) -> tuple[FieldInfo, ...]:
-    hidden = {"host_ip"} if record_class is PortConfig else NOT_SENT.get(record_class.__name__, frozenset())
+    hidden = (
+        {"host_ip", "is_private"} if record_class is PortConfig else NOT_SENT.get(record_class.__name__, frozenset())
+    )
     return tuple(f for f in plain_fields(record_class) if f.name not in hidden)
 
 
@@ -294,6 +296,7 @@ def _decoder(record_class: type[Struct]) -> _Decoder:
             if values.pop(flagged.flag, False):
                 values[flagged.field] = flagged.value
         if record_class is PortConfig:
+            values["is_private"] = is_private_protocol(values["protocol"])
             values["protocol"], values["host_ip"] = split_bound_protocol(values["protocol"])
         return record_class(**values)
 

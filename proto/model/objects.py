@@ -247,8 +247,8 @@ class Removal(Struct, frozen=True, omit_defaults=True, gc=False):
 class Revision(Struct, frozen=True, omit_defaults=True, gc=False, tag="revision"):
     """One version of a service's task template: tasks refer to it instead of copying the spec.
 
-    It is written with its service, and only `removal` changes later. The reaper deletes it once it is outdated and no
-    task refers to it.
+    It is written with its service. Only `removal` and whether its ports are private change later. The reaper deletes it
+    once it is outdated and no task refers to it.
     """
 
     id: str

@@ -635,6 +635,8 @@ class PortConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     """`published_port` 0 asks the allocator for one.
 
     `host_ip` is an address in 127.0.0.0/8 for a port that only the nodes' own processes may reach, and otherwise empty.
+    A port that `is_private` admits only clients with private addresses, and the nodes. The managers set both in
+    `Service.ports`, also from the service's labels (common/specs/port_access.py).
     """
 
     name: Ordinary[str] = ""
@@ -643,20 +645,34 @@ class PortConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     published_port: ByValue[int] = 0
     publish_mode: Ordinary[PublishMode] = PublishMode.INGRESS
     host_ip: Annotated[str, SpecField(OPERATOR, since=4)] = ""
-    """It needs no guard: an older client keeps it, as a part of `bound_protocol`."""
+    is_private: Annotated[bool, SpecField(OPERATOR, since=8)] = False
 
     @property
     def bound_protocol(self) -> str:
-        """The protocol with `host_ip`, if there is one: "tcp@127.0.0.1". Other programs get the port in this form.
+        """The protocol with its restriction: "tcp@127.0.0.1" or "tcp@private". Other programs get this form.
 
         An older version would drop a separate field, and so open the port to the network. It either passes an unknown
         protocol on unchanged or refuses it.
         """
-        return f"{self.protocol}@{self.host_ip}" if self.host_ip else self.protocol
+        if self.host_ip:
+            return f"{self.protocol}@{self.host_ip}"
+        return self.protocol + PRIVATE_SUFFIX if self.is_private else self.protocol
+
+
+PRIVATE_SUFFIX = "@private"
+
+
+def is_private_protocol(bound_protocol: str) -> bool:
+    return bound_protocol.endswith(PRIVATE_SUFFIX)
+
+
+def without_privacy(bound_protocol: str) -> str:
+    return bound_protocol.removesuffix(PRIVATE_SUFFIX)
 
 
 def split_bound_protocol(bound_protocol: str) -> tuple[str, str]:
     """Return the protocol and the address in `PortConfig.bound_protocol`. A malformed text is all protocol."""
+    bound_protocol = without_privacy(bound_protocol)
     protocol, _, host_ip = bound_protocol.partition("@")
     return (protocol, host_ip) if host_ip else (bound_protocol, "")
 

@@ -48,7 +48,12 @@ def test_a_docker_client_cannot_drop_the_address() -> None:
         merge_service_update(spec_with(PORT), RecordingObject(document), version=(1, 45))
 
 
-def test_only_up_may_deploy_the_port_without_its_address() -> None:
+def test_a_docker_client_can_replace_the_address_with_a_label() -> None:
+    labelled = replace(spec_with(replace(PORT, host_ip="")), labels={"com.pyswarm.ports.loopback": "80"})
+    assert merge_service_update(spec_with(PORT), RecordingObject(docker_spec(labelled)), version=(1, 45)) == labelled
+
+
+def test_only_a_client_that_reads_addresses_may_deploy_the_port_without_its_address() -> None:
     stored = replace(spec_with(PORT), labels={STACK_LABEL: "shop"})
     snapshot = Snapshot.of(replace(a_service("web"), spec=stored, ports=(PORT,)))
     public = replace(stored, endpoint_spec=EndpointSpec(ports=(replace(PORT, host_ip=""),)))

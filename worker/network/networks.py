@@ -97,7 +97,9 @@ class Networks:
             if request.is_proxy:
                 self.host.update_proxy_options(request.id)
         sandboxes = self.standalone.with_namespace().values()
-        await self.host.start({request.id: ports for request, ports in expected.items()}, sandboxes)
+        await self.host.start(
+            {request.id: ports for request, ports in expected.items()}, sandboxes, stored_views=self._file.read()
+        )
         await self.host.set_reached(frozenset())
         await self._view_sync.start(self.standalone.local_networks())
         await self.standalone.repair()

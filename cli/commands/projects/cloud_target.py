@@ -14,7 +14,8 @@ _HTTP = FirewallPorts(80, 80, "tcp")
 
 
 def firewall_warnings(link: "DeploymentLink", services: Sequence[Service], route_ports: Sequence[int]) -> Iterator[str]:
-    used = {(p.published_port, str(p.protocol)) for service in services for p in service.ports if not p.host_ip}
+    public = (port for service in services for port in service.ports if not (port.host_ip or port.is_private))
+    used = {(port.published_port, str(port.protocol)) for port in public}
     needed = [
         FirewallPorts(number, number, protocol)
         for number, protocol in sorted(used | {(number, "tcp") for number in route_ports})

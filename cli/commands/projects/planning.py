@@ -86,7 +86,7 @@ async def _read_inputs(client: ControlClient, project: Project, options: UpOptio
     secrets, configs = secrets_and_configs_of(translation.stack, project.files)
     request = StackRequest(name, translation.stack, secrets, configs, "replace", is_from_manifests=False)
 
-    stack = await adapt_to_cluster(client, request, deployed.rows)
+    stack = await adapt_to_cluster(client, request)
     await check_own_data(client, project, stack.services)
     stack = await with_free_ports(client, project, stack)
     return PlanInputs(
@@ -258,7 +258,6 @@ class _DeployPlanner:
             recreated_services=frozenset(recreated),
             restarted_services=frozenset(restarted).difference(recreated),
             is_undoable=True,
-            may_open_loopback_ports=True,
         )
 
     def _continues_update(self, summary: Summary) -> bool:

@@ -33,6 +33,7 @@ from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER, RELOADED
 from pyswarm.common.rules.node_support.platforms import has_same_images, with_platforms
 from pyswarm.common.specs.constraint import preference_warnings
+from pyswarm.common.specs.port_notices import default_access_notices
 from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.route_options import lost_protection
@@ -181,6 +182,7 @@ async def submit_change(
     goal = await _goal(client, service, detach=detach)
     written = await client.update_service(service, spec, logins=logins)
     echo_warnings(default_warnings(stored=service.spec, requested=spec, written=written.spec))
+    echo_warnings(default_access_notices(service, written))
     return goal, _has_changed_routes(service.spec, spec)
 
 

@@ -24,6 +24,7 @@ from pyswarm.cli.view.images.local_images import split_reference
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.specs.constraint import preference_warnings
+from pyswarm.common.specs.port_notices import default_access_notices
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec
@@ -70,7 +71,9 @@ async def submit_service(
     logins = await logins_to_send(settings, [spec]) if with_logins else {}
     (spec,) = await pin_images(settings, client, [spec], when=resolve, logins=logins)
     echo_warnings(await unmet_needs(client, [spec]))
-    return await client.create_service(spec, logins=logins)
+    created = await client.create_service(spec, logins=logins)
+    echo_warnings(default_access_notices(None, created))
+    return created
 
 
 def _generate_name(image: str) -> str:

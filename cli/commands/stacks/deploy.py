@@ -141,7 +141,7 @@ async def submit_stack(
     """Write the stack. Return its changes, the goals to wait for, and the names of the services with routes."""
     name = request.name
     rows = await client.services(stack=name)
-    parsed = await adapt_to_cluster(client, request, rows)
+    parsed = await adapt_to_cluster(client, request)
     logins = await logins_to_send(settings, parsed.services) if with_logins else {}
     services = await pin_stack_images(settings, client, parsed.services, rows, when=resolve, logins=logins)
     services = without_implied_network_on_windows(services, parsed)

@@ -67,7 +67,7 @@ def echo_plan(settings: Settings, request: StackRequest, *, prune: bool, resolve
     async def request_plan() -> pb.StackPlan:
         async with connect(settings) as client:
             rows = await client.services(stack=request.name)
-            parsed = await adapt_to_cluster(client, request, rows)
+            parsed = await adapt_to_cluster(client, request)
             services = await pin_stack_images(settings, client, parsed.services, rows, when=resolve, dry_run=True)
             services = without_implied_network_on_windows(services, parsed)
             policy = await policy_of(client, request)

@@ -16,7 +16,6 @@ from pyswarm.cli.commands.stacks.compose_files import secrets_and_configs_of
 from pyswarm.cli.commands.stacks.inputs import Inputs, is_translated, parse_sources, read_sources
 from pyswarm.cli.commands.stacks.networks import adapt_networks, leaves_networks
 from pyswarm.cli.compose import StackFile
-from pyswarm.cli.compose.document import failure
 from pyswarm.cli.compose.external import explicit_names
 from pyswarm.cli.compose.reader import Section
 from pyswarm.cli.compose.refusals import locating_refusals
@@ -65,9 +64,8 @@ async def policy_of(client: ControlClient, request: StackRequest) -> ContentPoli
     )
 
 
-async def adapt_to_cluster(client: ControlClient, request: StackRequest, rows: Sequence[ServiceRow]) -> StackFile:
-    """Return the stack as this cluster can run it; `rows` are its current services."""
-    _check_restricted_ports(request.parsed, rows)
+async def adapt_to_cluster(client: ControlClient, request: StackRequest) -> StackFile:
+    """Return the stack as this cluster can run it."""
     parsed = await adapt_networks(client, request.parsed)
     if request.is_from_manifests:
         parsed = await adapt_wildcards(client, parsed)
@@ -109,23 +107,6 @@ def _joined_names(
     if request.parsed.document is not None:
         names -= explicit_names(Section(request.parsed.document, ""))
     return frozenset(name for name in names if name.startswith(f"{request.name}_") and name.count("_") > 1)
-
-
-def _check_restricted_ports(parsed: StackFile, rows: Sequence[ServiceRow]) -> None:
-    """Refuse to publish a port that the file limits to one address, unless it is already published."""
-    published = {row.service.spec.name: row.service.spec.endpoint_spec.ports for row in rows}
-    for name, ports in parsed.restricted_ports.items():
-        for entry in ports:
-            if entry.port not in published.get(name, ()):
-                raise failure(
-                    entry.location,
-                    f"service {name} cannot publish a port only on {entry.address}: "
-                    "it would be open on every address of every node",
-                    "If only other services connect to it, remove the entry; "
-                    f"`pyswarm service port-forward {name} {entry.port.target_port}` reaches it from your machine. "
-                    "Otherwise restrict the port with a firewall, then remove the address. "
-                    "`pyswarm up` serves a port with a loopback address on the nodes' loopback.",
-                )
 
 
 @contextmanager

@@ -5,7 +5,7 @@ from typing import Any
 
 from pyswarm.common.rules.node_support.windows import is_windows_path, split_short_mount
 from pyswarm.common.specs.storage.mount_text import PROPAGATIONS
-from pyswarm.common.values.ports import parse_short_port, without_address
+from pyswarm.common.values.ports import parse_short_port, split_address
 from pyswarm.common.values.routes import is_short_route
 
 _PORT_KEYS = {"name", "mode", "host_ip", "target", "published", "protocol", "app_protocol"}
@@ -27,7 +27,7 @@ def _long_ports(entry: str | dict[str, Any]) -> list[Any]:
         return [{"mode": "ingress", "protocol": "tcp", **entry, **published} if is_port else entry]
     if is_short_route(entry):
         return [entry]
-    address, text = without_address(entry)
+    address, text = split_address(entry)
     return [
         {"mode": "ingress", "target": port.target_port, "protocol": port.protocol}
         | ({"published": str(port.published_port)} if port.published_port else {})

@@ -13,7 +13,6 @@ from pyswarm.cli.compose.file_warnings import Warnings
 from pyswarm.cli.compose.fixed_addresses import with_fixed_addresses
 from pyswarm.cli.compose.networks import BRIDGE_OPTIONS, DEFAULT, DeclaredNetwork, declared_networks
 from pyswarm.cli.compose.project.model import Project
-from pyswarm.cli.compose.project.ports import with_loopback_ports
 from pyswarm.cli.compose.project.shared_namespaces import (
     ContainerPlace,
     sidecar_places,
@@ -43,8 +42,7 @@ def with_compose_networking(project: Project) -> Project:
     sections = {}
     for key in services.table.entries:
         service = _with_network_mode(services.section(key), is_linked=key in linked)
-        table = with_loopback_ports(service, warnings)
-        sections[key] = Section(_with_link_dependencies(table, services, key), service.path)
+        sections[key] = Section(_with_link_dependencies(service.table, services, key), service.path)
     declared = declared_networks(top, stack=project.name, warnings=Warnings())
     uses = {key: _network_uses(service) for key, service in sections.items()}
     tables = {}

@@ -7,7 +7,7 @@ from typing import Any, Final
 import htpy as h
 
 from pyswarm.cli.dashboard.records import ClusterView, PortAccess, Query, RoutesQuery
-from pyswarm.cli.view.services.ports import is_localhost, route_url
+from pyswarm.cli.view.services.ports import is_localhost, restriction_of, route_url
 from pyswarm.cli.view.services.service_rows import ports_of
 from pyswarm.common.values.routes import format_address, is_wildcard
 from pyswarm.proto.model.objects import Service
@@ -18,6 +18,7 @@ from pyswarm.proto.model.states import NodeState, PublishMode
 _WEB_SCHEMES: Final = {80: "http", 3000: "http", 8000: "http", 8080: "http", 443: "https", 8443: "https"}
 """A spec does not say which ports serve HTTP, so only these well-known container ports are shown as links."""
 _SEALED: Final = "The lab is sealed, so this machine reaches none of its ports. Start it with --uplink."
+_PRIVATE: Final = "Reachable only from private addresses and the nodes"
 _ON_LOOPBACK: Final = "Reachable only on the nodes, and with pyswarm service port-forward"
 
 
@@ -60,8 +61,8 @@ def _proxy_port(view: ClusterView, protocol: str) -> int:
 
 def _port_link(view: ClusterView, port: PortConfig) -> h.Node:
     text = f"{port.published_port} → {port.target_port}" + ("" if port.protocol == "tcp" else f"/{port.protocol}")
-    if port.host_ip:
-        text = f"{port.host_ip}:{text}"
+    if restriction := restriction_of(port):
+        text = f"{restriction}:{text}"
 
     if view.port_access == "sealed lab":
         return h.span(title=_SEALED)[text]
@@ -69,6 +70,8 @@ def _port_link(view: ClusterView, port: PortConfig) -> h.Node:
         host = "127.0.0.1"  # the uplink forwards every published port
     elif port.host_ip:
         return h.span(title=_ON_LOOPBACK)[text]
+    elif port.is_private:
+        return h.span(title=_PRIVATE)[text]
     else:
         host = _mesh_host(view) if port.publish_mode is PublishMode.INGRESS else ""
 

@@ -13,6 +13,7 @@ from pyswarm.cli.kubernetes.network.services import KubernetesService, ServicePo
 from pyswarm.cli.kubernetes.nodes import Value, table
 from pyswarm.cli.kubernetes.pod_interface import Pod
 from pyswarm.cli.kubernetes.reader import Reader
+from pyswarm.common.values.ports import WILDCARD
 
 _FREE_PORT = 0
 _HTTP_PORT = 80
@@ -31,14 +32,20 @@ def published_ports(
     for key, pod in pods.items():
         for pod_port in pod.ports:
             if pod_port.host_port and not pod.host_network:
-                ports.add(key, pod_port.source, (pod_port.host_port, pod_port.protocol, pod_port.port), mode="host")
+                ports.add(
+                    key,
+                    pod_port.source,
+                    (pod_port.host_port, pod_port.protocol, pod_port.port),
+                    mode="host",
+                    host_ip=pod_port.host_ip,
+                )
     for service in services:
         for port in service.ports:
             if service.type == "NodePort" or (service.type == "LoadBalancer" and port.node_port):
                 ports.publish(port.node_port, port, port.source)
     for service in services:
         for port in service.ports if service.type == "LoadBalancer" else ():
-            ports.publish(port.port, port, port.source)
+            ports.publish(port.port, port, port.source, host_ip=WILDCARD if service.is_for_everyone else "")
     for ingress, port in ingresses:
         ports.publish(_HTTP_PORT, port, ingress)
     return {key: list(entries.values()) for key, entries in ports.entries.items()}
@@ -49,7 +56,7 @@ class _PublishedPorts:
         self.entries: dict[str, dict[tuple[int, str, int], Table]] = defaultdict(dict)
         self._owners = dict(reserved)
 
-    def publish(self, requested: int, port: ServicePort, source: Reader) -> None:
+    def publish(self, requested: int, port: ServicePort, source: Reader, *, host_ip: str = "") -> None:
         for key, target in port.targets.items():
             if (requested, port.protocol, target) in self.entries[key]:
                 continue
@@ -65,10 +72,16 @@ class _PublishedPorts:
                     f"is published on a free port, which `pyswarm stack services` shows: {owner} already uses port "
                     f"{requested}/{port.protocol}",
                 )
-            self.add(key, source, (requested if owner is None else _FREE_PORT, port.protocol, target), mode=None)
+            self.add(
+                key,
+                source,
+                (requested if owner is None else _FREE_PORT, port.protocol, target),
+                mode=None,
+                host_ip=host_ip,
+            )
 
-    def add(self, key: str, source: Reader, port: tuple[int, str, int], *, mode: str | None) -> None:
+    def add(self, key: str, source: Reader, port: tuple[int, str, int], *, mode: str | None, host_ip: str) -> None:
         published, protocol, target = port
         self._owners.setdefault((published, protocol), source.subject)
         entry: dict[str, Value] = {"target": target, "published": published or None, "protocol": protocol, "mode": mode}
-        self.entries[key].setdefault(port, table(entry, source.location))
+        self.entries[key].setdefault(port, table(entry | {"host_ip": host_ip or None}, source.location))

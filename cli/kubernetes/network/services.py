@@ -16,10 +16,13 @@ from pyswarm.common.values.ports import PORT_MAX
 
 _EVERY_NODE = "published ports are open on every address of every node"
 _ANY_TASK = "connections go to the ready tasks on all nodes"
-_NO_FILTER = "Remove it, and restrict access with a firewall: published ports accept all clients."
+_NO_FILTER = (
+    "Remove it. To admit only private addresses, list the target port in the workload's label "
+    "com.pyswarm.ports.private. Restrict other ranges with a firewall."
+)
 _NOT_INTERNAL = (
-    "If only other workloads connect to it, give the Service the type ClusterIP. Otherwise restrict its ports with a "
-    "firewall, then remove the annotation."
+    "If only other workloads connect to it, give the Service the type ClusterIP. Otherwise remove the annotation, and "
+    "list the target port in the workload's label com.pyswarm.ports.private, which admits only private addresses."
 )
 
 SERVICE_SPEC = Fields(
@@ -32,7 +35,7 @@ SERVICE_SPEC = Fields(
         "ports": "`port_map`, and published ports",
         "clusterIP": "`None` gives `ready_aliases`; an address is ignored with a warning",
         "publishNotReadyAddresses": "`task_aliases` for a headless Service; otherwise ignored with a warning",
-        "loadBalancerSourceRanges": "refused unless it allows all clients",
+        "loadBalancerSourceRanges": "refused unless it allows all clients; then a database's port is public too",
     },
     without_effect=(
         "clusterIPs", "healthCheckNodePort", "allocateLoadBalancerNodePorts", "sessionAffinityConfig", "externalName"
@@ -101,6 +104,8 @@ class KubernetesService:
     selected: tuple[str, ...]
     ports: tuple[ServicePort, ...]
     ordinal: int | None = None
+    is_for_everyone: bool = False
+    """Whether it is a load balancer whose source ranges say so."""
 
 
 def service_variables(manifests: Manifests) -> dict[str, str]:
@@ -133,28 +138,30 @@ def _service(
     service_type = spec.choice("type", ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName"), "ClusterIP")
     if not _DNS_LABEL.fullmatch(manifest.name.lower()):
         manifest.root.child("metadata").error("name", "is not a DNS label", "Use up to 63 characters, without dots.")
-    if service_type == "LoadBalancer":
-        _check_load_balancer(manifest, spec)
+    is_for_everyone = service_type == "LoadBalancer" and _admits_everyone(manifest, spec)
     matching, ordinal = _matching(spec.text_map("selector"), index, workloads, stateful_sets)
     selected = _selected(manifest, spec, matching, pods)
     if len(selected) > 1 and spec.text("clusterIP") != "None":
         selected = _backends(spec, selected, workloads, pods)
     ports = tuple(_port(port, selected, pods) for port in spec.children("ports", SERVICE_PORT))
     alias_key = _alias_key(manifest, spec) if ordinal is None else _replica_alias_key(manifest, spec, service_type)
-    return KubernetesService(manifest.name, service_type, alias_key, selected, ports, ordinal)
+    return KubernetesService(manifest.name, service_type, alias_key, selected, ports, ordinal, is_for_everyone)
 
 
-def _check_load_balancer(manifest: Manifest, spec: Reader) -> None:
-    annotations = manifest.annotation_reader()
+def _admits_everyone(manifest: Manifest, spec: Reader) -> bool:
+    """Whether a load balancer has source ranges that allow all clients. Any restriction is an error."""
+    annotations, has_ranges = manifest.annotation_reader(), False
     for parent, key, ranges in (
         (spec, "loadBalancerSourceRanges", spec.texts("loadBalancerSourceRanges")),
         (annotations, _RANGES_ANNOTATION, annotations.text(_RANGES_ANNOTATION).replace(",", " ").split()),
     ):
         if ranges and _ALL_ADDRESSES.isdisjoint(ranges):
             parent.error(key, "is not supported", _NO_FILTER)
+        has_ranges |= bool(ranges)
     for key, value in manifest.annotations.items():
         if value.lower() == "internal" or (key.endswith("-internal") and value.lower() != "false"):
             annotations.error(key, f"is not supported: {_EVERY_NODE}", _NOT_INTERNAL)
+    return has_ranges
 
 
 def _matching(

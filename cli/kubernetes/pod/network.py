@@ -21,9 +21,8 @@ CONTAINER_PORT = Fields(
         "name": "for probes and Services",
         "protocol": "TCP or UDP",
         "hostPort": "a port published in host mode",
+        "hostIP": "the `host_ip` of that port: a loopback address, or 0.0.0.0 for everyone",
     },
-    refused={"hostIP": "Ports are published on all addresses of a node: remove it, and use a firewall."},
-    defaults={"hostIP": ("0.0.0.0", "::")},
 )
 HOST_ALIAS = Fields("HostAlias", supported={"ip": "the address", "hostnames": "its names"})
 DNS_CONFIG = Fields(
@@ -62,8 +61,11 @@ def container_ports(container: Reader, *, host_network: bool) -> tuple[Container
             host_port = port.integer("hostPort", maximum=PORT_MAX)
             if host_network and host_port not in (0, number):
                 port.error("hostPort", "must equal containerPort with hostNetwork", "Remove hostPort.")
+            if host_network and port.text("hostIP") not in ("", "0.0.0.0", "::"):
+                port.error("hostIP", "has no effect with hostNetwork", "Remove it, and let the program bind it.")
+            host_port = 0 if host_network else host_port
             ports.append(
-                ContainerPort(port.text("name"), number, protocol.lower(), 0 if host_network else host_port, port)
+                ContainerPort(port.text("name"), number, protocol.lower(), host_port, port, port.text("hostIP"))
             )
     return tuple(ports)
 

@@ -7,13 +7,18 @@ from pyswarm.proto.model.spec import PortConfig
 
 
 def ports_text(ports: Sequence[PortConfig]) -> str:
-    """Return `*:8080->80/tcp, 127.0.0.1:8443->443/tcp`; a port that is not published yet is left out."""
+    """Return `*:80->80/tcp, private:5432->5432/tcp, 127.0.0.1:81->80/tcp`, without ports that have no number yet."""
     published = sorted(ports, key=lambda p: (p.published_port, p.protocol))
     return ", ".join(
-        f"{port.host_ip or '*'}:{port.published_port}->{port.target_port}/{port.protocol}"
+        f"{restriction_of(port) or '*'}:{port.published_port}->{port.target_port}/{port.protocol}"
         for port in published
         if port.published_port
     )
+
+
+def restriction_of(port: PortConfig) -> str:
+    """Return what stands in place of the address of a port that is not public."""
+    return "private" if port.is_private else port.host_ip
 
 
 def routes_text(routes: Sequence[Route]) -> str:

@@ -3,7 +3,7 @@
 from msgspec.structs import asdict
 
 from pyswarm.cli.view.pretty import Field, render_fields
-from pyswarm.cli.view.services.ports import route_destination, route_url
+from pyswarm.cli.view.services.ports import restriction_of, route_destination, route_url
 from pyswarm.cli.view.services.service_rows import job_total, ports_of
 from pyswarm.common.docker_api.cluster.service_json import move_order
 from pyswarm.common.docker_api.times import rfc3339_micros
@@ -103,7 +103,7 @@ def service_fields(service: Service, *, now: float, replicas: int | None = None)
         (
             "Ports",
             [
-                f"{p.host_ip + ':' if p.host_ip else ''}"
+                f"{restriction_of(p) + ':' if restriction_of(p) else ''}"
                 f"{p.published_port or '(any)'}:{p.target_port}/{p.protocol} {p.publish_mode.name.lower()}"
                 for p in ports_of(service)
             ],

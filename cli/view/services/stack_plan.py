@@ -46,6 +46,7 @@ def _service(service: pb.PlannedService) -> Iterator[str]:
     yield from (f"    {line}" for line in service.differences)
     if service.keeps:
         yield f"    each replica {service.keeps}"
+    yield from (f"    {text}" for text in service.ports)
     yield from (f"    new default: {text}" for text in service.new_defaults)
     for task in service.tasks[:_TASKS_SHOWN]:
         name = f"{change.name}.{task.slot}" if task.slot else change.name

@@ -3,6 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from pyswarm.common.docker_api.cluster.meta_json import Json, meta_json, without_empty
 from pyswarm.common.docker_api.cluster.network_json import with_prefix
 from pyswarm.common.docker_api.cluster.template_json import template_json
@@ -32,7 +34,7 @@ def service_json(service: Service, networks: Mapping[str, Network], *, replicas:
         **meta_json(service),
         "Spec": spec_json(service.spec),
         "PreviousSpec": spec_json(service.previous_spec) if service.previous_spec is not None else None,
-        "Endpoint": {"Spec": _endpoint(service.spec), "Ports": ports_json(service.ports)},
+        "Endpoint": {"Spec": _endpoint(service.spec), "Ports": published_json(service.ports)},
     }
     if replicas is not None and service.spec.mode.replicated is not None:
         result["Spec"]["Mode"] = {"Replicated": {"Replicas": replicas}}
@@ -183,6 +185,12 @@ def _route(route: Route) -> Json:
 
 def _endpoint(spec: ServiceSpec) -> Json:
     return without_empty({"Mode": spec.endpoint_spec.mode, "Ports": ports_json(spec.endpoint_spec.ports)})
+
+
+def published_json(ports: Sequence[PortConfig]) -> list[Json]:
+    """Tools look for the protocol "tcp" among the published ports, and send none of them back."""
+    plain = ports_json([replace(port, is_private=False) for port in ports])
+    return [entry | {"Private": True} if port.is_private else entry for port, entry in zip(ports, plain, strict=True)]
 
 
 def ports_json(ports: Sequence[PortConfig]) -> list[Json]:

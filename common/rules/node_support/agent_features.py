@@ -30,6 +30,9 @@ FREE_HOST_PORTS: Final = "free-host-ports"
 LOOPBACK_PORTS: Final = "loopback-ports"
 """The agent serves a port with a `host_ip` only on that loopback address."""
 
+PRIVATE_PORTS: Final = "private-ports"
+"""The node admits only private addresses and other nodes to a port that `is_private`."""
+
 TASK_VOLUMES: Final = "task-volumes"
 """The agent supports task volumes, `fs_group`, `create_subpath`, and mounts inside an in-place directory."""
 
@@ -56,6 +59,7 @@ _VALUE_FEATURES: Final = (
     EXTENDED_PROBES,
     FREE_HOST_PORTS,
     LOOPBACK_PORTS,
+    PRIVATE_PORTS,
     ROUTES,
     SPEC_TEMPLATES,
     TASK_NAMES,
@@ -170,6 +174,8 @@ def required_features(revision: Revision) -> tuple[str, ...]:
         features = (*features, FREE_HOST_PORTS)
     if revision.ports and any(port.host_ip for port in revision.ports):
         features = (*features, LOOPBACK_PORTS)
+    if revision.ports and any(port.is_private for port in revision.ports):
+        features = (*features, PRIVATE_PORTS)
     return features
 
 

@@ -12,7 +12,6 @@ from msgspec.structs import asdict
 from pyswarm.cli.compose import parse_stack, tree_text
 from pyswarm.cli.compose.dependencies import CONDITIONS
 from pyswarm.cli.compose.document import FilePosition, Table
-from pyswarm.cli.compose.endpoints import LOOPBACK_KEY
 from pyswarm.cli.kubernetes.nodes import Value, table
 from pyswarm.common.specs.devices.device_text import device_text
 from pyswarm.common.values.units import format_duration, format_nano_cpus
@@ -116,7 +115,6 @@ def _service(stack: str, spec: ServiceSpec) -> _Keys:
         "networks": None if mode else networks,
         "ports": [
             _keys(port, "protocol host_ip", target="target_port", published="published_port", mode="publish_mode")
-            | {LOOPBACK_KEY: bool(port.host_ip) or None}
             for port in spec.endpoint_spec.ports
         ],
         "depends_on": {

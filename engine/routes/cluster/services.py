@@ -20,6 +20,8 @@ from pyswarm.common.docker_api.cluster.recording_object import RecordingObject
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.specs.constraint import preference_warnings
 from pyswarm.common.specs.log_settings import log_driver_warnings
+from pyswarm.common.specs.port_access import ports_left_open
+from pyswarm.common.specs.port_notices import docker_client_notices
 from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.specs.storage.replica_volumes import without_added_volumes
 from pyswarm.common.validation.specs import validate_service_spec
@@ -108,7 +110,7 @@ async def create(request: Request) -> Response:
                 raise
             conflict = f"name conflicts with an existing object: service {spec.name} already exists"
             raise AlreadyExists(f"rpc error: code = AlreadyExists desc = {conflict}") from error
-    warnings = [*_warnings(body), *notes]
+    warnings = [*_warnings(body), *notes, *docker_client_notices(from_message(created, Service))]
     return json_response({"ID": created.id, **({"Warnings": warnings} if warnings else {})}, 201)
 
 
@@ -133,20 +135,26 @@ async def update(request: Request) -> Response:
         spec, scaling_notes = without_manual_scaling(service.spec, spec, current=listing.statuses[0].desired)
         notes += scaling_notes
         _add_login(request, rpc_request, spec)
-        if spec != as_shown(service):
+        written = service
+        is_paused = service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED)
+        # Even an unchanged deploy brings the defaults that an upgrade has left to it.
+        gets_defaults = bool(service.deferred_defaults or ports_left_open(service)) and not (
+            is_paused or service.is_stopped
+        )
+        if spec != as_shown(service) or gets_defaults:
             rpc_request.removes_newer_fields = previous_release.MANAGERS_NEED_CLIENT_FLAGS
             notes += [*log_driver_warnings(spec), *await _manager_warnings(request, spec)]
             async with docker_port_conflict(request.node, spec, service.id):
-                written = from_message((await _write(control.UpdateService, rpc_request, spec, body)).spec, ServiceSpec)
-            notes += default_warnings(stored=service.spec, requested=spec, written=written)
-        elif service.update_status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_PAUSED):
+                written = from_message(await _write(control.UpdateService, rpc_request, spec, body), Service)
+            notes += default_warnings(stored=service.spec, requested=spec, written=written.spec)
+        elif is_paused:
             # This is how Docker resumes a paused update.
             rpc_request.hold = pb.UPDATE_RESUME
             await control.UpdateService(rpc_request)
         else:
             rpc_request.is_repeated = True
             await control.UpdateService(rpc_request)
-    return json_response({"Warnings": [*_warnings(body), *notes] or None})
+    return json_response({"Warnings": [*_warnings(body), *notes, *docker_client_notices(written)] or None})
 
 
 @routes.on("DELETE", "/services/{name}")
@@ -181,6 +189,7 @@ async def _write(
 ) -> types_pb2.Service:
     validate_service_spec(spec)
     rpc_request.spec.CopyFrom(to_message(spec, types_pb2.ServiceSpec))
+    rpc_request.has_port_labels = previous_release.managers_ignore_port_labels(spec.labels)
     rpc_request.as_sent.CopyFrom(to_message(as_sent_of(body.recorded, spec), types_pb2.AsSent))
     return await call(rpc_request)
 

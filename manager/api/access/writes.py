@@ -16,6 +16,7 @@ from pyswarm.manager.api.access.networks import network_refusals
 from pyswarm.manager.api.access.rights import Rights
 from pyswarm.manager.api.access.scope import Labelled, is_reserved_stack, stack_of
 from pyswarm.manager.api.access.services import ServiceRules
+from pyswarm.manager.core.allocator.port_access import differ_only_in_privacy
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.core.references.payloads import Payload
 from pyswarm.manager.core.tasks.managed_objects import is_managed
@@ -93,6 +94,8 @@ class PlanCheck:
             case Revision() as before, Revision() as after if replace(after, removal=before.removal) == before and (
                 ("service", before.service_id) in self._deleted
             ):
+                pass
+            case Revision() as before, Revision() as after if self._only_changes_privacy(before, after):
                 pass
             case ((Scale() | None), Scale() as after) if self._is_scale_of_written_service(after):
                 pass
@@ -209,6 +212,11 @@ class PlanCheck:
         elif replace(new, spec=spec, availability_since=old.availability_since) != old:
             message = "an operator may change its availability; its role, name and labels need an admin"
             yield Refusal("node", name, "", message, _ASK_ADMIN)
+
+    def _only_changes_privacy(self, old: Revision, new: Revision) -> bool:
+        """Whether a revision follows its service, whose own change is checked, between public and private ports."""
+        is_rest_equal = replace(new, ports=old.ports) == old and differ_only_in_privacy(old.ports, new.ports)
+        return is_rest_equal and old.service_id in self._written_services
 
     def _is_revision_of_written_service(self, revision: Revision) -> bool:
         service = self._written_services.get(revision.service_id)

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from pyswarm.common.clock import Clock
 from pyswarm.common.specs.content_policy import ContentPolicy
 from pyswarm.common.specs.differences import differences
+from pyswarm.common.specs.port_notices import describe_changed_access
 from pyswarm.common.specs.quotas import default_warnings
 from pyswarm.common.validation.network import validate_network
 from pyswarm.common.validation.route_inheritance import check_keeps_inheritance
@@ -40,6 +41,7 @@ from pyswarm.manager.core.orchestrator.start_order import describe_dependencies
 from pyswarm.manager.core.references.payloads import newest_secret
 from pyswarm.manager.core.references.proxy_network import as_requested
 from pyswarm.manager.core.tasks.deferred_defaults import DESCRIPTIONS, noticeable_defaults
+from pyswarm.manager.store.batch import check_fits_one_entry
 from pyswarm.manager.store.changes import Create, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message
@@ -91,6 +93,7 @@ class StackMethods(StoreServicer):
                 authorize(rights, snapshot, plan.changes)
                 check_callers_changes(snapshot, plan.changes)
                 check_quotas(snapshot, plan.changes)
+                check_fits_one_entry(plan.changes)
             return _plan_message(snapshot, plan, outcome, self._clock, rights, self._features)
 
         return await in_callers_thread(dry_run)
@@ -260,6 +263,7 @@ def _planned_service(
             for t in prediction.starts
         ],
         starts_after=starts_after,
+        ports=describe_changed_access(stored, service) if service else (),
         keeps="" if keeps == kept_before else keeps,
         new_defaults=[DESCRIPTIONS[name] for name in noticeable_defaults(stored)] if stored and service else (),
     )

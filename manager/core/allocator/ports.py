@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from pyswarm.manager.core.allocator.port_access import with_access
 from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.kinds import INGRESS
@@ -42,8 +43,10 @@ def check_ports(snapshot: Snapshot, spec: ServiceSpec, service_id: str) -> None:
             )
 
 
-def allocate_ports(snapshot: Snapshot, spec: ServiceSpec, service: Service | None) -> tuple[PortConfig, ...]:
-    """Return the spec's ports with every ingress port's number filled in; a service keeps those it was given before.
+def allocate_ports(
+    snapshot: Snapshot, spec: ServiceSpec, service: Service | None, *, is_deploy: bool = False
+) -> tuple[PortConfig, ...]:
+    """Return the spec's ports with their access and every ingress port's number. A service keeps its earlier numbers.
 
     Tasks on the network `host` listen on their node itself: nothing is published for them.
     """
@@ -73,7 +76,7 @@ def allocate_ports(snapshot: Snapshot, spec: ServiceSpec, service: Service | Non
             used.add((number, protocol))
             port = replace(port, published_port=number)
         ports.append(port)
-    return tuple(ports)
+    return with_access(snapshot, spec, service, ports, is_deploy=is_deploy)
 
 
 def _free_numbers(snapshot: Snapshot, protocol: str, service_id: str) -> Iterator[int]:

@@ -166,7 +166,7 @@ def _tasks_and_payloads(
     payloads: dict[tuple[str, str], Dependency] = {}
     for task in tasks:
         previous = sent.tasks.get(task.id)
-        if previous is not None and previous.task is task and not _has_files(previous):
+        if previous is not None and previous.task is task and not _may_change_in_place(previous):
             assigned_tasks[task.id] = previous
             continue
 
@@ -273,11 +273,12 @@ def _without_stop(task: Task) -> Task:
     return replace(task, desired_state=desired_state, stop_why="", stop_reason=None)
 
 
-def _has_files(assigned: AssignedTask) -> bool:
-    """Whether a task uses secrets or configs, which may be replaced or removed while the task is unchanged."""
+def _may_change_in_place(assigned: AssignedTask) -> bool:
+    """While a task is unchanged, its secrets and configs may be replaced or removed, and its ports become private."""
     template = assigned.revision.task_template
     container = template.container_spec
-    return bool(container.secrets or container.configs or (template.companions and payload_ids_of(template)))
+    has_files = container.secrets or container.configs or (template.companions and payload_ids_of(template))
+    return bool(has_files or assigned.revision.ports)
 
 
 def _replaced_files(template: TaskSpec) -> list[SecretReference | ConfigReference]:
@@ -297,11 +298,11 @@ def _with_files(snapshot: Snapshot, task: Task, revision: Revision) -> AssignedT
 
 
 def replaces_in_place(event: Event) -> bool:
-    """Whether a service's event may give running tasks a new version of a file."""
+    """Whether a service's event may give running tasks a new version of a file, or change who reaches their ports."""
     old, new = event.old, event.object
     if not isinstance(old, Service) or not isinstance(new, Service) or event.action != "update":
         return False
-    return _replaced_files(old.spec.task_template) != _replaced_files(new.spec.task_template)
+    return old.ports != new.ports or _replaced_files(old.spec.task_template) != _replaced_files(new.spec.task_template)
 
 
 def _dependencies_of(snapshot: Snapshot, template: TaskSpec) -> dict[tuple[str, str], Dependency]:
@@ -356,4 +357,4 @@ def _decided_fields(assigned: AssignedTask) -> tuple[object, ...]:
     task = assigned.task
     requests = task.port_wait, task.required_folders, task.keeps_volumes
     end = task.desired_state, task.drain_connections_until, task.files_fate
-    return end, requests, assigned.revision.id, assigned.in_place
+    return end, requests, assigned.revision.id, assigned.in_place, assigned.revision.ports

@@ -18,6 +18,7 @@ from pyswarm.common.specs.storage.database_files import check_database_mounts
 from pyswarm.common.specs.storage.image_mounts import service_without_seeds
 from pyswarm.common.specs.storage.volume_options import CLUSTER
 from pyswarm.common.values.image_reference import parse_reference, without_digest
+from pyswarm.manager.core.allocator.port_access import closable_ports, differ_only_in_privacy, spec_to_return_to
 from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips, with_retained_virtual_ips
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
@@ -30,6 +31,7 @@ from pyswarm.manager.core.orchestrator.cron import with_manual_run
 from pyswarm.manager.core.orchestrator.named_volumes import with_named_volumes
 from pyswarm.manager.core.orchestrator.stopping import started
 from pyswarm.manager.core.orchestrator.updates.in_place import with_in_place_files
+from pyswarm.manager.core.orchestrator.updates.port_privacy import privacy_changes
 from pyswarm.manager.core.orchestrator.updates.rolling_update import revision_for
 from pyswarm.manager.core.orchestrator.updates.working_version import working_version_for_update
 from pyswarm.manager.core.references.networks import restore_removed_networks, with_networks
@@ -159,7 +161,8 @@ def update_service(
     spec = with_named_volumes(snapshot, spec)
     if is_on_proxy_network and has_routes_after(snapshot, (spec,)):
         spec = with_proxy_network_kept(service, spec)
-    if service.deferred_defaults and not rollback and _is_deploy(service, spec, as_sent):
+    is_deploy = not rollback and _is_deploy(service, spec, as_sent)
+    if is_deploy and (service.deferred_defaults or closable_ports(snapshot, service)):
         service = replace(service, deferred_defaults=())
     elif (as_sent is not None or has_login) and spec == service.spec and not rollback:
         if as_sent is not None and not service.is_stopped:
@@ -168,7 +171,9 @@ def update_service(
     pending, network = prepare_proxy_network(snapshot, (spec,))
     as_sent = _storable(as_sent)
     runs_now = not rollback and _is_run_request(service, spec)
-    changed = changed_service(pending, started(service), spec, rollback=rollback, as_sent=as_sent, runs_now=runs_now)
+    changed = changed_service(
+        pending, started(service), spec, rollback=rollback, as_sent=as_sent, runs_now=runs_now, is_deploy=is_deploy
+    )
     return Plan(_completed(snapshot, (*changed, *restored, *network), hooks), why=f"service {spec.name} was updated")
 
 
@@ -337,10 +342,12 @@ def changed_service(
     rollback: bool,
     as_sent: AsSent | None = None,
     runs_now: bool = False,
+    is_deploy: bool = False,
 ) -> tuple[Change, ...]:
     """Return the changes that give a service another spec: a new revision only if its tasks are affected.
 
-    A scheduled job gets the spec with its next run, which `runs_now` begins at once.
+    A scheduled job gets the spec with its next run, which `runs_now` begins at once. Only a deploy closes the ports
+    that an upgrade has left open.
     """
     check_windows_settings(spec)
     _check_root(snapshot, spec)
@@ -348,12 +355,12 @@ def changed_service(
     if not rollback:
         _check_backup_targets(snapshot, spec, service)
         check_database_mounts(spec, service.spec)
-    ports = allocate_ports(snapshot, spec, service)
-    affects_tasks = spec.task_template != service.spec.task_template or ports != service.ports
+    ports = allocate_ports(snapshot, spec, service, is_deploy=is_deploy)
+    affects_tasks = spec.task_template != service.spec.task_template or not differ_only_in_privacy(ports, service.ports)
     is_job = spec.mode.is_job
     unseeded, unseeded_before = service_without_seeds(spec), service_without_seeds(service.spec)
     has_changed = _work_of(unseeded) != _work_of(unseeded_before)
-    previous_spec = service.spec if affects_tasks else _rollback_spec(service, spec)
+    previous_spec = spec_to_return_to(service, spec) if affects_tasks else _rollback_spec(service, spec)
     begins_update = affects_tasks and not is_job
     if affects_tasks and unseeded == unseeded_before and not rollback:
         # A change of seed images is no version to go back to, and must not expose a finished update to a rollback.
@@ -390,7 +397,8 @@ def changed_service(
         changed = with_manual_run(changed)
     changed = with_keeps(with_retained_virtual_ips(snapshot, changed, stored=service))
     revisions = (Create(revision_for(snapshot, changed)),) if affects_tasks else ()
-    return (Update(changed), *revisions, *scale_changes(snapshot, changed))
+    privacy = privacy_changes(snapshot, changed, stored=service)
+    return (Update(changed), *revisions, *privacy, *scale_changes(snapshot, changed))
 
 
 def _work_of(spec: ServiceSpec) -> ServiceSpec:
@@ -408,7 +416,9 @@ def _rollback_spec(service: Service, spec: ServiceSpec) -> ServiceSpec:
     While an update is in progress, that is still what ran before the update, at the new scale. Otherwise a service that
     is scaled meanwhile would be rolled back to the very version that fails.
     """
-    previous, current = service.previous_spec, service.spec
+    previous, current = service.previous_spec, spec_to_return_to(service, spec)
+    if previous is not None and spec == current:
+        return previous  # a deploy that only brings deferred defaults
     if previous is None or service.update_status.state not in IN_PROGRESS:
         return current
     endpoint = replace(previous.endpoint_spec, routes=current.endpoint_spec.routes)  # routes alone start no update

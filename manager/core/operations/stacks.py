@@ -19,6 +19,7 @@ from pyswarm.common.rules.node_support.platforms import (
 from pyswarm.common.rules.storage.mount_claims import data_mounts
 from pyswarm.common.specs.content_policy import REFUSE_CHANGES, ContentPolicy
 from pyswarm.common.specs.loopback_ports import check_keeps_loopback_ports
+from pyswarm.manager.core.allocator.port_access import closable_ports, with_confirmed_ports
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations import renewals
 from pyswarm.manager.core.operations.defaults import with_defaults
@@ -414,15 +415,18 @@ def _service_step(
         spec = renewals.recreated(spec) if recreates else renewals.restarted(spec)
     if keeps_proxy:
         spec = with_proxy_network_kept(existing, spec)
+    if not is_deploy:
+        spec = with_confirmed_ports(existing, spec)
+    closes_ports = is_deploy and bool(closable_ports(view, existing))
     if is_deploy and (existing.is_stopped or existing.deferred_defaults):
         existing = replace(started(existing), deferred_defaults=())
-        if existing.spec == spec:
+        if existing.spec == spec and not closes_ports:
             return (Update(existing),), StackChange(existing.id, spec.name, "updated")
-    if existing.spec == spec:
+    if existing.spec == spec and not closes_ports:
         return (), StackChange(existing.id, spec.name, "unchanged")
     check_immutable_fields(existing, spec)
     outcome = StackChange(existing.id, spec.name, "updated", warnings=_scaling_warnings(view, existing, spec))
-    return changed_service(view, existing, spec, rollback=False), outcome
+    return changed_service(view, existing, spec, rollback=False, is_deploy=is_deploy), outcome
 
 
 def _scaling_warnings(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> tuple[str, ...]:

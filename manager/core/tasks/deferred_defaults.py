@@ -1,12 +1,14 @@
 """New defaults that could stop a running service or cost money, and so wait for its next deploy (pure).
 
 The migration lists them in `Service.deferred_defaults`. Until then, the plan, `why` and an alert show these texts.
+Ports need no entry there: a service's public ports show whether the default has reached them.
 """
 
 from collections.abc import Mapping
 from typing import Final
 
 from pyswarm.common.rules.tasks.servers import SERVERS_ONLY
+from pyswarm.common.specs.port_notices import describe_ports_left_open
 from pyswarm.common.specs.storage.backup_labels import gets_default_backups
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import mounts_of
@@ -23,7 +25,8 @@ DESCRIPTIONS: Final[Mapping[str, str]] = {
 
 
 def describe_deferred_defaults(service: Service) -> list[str]:
-    return [f"from its next deploy on, {DESCRIPTIONS[name]}" for name in noticeable_defaults(service)]
+    texts = [*(DESCRIPTIONS[name] for name in noticeable_defaults(service)), describe_ports_left_open(service)]
+    return [f"from its next deploy on, {text}" for text in texts if text]
 
 
 def noticeable_defaults(service: Service) -> list[str]:

@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
+from pyswarm.common.specs.port_access import Access
 from pyswarm.common.validation.routes import lacks_dns_provider
 from pyswarm.common.values.routes import format_address, is_wildcard, route_key, wildcard_of
 from pyswarm.manager.core.allocator.network_usage import networks_of
@@ -17,7 +18,7 @@ from pyswarm.manager.core.tasks.managed_objects import is_managed, proxy_service
 from pyswarm.manager.features.routes.certificates.dns_settings import WILDCARD_REMEDY
 from pyswarm.manager.features.routes.certificates.pem import inspect_pem
 from pyswarm.manager.features.routes.haproxy.config import OPTION_BYTES_MAX, ROUTE_BYTES_MAX, option_bytes, route_bytes
-from pyswarm.manager.features.routes.protection import check_protection, password_files
+from pyswarm.manager.features.routes.protection import check_protection, check_published_ports, password_files
 from pyswarm.manager.features.routes.redirects import check_redirects
 from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, proxy_ports
 from pyswarm.manager.hidden_names import mask_names
@@ -53,6 +54,7 @@ def check_routes(snapshot: Snapshot, changes: Sequence[Change]) -> tuple[Change,
         _check_owners(routes, services)
         _check_duplicates(routes, services)
         check_redirects(routes, services)
+        check_published_ports(snapshot, routes, services)
     _check_option_size(after, routes, has_new_routes=bool(services))
     for service in services.values():
         _check_encryption(after, service)
@@ -125,7 +127,8 @@ def _affects_routes(snapshot: Snapshot, service: Service) -> bool:
 
 
 def _checked_fields(service: Service) -> tuple[object, ...]:
-    return service.spec.endpoint_spec, service.stack, service.spec.task_template.networks
+    port_labels = [service.spec.labels.get(access.label) for access in Access]
+    return service.spec.endpoint_spec, port_labels, service.stack, service.spec.task_template.networks
 
 
 def _check_limits(routes: Sequence[ServiceRoute]) -> None:

@@ -4,12 +4,13 @@ option_guards.py handles a route that keeps its address and loses one of these o
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.port_access import Access, PortRules
 from pyswarm.common.validation.route_inheritance import inheritance_warnings
 from pyswarm.common.values.routes import format_address, route_key, wildcard_of
 from pyswarm.manager.core.references.payloads import newest_secret
@@ -23,12 +24,12 @@ from pyswarm.manager.features.routes.haproxy.spellings import (
     service_key,
 )
 from pyswarm.manager.features.routes.htpasswd import LOAD_MILLISECONDS_MAX, PasswordFile, parse_htpasswd
-from pyswarm.manager.features.routes.table import ServiceRoute, routes_after
+from pyswarm.manager.features.routes.table import ServiceRoute, all_routes, routes_after
 from pyswarm.manager.hidden_names import mask_names
 from pyswarm.manager.store.kinds import name_key
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument, NotFound, ResourceExhausted
-from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL
+from pyswarm.proto.model.objects import STACK_LABEL, VERSION_OF_LABEL, Service
 from pyswarm.proto.model.routes import Route
 from pyswarm.proto.model.spec import ServiceSpec
 
@@ -78,6 +79,31 @@ def check_protection(
     if hosts:
         _check_size(routes, protected)
         _check_overlaps([item for item in routes if item.route.host in hosts], written_ids)
+
+
+def check_published_ports(before: Snapshot, routes: Sequence[ServiceRoute], written: Mapping[str, Service]) -> None:
+    """Raise InvalidArgument if a written service newly publishes the target port of a protected route.
+
+    A service that has such a port from an earlier release can still be updated and rolled back, with a warning.
+    """
+    by_service: defaultdict[str, list[Route]] = defaultdict(list)
+    for route, service in routes:
+        if service.id in written and service.ports:
+            by_service[service.id].append(route)
+
+    for service_id, own_routes in by_service.items():
+        spec, stored = written[service_id].spec, before.service(service_id)
+        bypasses = _bypassing_ports(spec, own_routes)
+        if not bypasses or (stored is not None and spec == stored.previous_spec):
+            continue
+        old_routes = (route for route, owner in all_routes(before) if owner.id == service_id)
+        existing = _bypassing_ports(stored.spec, old_routes) if stored is not None else {}
+        for port in sorted(bypasses.keys() - existing.keys()):
+            raise InvalidArgument(
+                _describe_bypass(spec, port, bypasses[port]),
+                remedy="Remove the published port: a route needs none. If it is meant, say who may connect: write "
+                f"127.0.0.1: or 0.0.0.0: in front of it, or add the service label {Access.PRIVATE.label}={port}.",
+            )
 
 
 def protection_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[str]:
@@ -184,12 +210,8 @@ def _removal_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> Itera
 def _bypass_warnings(spec: ServiceSpec) -> Iterator[str]:
     forwarding = [route for route in spec.endpoint_spec.routes if not route.options.redirect]
     protected = [route for route in forwarding if route.options.is_protected]
-    published = {port.target_port for port in spec.endpoint_spec.ports if port.protocol == "tcp"}
-    for port, route in {route.target_port: route for route in protected if route.target_port in published}.items():
-        yield (
-            f"service {spec.name} also publishes port {port}, which bypasses the protection of route "
-            f"{format_address(route)}. Remove the published port."
-        )
+    for port, route in _bypassing_ports(spec, protected).items():
+        yield f"{_describe_bypass(spec, port, route)}. Remove the published port."
     for route in forwarding:
         if bypassed := next((other for other in protected if _may_bypass(route, other)), None):
             yield (
@@ -197,6 +219,20 @@ def _bypass_warnings(spec: ServiceSpec) -> Iterator[str]:
                 f"{format_address(bypassed)} without its protection. "
                 "Protect both, unless the service separates them."
             )
+
+
+def _bypassing_ports(spec: ServiceSpec, routes: Iterable[Route]) -> dict[int, Route]:
+    """Return the protected routes by their target port, if that is also published without a word on who may connect."""
+    rules = PortRules(spec)
+    ports = spec.endpoint_spec.ports
+    published = {port.target_port for port in ports if port.protocol == "tcp" and rules.stated(port) is None}
+    protected = (route for route in routes if route.options.is_protected and not route.options.redirect)
+    return {route.target_port: route for route in protected if route.target_port in published}
+
+
+def _describe_bypass(spec: ServiceSpec, port: int, route: Route) -> str:
+    address = format_address(route)
+    return f"service {spec.name} also publishes port {port}, which bypasses the protection of route {address}"
 
 
 def _may_bypass(route: Route, protected: Route) -> bool:

@@ -102,6 +102,6 @@ def test_an_address_does_not_count_if_a_later_file_replaces_its_port() -> None:
     base = "services: {web: {image: a, ports: ['127.0.0.1:8080:80']}}"
     files = [("base", base), ("production", "services: {web: {ports: ['8080:80']}}")]
     stack = parse_stack(files, stack="s", environment={})
-    assert (stack.restricted_ports, stack.warnings) == ({"s_web": ()}, ())
+    assert stack.warnings == ()
     (web,) = stack.services
-    assert [port.published_port for port in web.endpoint_spec.ports] == [8080]
+    assert [(port.published_port, port.host_ip) for port in web.endpoint_spec.ports] == [(8080, "")]

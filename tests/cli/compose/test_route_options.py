@@ -125,10 +125,12 @@ def test_values_that_only_the_api_can_send_are_refused(options: RouteOptions) ->
     assert list(route_problems(Route("a.test", "", 80, options=options)))
 
 
-def test_an_override_file_that_opens_a_route_is_warned_of() -> None:
+def test_an_override_file_that_opens_a_route_must_say_that_it_is_meant() -> None:
     assert not parse(file_with(KEYS), file_with(KEYS)).warnings
-    (warning,) = parse(file_with(KEYS), file_with("target: 81, path: /api")).warnings
-    assert warning.startswith("1.yaml:5:13: route a.test/api loses its basic_auth and allow")
+    with pytest.raises(InvalidStackFile, match=r"1.yaml:5:13: .*a.test/api would lose its basic_auth and allow"):
+        parse(file_with(KEYS), file_with("target: 81, path: /api"))
+    (web,) = parse(file_with(KEYS), file_with("target: 81, path: /api, inherit: false")).services
+    assert not web.endpoint_spec.routes[0].options.is_protected
 
 
 @pytest.mark.parametrize(

@@ -134,6 +134,17 @@ def test_a_host_port_is_published_in_host_mode() -> None:
     assert (port.published_port, port.target_port, port.publish_mode) == (8000, 80, PublishMode.HOST)
 
 
+@pytest.mark.parametrize(("ranges", "label"), [([], None), (["0.0.0.0/0"], "8080/tcp")])
+def test_only_source_ranges_declare_a_load_balancer_public(ranges: list[str], label: str | None) -> None:
+    web = services_of(WEB, a_service("web", HTTP, type="LoadBalancer", loadBalancerSourceRanges=ranges))["web"]
+    assert web.labels.get("com.pyswarm.ports.public") == label
+
+
+def test_a_host_port_keeps_its_loopback_address() -> None:
+    workload = a_workload(container={"ports": [{"containerPort": 80, "hostPort": 80, "hostIP": "127.0.0.1"}]})
+    assert [port.host_ip for port in services_of(workload)["web"].endpoint_spec.ports] == ["127.0.0.1"]
+
+
 def an_ingress(*, annotations: Object | None = None) -> Object:
     paths = [{"path": "/", "backend": {"service": {"name": "web", "port": {"name": "http"}}}}]
     rules = [{"http": {"paths": paths}}]
@@ -166,19 +177,18 @@ PEERS = [{"podSelector": {"matchLabels": {"app": "proxy"}}}]
         {"ingress": [{"from": PEERS}, {"ports": [{"port": 80}]}]},
         {"ingress": [{}], "egress": [{"to": PEERS}]},
         {"policyTypes": ["Egress"]},
+        {"ingress": [{"ports": [{"port": 80}]}]},
+        {"ingress": [{}], "egress": [{"ports": [{"port": 53}]}]},
     ],
 )
-def test_network_policies_that_limit_peers_are_refused(spec: Object) -> None:
+def test_network_policies_that_limit_peers_or_ports_are_refused(spec: Object) -> None:
     assert "--skip NetworkPolicy" in refusal_of(WEB, an_object("NetworkPolicy", spec=spec))
 
 
-@pytest.mark.parametrize(
-    "spec",
-    [
-        {"ingress": [{"ports": [{"port": 80}]}]},
-        {"ingress": [{"from": PEERS}, {}]},
-        {"podSelector": {"matchLabels": {"app": "nothing"}}},
-    ],
-)
-def test_other_network_policies_are_warned_of(spec: Object) -> None:
+def test_a_network_policy_that_allows_everything_needs_no_warning() -> None:
+    assert not warnings_of(WEB, an_object("NetworkPolicy", spec={"ingress": [{"from": PEERS}, {}]}))
+
+
+def test_a_network_policy_that_selects_nothing_is_warned_of() -> None:
+    spec = {"podSelector": {"matchLabels": {"app": "nothing"}}}
     assert "NetworkPolicy/web is ignored" in warnings_of(WEB, an_object("NetworkPolicy", spec=spec))

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from pyswarm.cli.compose import StackFile, parse_stack
+from pyswarm.cli.compose import StackFile
 from pyswarm.cli.compose.project.networking import ContainerPlace, sidecar_places, with_compose_networking
 from pyswarm.cli.projects.loading import ProjectOptions, load_project, parse_project
 from pyswarm.cli.view.services.ports import ports_text
@@ -121,7 +121,7 @@ def test_links_work_between_services_on_the_default_bridge(tmp_path: Path) -> No
 def test_a_loopback_address_is_kept(tmp_path: Path, ports: str, expected: str, warnings: int) -> None:
     specs, stack = parse(tmp_path, f"services: {{web: {{image: web, ports: [{ports}]}}}}")
     assert ports_text(specs["web"].endpoint_spec.ports) == expected
-    assert (len(stack.warnings), stack.restricted_ports["shop_web"]) == (warnings, ())
+    assert len(stack.warnings) == warnings
 
 
 def test_a_loopback_port_may_lack_a_number_or_be_in_host_mode(tmp_path: Path) -> None:
@@ -131,12 +131,6 @@ def test_a_loopback_port_may_lack_a_number_or_be_in_host_mode(tmp_path: Path) ->
         PortConfig(target_port=80, host_ip="127.0.0.1"),
         PortConfig(target_port=90, published_port=90, publish_mode=PublishMode.HOST, host_ip="127.0.0.1"),
     )
-
-
-def test_stack_deploy_still_sees_a_restricted_port() -> None:
-    text = "services: {web: {image: web, ports: ['127.0.0.1:80:80']}}"
-    stack = parse_stack([("stack.yml", text)], stack="shop", environment={})
-    assert [entry.address for entry in stack.restricted_ports["shop_web"]] == ["127.0.0.1"]
 
 
 SHARED = """

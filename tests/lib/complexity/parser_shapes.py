@@ -362,7 +362,7 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "common/node_config/parse.py:validate_config_values": lambda t: node_settings.validate_config_values(
         {"registry-mirrors": t.split("\n")}
     ),
-    "common/values/ports.py:without_address": ports.without_address,
+    "common/values/ports.py:split_address": ports.split_address,
     "common/docker_api/container_body/create.py:parse_create_request": _creation,
     "engine/docker_json/image_progress.py:platform_from_query": platform_from_query,
     "engine/docker_json/registry_auth.py:login_of": login_of,

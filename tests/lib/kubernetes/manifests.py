@@ -137,6 +137,7 @@ spec:
     matchLabels: {app: db-NUMBER}
   ingress:
     - ports: [{port: 5432}]
+    - {}
 """
 
 

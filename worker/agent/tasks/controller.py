@@ -96,6 +96,7 @@ class TaskController:
         self._expects_pause = False
         # Ports that were published before the agent restarted are still published.
         self._are_ports_open = accepts_connections(accepted)
+        self._ports_as_published = accepted.ports
         self._finished = asyncio.Event()
         if self._record.state.is_terminal:
             self._finished.set()
@@ -207,6 +208,8 @@ class TaskController:
     async def _step(self, group: asyncio.TaskGroup) -> bool:
         """Perform one step, and return whether another may follow immediately."""
         await self._adoption.update(self.container)
+        if self._are_ports_open and self._ports_as_published != self._record.accepted.ports:
+            await self._publish_ports()
         checks = await self._health.update(group)
         self._hooks.update(group)
         if self.client is not None:
@@ -454,8 +457,9 @@ class TaskController:
         return self._is_assigned and self._record.desired <= TaskState.COMPLETE and self._container.is_running
 
     async def _publish_ports(self) -> None:
-        await self._context.network.publish(self.task_id, published_ports(self._record.accepted))
-        self._are_ports_open = True
+        accepted = self._record.accepted
+        await self._context.network.publish(self.task_id, published_ports(accepted))
+        self._are_ports_open, self._ports_as_published = True, accepted.ports
 
     async def _unpublish_ports(self) -> None:
         await self._context.network.unpublish(self.task_id)

@@ -57,7 +57,8 @@ class TaskRecord:
     def update_assignment(self, assignment: AcceptedTask) -> None:
         """Apply a new version of the assignment. The desired state never moves backwards.
 
-        A task's spec never changes either, except for files that are replaced in place.
+        A task's spec never changes either, except for files that are replaced in place. Its ports may become private or
+        public.
         """
         before = self.accepted
         if assignment.task.desired_state > before.task.desired_state:
@@ -77,6 +78,8 @@ class TaskRecord:
             self.accepted = replace(self.accepted, task=replace(self.accepted.task, keeps_volumes=True))
         if replaced := _with_files(before.spec, assignment.spec):
             self.accepted = replace(self.accepted, spec=replaced)
+        if assignment.ports != before.ports:
+            self.accepted = replace(self.accepted, ports=assignment.ports)
         if self.accepted != before:
             self._persist()
 

@@ -13,6 +13,7 @@ from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.firewall import fail_closed, rules
 from pyswarm.worker.network.firewall.ip_forwarding import ForwardingTracker
+from pyswarm.worker.network.firewall.private_ports import PrivateAccess
 from pyswarm.worker.network.firewall.rules import TABLE, Members, Policy
 from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, LOCAL_BRIDGE_GROUP, MESH, Family
 from pyswarm.worker.network.host.ports import BoundPort
@@ -47,6 +48,7 @@ class Firewall:
         self._forwarding.observe()
         self._local_bridges: tuple[int, ...] = ()
         self._bound_ports: frozenset[BoundPort] = frozenset()
+        self.private_access = PrivateAccess()
         self._policy: Policy | None = None
         self._members: Members | None = None
         """What the kernel's sets hold; None while the table has to be rewritten."""
@@ -84,6 +86,11 @@ class Firewall:
     def protect_ports(self, bound_ports: Collection[BoundPort]) -> None:
         """Set the ports that are published on one address."""
         self._bound_ports = frozenset(bound_ports)
+        self._converge_table()
+
+    def restrict_ports(self, access: PrivateAccess) -> None:
+        """Set the private ports. Call it before such a port opens, and after it has closed."""
+        self.private_access = access
         self._converge_table()
 
     def protect_bridges(self, ifindexes: Collection[int]) -> None:
@@ -145,8 +152,9 @@ class Firewall:
 
     def _desired_members(self) -> Members:
         if not self._bound_ports:
-            return Members()
-        return Members(rules.interface_bound(self._bound_ports, self._rtnetlink.addresses(), self._rtnetlink.links()))
+            return Members(private=self.private_access)
+        bound_ports = rules.interface_bound(self._bound_ports, self._rtnetlink.addresses(), self._rtnetlink.links())
+        return Members(bound_ports, self.private_access)
 
     def _update_sets(self, old: Members, new: Members) -> bool:
         try:

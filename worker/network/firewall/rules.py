@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from pyswarm.worker.kernel.rtnetlink import Address, Link
 from pyswarm.worker.kernel.scripts import Table, elements, table_definition
+from pyswarm.worker.network.firewall.private_ports import PrivateAccess
 from pyswarm.worker.network.host.ipam import SUBNET6, gateway_of
 from pyswarm.worker.network.host.path_addresses import path_address
 from pyswarm.worker.network.host.plan import (
@@ -22,7 +23,7 @@ from pyswarm.worker.network.host.plan import (
     MESH,
     Family,
 )
-from pyswarm.worker.network.host.ports import BoundPort
+from pyswarm.worker.network.host.ports import PROTOCOLS, BoundPort
 
 TABLE = Table("inet", "pyswarm_firewall")
 
@@ -31,6 +32,12 @@ GUEST_LINK_KINDS = ("bridge", "openvswitch", "tun", "wireguard", "ovpn", "ovpn-d
 
 _LIBVIRT_BRIDGES = "virbr*"
 """libvirt has routed networks, and its own rules decide what may enter them."""
+
+_PRIVATE_SOURCES = {
+    IPV4: "10.0.0.0/8, 100.64.0.0/10, 169.254.0.0/16, 172.16.0.0/12, 192.168.0.0/16",
+    IPV6: "fc00::/7, fe80::/10",
+}
+"""The clients of a private port, besides the nodes. The rule sees an IPv6 client's own address: NAT64 comes later."""
 
 _NFPROTO = {IPV4: "ipv4", IPV6: "ipv6"}
 
@@ -45,9 +52,10 @@ class Policy(NamedTuple):
 
 
 class Members(NamedTuple):
-    """The contents of the sets: the ports from `interface_bound`."""
+    """The contents of the sets: the ports from `interface_bound`, and the private ones."""
 
     bound_ports: frozenset[BoundPort] = frozenset()
+    private: PrivateAccess = PrivateAccess()
 
 
 def table(name: Table, policy: Policy, members: Members) -> str:
@@ -65,6 +73,23 @@ def table(name: Table, policy: Policy, members: Members) -> str:
     blocks = {
         "set bound_ip": ["type ipv4_addr . inet_proto . inet_service"],
         "set bound_ip6": ["type ipv6_addr . inet_proto . inet_service"],
+        "set private_ports": ["type inet_proto . inet_service"],
+        "set nodes_ip": ["type ipv4_addr"],
+        "set nodes_ip6": ["type ipv6_addr"],
+        "chain private_clients": [
+            *(f"{family.nft_name} saddr {{ {_PRIVATE_SOURCES[family]} }} return" for family in FAMILIES),
+            *(f"{family.nft_name} saddr @nodes_{family.nft_name} return" for family in FAMILIES),
+            f"iifgroup {LOCAL_BRIDGE_GROUP} return",
+            # An entry node gives some of its own clients a path address, and refuses one from outside itself.
+            f'iifname "{MESH}" ip saddr {mesh}/4 return',
+            "ct state new reject with icmpx admin-prohibited",
+            "drop",
+        ],
+        # Both the entry node and the task's node check, so neither depends on the other's view being current.
+        "chain published": [
+            f"meta l4proto {protocol} meta l4proto . ct original proto-dst @private_ports goto private_clients"
+            for protocol in PROTOCOLS
+        ],
         "chain new_connections": [
             "type nat hook prerouting priority -110; policy accept;",
             f'iifname {{ "lo", "{BRIDGE}", "{MESH}" }} accept',
@@ -102,6 +127,7 @@ def table(name: Table, policy: Policy, members: Members) -> str:
         "chain forward": [
             "type filter hook forward priority filter - 10; policy accept;",
             f'iifname "{BRIDGE}" accept',
+            f'oifname {{ "{BRIDGE}", "{MESH}" }} ct direction original ct status dnat jump published',
             f'oifname "{BRIDGE}" goto to_containers',
             f'oifname "{MESH}" ct status dnat accept',
             f'oifname "{MESH}" drop',
@@ -133,6 +159,10 @@ def update(name: Table, *, old: Members, new: Members) -> str:
         for port in sorted(these.bound_ports - others.bound_ports):
             family = IPV6 if ":" in port.address else IPV4
             lines.append(elements(verb, name, f"bound_{family.nft_name}", [" . ".join(map(str, port))]))
+        private_ports = sorted(these.private.ports - others.private.ports)
+        lines.append(elements(verb, name, "private_ports", (f"{kind} . {number}" for kind, number in private_ports)))
+        for address in sorted(these.private.node_addresses - others.private.node_addresses):
+            lines.append(elements(verb, name, "nodes_ip6" if ":" in address else "nodes_ip", [address]))
     return "".join(lines)
 
 

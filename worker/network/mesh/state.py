@@ -16,6 +16,7 @@ from pyswarm.worker.network.host.path_addresses import NUMBER_MAX
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4
 from pyswarm.worker.network.host.ports import Port, is_valid_protocol
 from pyswarm.worker.network.mesh.engine_ports import EnginePort, engine_port_of
+from pyswarm.worker.network.mesh.merged_shares import MergedShares
 from pyswarm.worker.network.mesh.slots import Slots
 from pyswarm.worker.network.model.tunnel_addressing import tunnel_overhead_bytes
 from pyswarm.worker.network.model.views import Delta
@@ -51,6 +52,7 @@ class MeshState:
         self._publishes_ipv6 = publishes_ipv6
         self._other_family_peers: dict[int, Peer] = {}
         self._shares: dict[int, dict[tuple[str, int], Share]] = {}
+        self._merged_shares = MergedShares()
         self._mtus: Counter[int] = Counter()
         self._ipv6_shares = 0
         self._host_ports: frozenset[Port] = frozenset()
@@ -86,7 +88,7 @@ class MeshState:
 
     def apply(self, shares: Iterable[Delta[Share]], peers: Iterable[Delta[Peer]]) -> MeshDiff:
         diff = _empty_diff()
-        for old, new in shares:
+        for old, new in self._merged_shares.apply(shares):
             share = new or old
             assert share is not None, "a delta has an old or a new value"
             self._ipv6_shares += self._is_open_for_ipv6(new) - self._is_open_for_ipv6(old)

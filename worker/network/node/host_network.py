@@ -43,6 +43,8 @@ log = get_logger(__name__)
 
 T = TypeVar("T")
 
+_NO_VIEWS = Views()
+
 RESYNC_SECONDS = 4.0
 """How often to check whether other programs changed the host's rules; damage must be repaired within five seconds."""
 
@@ -127,10 +129,13 @@ class NodeNetwork:
         if task_id in self._addresses.held and options != previous:
             self._addresses.assign(task_id, self.address_of(task_id), options)
 
-    async def start(self, expected: Mapping[str, Ports], sandboxes: Collection[Sandbox] = ()) -> None:
+    async def start(
+        self, expected: Mapping[str, Ports], sandboxes: Collection[Sandbox] = (), *, stored_views: Views = _NO_VIEWS
+    ) -> None:
         """Create the bridge, keep the `expected` tasks (open ports by id) and the `sandboxes`, and remove the rest.
 
-        The rules are replaced by ones with the same ports, so a restart of the worker interrupts no traffic.
+        The rules are replaced by ones with the same ports, so a restart of the worker interrupts no traffic. The
+        `stored_views` say which of the mesh's ports stay private until the first `converge`.
         """
         for sandbox in sandboxes:
             self._addresses.assign(sandbox.id, sandbox.address, sandbox.attach_options)
@@ -138,11 +143,11 @@ class NodeNetwork:
         self._published = {task_id: ports for task_id, ports in expected.items() if ports and task_id in members}
         # Do this first, so that the new firewall protects the same addresses as the previous worker's.
         await self._run(lambda: self._recreate_host_side().start_standalone(sandboxes))
-        await self._run(lambda: self._side.start(members, expected))
+        await self._run(lambda: self._side.start(members, expected, self._views or stored_views))
         self._is_started = True
         if (views := self._views) is not None:
             try:
-                await self._run(lambda: self._side.mesh.converge(views))
+                await self._run(lambda: self._side.converge(views))
             except (SwarmError, OSError) as error:  # the next resync retries
                 log.warning("failed to check or restore the node's rules", reason=str(error))
         await self._detach_all_except({*expected, *(sandbox.id for sandbox in sandboxes)})
@@ -286,14 +291,14 @@ class NodeNetwork:
         self._views = views
         self._has_engine_changes.set()
         if self._is_started:
-            await self._run(lambda: self._side.mesh.converge(views))
+            await self._run(lambda: self._side.converge(views))
 
     async def follow(self, views: Views, changes: Changes) -> None:
         self._views = views
         if changes.place or has_engine_shares(changes):
             self._has_engine_changes.set()
-        if self._is_started and (changes.shares or changes.mesh_peers or changes.place):
-            await self._run(lambda: self._side.mesh.follow(views, changes))
+        if self._is_started and (changes.shares or changes.peers or changes.mesh_peers or changes.place):
+            await self._run(lambda: self._side.follow(views, changes))
 
     async def set_reached(self, reached: frozenset[int]) -> None:
         """Tell the mesh which peers answer through its tunnel. Call it after `start`, which resets them."""

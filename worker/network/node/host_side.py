@@ -11,10 +11,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+from pyswarm.proto.model.spec import without_privacy
 from pyswarm.worker.kernel import dumps, sysctls
 from pyswarm.worker.kernel.nft_monitor import MonitoredPacketFilter
 from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.firewall.firewall import Firewall, FirewallSettings
+from pyswarm.worker.network.firewall.private_ports import PrivateAccess, PrivatePorts
 from pyswarm.worker.network.firewall.rules import TABLE as FIREWALL_TABLE
 from pyswarm.worker.network.host import isolation, listeners, nat64
 from pyswarm.worker.network.host.bridge import Bridge
@@ -39,6 +41,7 @@ from pyswarm.worker.network.host.stale_flows import TrackedFlows
 from pyswarm.worker.network.mesh.mesh import Mesh
 from pyswarm.worker.network.mesh.rules import TABLES as MESH_TABLES
 from pyswarm.worker.network.model.container_links import Ports
+from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.repair.periodic_repair import log_restored, run_all
 from pyswarm.worker.network.standalone.host_access import HostAccess
 from pyswarm.worker.network.standalone.sandbox import Sandbox
@@ -73,6 +76,7 @@ class AttachedTask(NamedTuple):
     def port_targets(self, ports: Ports, *, publishes_ipv6: bool) -> PortTargets:
         if not self.address:
             return _NO_PORTS
+        ports = [(without_privacy(protocol), published, target) for protocol, published, target in ports]
         translatable = [port for port in ports if publishes_ipv6 and port[0] in nat64.PROTOCOLS]
         targets = opened(ports, self.address, has_ipv6=self.options.has_ipv6)
         return targets | opened(translatable, self.address, has_ipv6=True)
@@ -127,6 +131,7 @@ class HostSide:
         self.forwarding = ForwardingProbe(self.bridge.rtnl, self._filter)
         self._settings = settings
         self._local_bridges: LocalBridges | None = None
+        self._private_ports = PrivatePorts()
         self._opened: dict[str, PortTargets] = {}
         self._data_address = settings.data_path.address
         self._last_opened: dict[str, PortTargets] = {}
@@ -155,8 +160,12 @@ class HostSide:
         blocked = self.forwarding.blocked
         return (*self.mesh.problems, *self._rules.problems(), *(() if all(blocked) else blocked.problems()))
 
-    def start(self, members: Mapping[str, AttachedTask], ports: Mapping[str, Ports]) -> None:
-        """Take over the previous worker's tasks and their open ports."""
+    def start(self, members: Mapping[str, AttachedTask], ports: Mapping[str, Ports], views: Views) -> None:
+        """Take over the previous worker's tasks and their open ports. Its mesh still forwards according to `views`."""
+        self._private_ports.converge(views)
+        for task_id, task_ports in ports.items():
+            self._private_ports.set_task(task_id, task_ports)
+        self._restrict_ports()
         self._firewall.converge(self.bridge.subnets)
         has_kernel_ipv6 = sysctls.has_ipv6()  # the machine may since have booted without IPv6
         members = {id: member for id, member in members.items() if has_kernel_ipv6 or not member.options.has_ipv6}
@@ -204,7 +213,7 @@ class HostSide:
         This neither blocks nor changes anything, so the event loop may call it.
         """
         for protocol, number, _ in ports:
-            port = Port(IPV4, protocol, number)
+            port = Port(IPV4, without_privacy(protocol), number)
             if not self._rules.open_ports.targets(port):
                 listeners.probe(port.unbound.protocol, number, port.loopback_address)
 
@@ -215,10 +224,37 @@ class HostSide:
             self._ensure_ipv6_gateway()
             self._rules.ensure_ipv6()
             self.bridge.veths.enable_nat64(host_link(task_id))
+        if self._private_ports.set_task(task_id, ports):
+            self._restrict_ports()
         self._set_targets(task_id, desired, member.set_members(desired))
 
     def close_ports(self, task_id: str) -> None:
         self._set_targets(task_id, _NO_PORTS, frozenset())
+        if self._private_ports.set_task(task_id, ()):
+            self._restrict_ports()
+
+    def converge(self, views: Views) -> None:
+        """Do a full resync of the mesh and the private ports with `views`."""
+        self._private_ports.converge(views)
+        self._change_mesh(partial(self.mesh.converge, views))
+
+    def follow(self, views: Views, changes: Changes) -> None:
+        """Apply `changes`, which led to `views`."""
+        if self._private_ports.follow(views, changes):
+            self._change_mesh(partial(self.mesh.follow, views, changes))
+        else:
+            self.mesh.follow(views, changes)
+
+    def _change_mesh(self, change: Callable[[], None]) -> None:
+        """Keep the ports private that are so before or after the change, until the mesh has made it."""
+        before, after = self._firewall.private_access, self._private_ports.access()
+        both = PrivateAccess(before.ports | after.ports, before.node_addresses | after.node_addresses)
+        self._firewall.restrict_ports(both)
+        change()
+        self._firewall.restrict_ports(after)
+
+    def _restrict_ports(self) -> None:
+        self._firewall.restrict_ports(self._private_ports.access())
 
     def _set_targets(self, task_id: str, desired: PortTargets, set_members: frozenset[SetMember]) -> None:
         previous = self._opened.pop(task_id, _NO_PORTS)

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from pyswarm.common.values.ports import LOOPBACK, PROTOCOLS
+from pyswarm.proto.model.spec import without_privacy
 from pyswarm.worker.network.host.ports import Target
 from pyswarm.worker.network.node.host_network import NodeNetwork
 from pyswarm.worker.network.standalone.access_rules import LOOPBACK6, ProxiedPort
@@ -28,7 +29,7 @@ async def relay_service_ports(host: NodeNetwork, proxy: PortProxy) -> None:
     while True:
         await host.has_changed.wait()
         host.has_changed.clear()
-        served = set(host.served_ports())
+        served = {(without_privacy(protocol), number) for protocol, number in host.served_ports()}
         in_use = await host.listening_at_loopback6({protocol for protocol, _ in served}.intersection(PROTOCOLS))
         own = {(protocol, number) for (protocol, _), number in redirects.items()}
         if (ports := relayed_ports(served - (in_use - own))) != applied:

@@ -20,6 +20,7 @@ from pyswarm.manager.core.dispatcher.networks.mesh import (
     ingress_ports,
     is_entry,
     is_published_for_ipv6,
+    needs_mesh_view,
 )
 from pyswarm.manager.core.dispatcher.networks.task_names import is_waiting
 from pyswarm.manager.core.dispatcher.networks.views import (
@@ -81,14 +82,14 @@ def of_task(snapshot: Snapshot, task_id: str) -> Contribution | None:
     if node.description.runtime == DOCKER_RUNTIME:
         return _of_engine_task(task, revision, node)
     networks = tuple([id for id in addresses_of(task, revision) if snapshot.find(Network, id) is not None])
-    ports = ingress_ports(revision.task_template, revision.ports) if revision.ports and has_mesh(node) else ()
-    topics = (*networks, MESH) if ports else networks
+    is_in_mesh = revision.ports and has_mesh(node) and needs_mesh_view(revision.task_template, revision.ports)
+    topics = (*networks, MESH) if is_in_mesh else networks
     if not topics:
         return None
     if (peer := reachable_peer(node)) is None:
         return Contribution(node.id, topics, service_id=task.service_id)
     endpoints = endpoints_of(task, revision, node)
-    served = ports if is_ready(task) else ()
+    served = ingress_ports(revision.task_template, revision.ports) if is_in_mesh and is_ready(task) else ()
     has_ipv6 = bool(served) and is_published_for_ipv6(snapshot, revision.task_template)
     on_networks = {id: endpoints[id] for id in networks if has_route(snapshot, task, endpoints[id].address)}
     slot, waiting = named_slot(task, revision), None

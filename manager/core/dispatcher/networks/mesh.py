@@ -4,7 +4,7 @@ A node whose description lacks `has_mesh` is not a member and serves only its ow
 Engine is not a member either, but the entry nodes forward connections to its address.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 
 from pyswarm.common.rules.node_support.agent_features import IPV6_PORTS
@@ -19,7 +19,7 @@ from pyswarm.proto.model.spec import ClusterSpec, PortConfig, TaskSpec
 from pyswarm.proto.model.states import PublishMode
 
 Port = tuple[str, int]
-"""`PortConfig.bound_protocol` and the number that is published. Older agents skip a share with a loopback address."""
+"""`PortConfig.bound_protocol` and the number that is published. An agent skips a share with an unknown restriction."""
 
 _is_remote_host = lru_cache(maxsize=1024)(is_remote_host_address)
 
@@ -34,6 +34,11 @@ def ingress_ports(template: TaskSpec, ports: Iterable[PortConfig]) -> tuple[Port
         if p.published_port and p.publish_mode is PublishMode.INGRESS
     }
     return tuple(sorted(published))
+
+
+def needs_mesh_view(template: TaskSpec, ports: Sequence[PortConfig]) -> bool:
+    """A private port needs it in host mode too: the mesh's peers are the nodes that the port admits."""
+    return any(port.is_private for port in ports) or bool(ingress_ports(template, ports))
 
 
 def is_published_for_ipv6(snapshot: Snapshot, template: TaskSpec) -> bool:

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from pyswarm.common.rules.tasks.slot_health import is_ready
 from pyswarm.manager.core.dispatcher.networks.contribution import MESH, Contribution, of_attachment, of_entry, of_task
-from pyswarm.manager.core.dispatcher.networks.mesh import accepts_ipv6, engine_node_of, has_mesh, ingress_ports
+from pyswarm.manager.core.dispatcher.networks.mesh import accepts_ipv6, engine_node_of, has_mesh, needs_mesh_view
 from pyswarm.manager.core.dispatcher.networks.slot_names import SlotNames
 from pyswarm.manager.core.dispatcher.networks.topics import Topics
 from pyswarm.manager.core.dispatcher.networks.views import (
@@ -293,11 +293,11 @@ def _node_view_fields(node: Object | None) -> tuple[object, ...]:
 def _is_networked(revision: Object | None) -> bool:
     if not isinstance(revision, Revision):
         return False
-    return bool(revision.task_template.networks or ingress_ports(revision.task_template, revision.ports))
+    return bool(revision.task_template.networks or needs_mesh_view(revision.task_template, revision.ports))
 
 
 def _publishes(service: Service | None) -> bool:
-    return service is not None and bool(ingress_ports(service.spec.task_template, service.ports))
+    return service is not None and needs_mesh_view(service.spec.task_template, service.ports)
 
 
 def _is_in_mesh(contribution: Contribution | None) -> bool:

@@ -26,6 +26,7 @@ from pyswarm.manager.core.hooks import Hooks, checked
 from pyswarm.manager.core.orchestrator.moves.placement_violations import how_to_enforce, placement_violations
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.updates.outdated import Outdated, updates_start_first
+from pyswarm.manager.core.orchestrator.updates.port_privacy import privacy_changes
 from pyswarm.manager.core.orchestrator.updates.progress import (
     UpdateProgress,
     allowed_by_canary,
@@ -385,6 +386,7 @@ def start_rollback(snapshot: Snapshot, service: Service, *, now: float, why: str
     expected = [Expect("network", network.id, network.version) for network in networks_of(snapshot, spec.task_template)]
     _, *others = checked(hooks, snapshot, (Update(rolled_back), *restored, *proxy_network))
     extra = (Create(revision_for(snapshot, rolled_back)), *scale_changes(snapshot, rolled_back), *others, *expected)
+    extra += tuple(privacy_changes(snapshot, rolled_back, stored=service))
     return UpdateStep(rolled_back, extra=extra, why=f"rolling back: {why}")
 
 

@@ -355,7 +355,7 @@ def test_a_job_runs_all_its_tasks_at_once_by_default(pyswarm: Any, control: Any)
         (["create", "--max-concurrent", "2", "web"], 1, "max-concurrent can only be used with replicated-job mode"),
         (["create", "--mount", "type=nfs,target=/a", "web"], 1, 'mount type "nfs" is not supported yet'),
         (["create", "--mount", "typ=bind", "web"], 1, 'invalid option "typ=bind"'),
-        (["create", "-p", "1.2.3.4:80:80", "web"], 1, 'port "1.2.3.4:80:80" includes a host address'),
+        (["create", "-p", "1.2.3.4:80:80", "web"], 1, "cannot be published only on 1.2.3.4"),
         (["create", "-p", "published=80", "web"], 1, "has no target"),
         (["create", "-p", "target=80,mode=x", "web"], 1, 'unknown port mode "x"'),
         (["create", "-l", "=x", "web"], 1, 'invalid label "=x"'),

@@ -64,32 +64,21 @@ def test_an_existing_network_must_be_as_closed_as_the_file_says(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("entry", "address"),
-    [
-        ("'127.0.0.1:5432:5432'", "127.0.0.1"),
-        ("'100.64.0.7::5432'", "100.64.0.7"),
-        ("'[::1]:80:80'", "::1"),
-        ("'::1:80:80'", "::1"),
-        ("{target: 80, host_ip: 127.0.0.1}", "127.0.0.1"),
-    ],
-)
-def test_a_port_for_one_address_is_not_opened(pyswarm: Any, tmp_path: Path, entry: str, address: str) -> None:
+def test_a_port_for_one_address_of_the_network_is_not_opened(pyswarm: Any, tmp_path: Path) -> None:
     with live_manager(pyswarm.paths.manager_socket) as live:
-        result = deploy(pyswarm, tmp_path, f"ports: [{entry}]")
+        result = deploy(pyswarm, tmp_path, "ports: ['100.64.0.7::5432']")
         assert result.status == 1
-        assert f"s_web cannot publish a port only on {address}" in result.err
-        assert "firewall" in result.err
+        assert "cannot be published only on 100.64.0.7" in result.err
+        assert "com.pyswarm.ports.private" in result.err
         assert live.snapshot.count("service") == 0
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("port", ["5432:5432", ":5432"])
-def test_a_port_that_an_earlier_release_opened_stays_with_a_warning(pyswarm: Any, tmp_path: Path, port: str) -> None:
-    with live_manager(pyswarm.paths.manager_socket):
-        assert deploy(pyswarm, tmp_path, f"ports: ['0.0.0.0:{port}']").status == 0
-        result = deploy(pyswarm, tmp_path, f"ports: ['127.0.0.1:{port}']")
-        assert result.status == 0
-        assert "the address 127.0.0.1 is ignored" in result.err
-        assert "is unchanged" in result.out
-        assert deploy(pyswarm, tmp_path, f"ports: ['127.0.0.1:{port}', '127.0.0.1:81:81']").status == 1
+@pytest.mark.parametrize(
+    "entry", ["'127.0.0.1:80:80'", "'[::1]:80:80'", "'::1:80:80'", "{target: 80, published: 80, host_ip: 127.0.0.1}"]
+)
+def test_a_loopback_address_closes_a_public_port_until_it_is_removed(pyswarm: Any, tmp_path: Path, entry: str) -> None:
+    with live_manager(pyswarm.paths.manager_socket) as live:
+        for ports, host_ip in (("'80:80'", ""), (entry, "127.0.0.1"), ("'80:80'", "")):
+            assert deploy(pyswarm, tmp_path, f"ports: [{ports}]").status == 0
+            assert [port.host_ip for port in live.snapshot.service_by_name("s_web").ports] == [host_ip]

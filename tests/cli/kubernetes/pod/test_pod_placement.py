@@ -116,7 +116,7 @@ def test_a_pod_on_the_hosts_network_is_warned_that_it_cannot_resolve_services() 
         ("", pod_affinity("podAffinity", "absent"), "must match exactly one workload in the input, but matches 0"),
         ("", "dnsPolicy: None", "dnsConfig.nameservers is missing"),
         ("", f"subdomain: {'d' * 20}, setHostnameAsFQDN: true", "longer than the kernel's limit"),
-        ("ports: [{containerPort: 1, hostPort: 1, hostIP: 127.0.0.1}]", "", 'hostIP "127.0.0.1" is not supported'),
+        ("ports: [{containerPort: 1, hostPort: 1, hostIP: 127.0.0.1}]", "hostNetwork: true", "has no effect"),
         ("ports: [{containerPort: 1, protocol: SCTP}]", "", "SCTP is not supported"),
     ],
 )

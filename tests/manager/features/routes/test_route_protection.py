@@ -133,6 +133,18 @@ def test_other_ways_to_the_protected_port_are_reported(spec: ServiceSpec, warnin
     assert [warning in text for text in protection_warnings(Snapshot(), [spec])] == [True] * bool(warning)
 
 
+async def test_a_published_port_beside_a_password_must_say_who_may_connect():
+    api, port = await RouteApi.start(), PortConfig(target_port=8000, published_port=8000)
+    with pytest.raises(InvalidArgument, match="also publishes port 8000, which bypasses the protection"):
+        await api.deploy("shop", web(ADMIN, ports=(port,)), users())
+    await api.deploy("shop", web(ADMIN, ports=(replace(port, host_ip="127.0.0.1"),)), users())
+
+    unstated = web(ADMIN, ports=(port,))
+    await api.update(replace(unstated, labels={**unstated.labels, "com.pyswarm.ports.public": "8000"}))
+    with pytest.raises(InvalidArgument, match="bypasses the protection"):
+        await api.update(unstated)
+
+
 async def test_a_stack_rollback_warns_of_the_routes_that_it_opens():
     api = await RouteApi.start()
     await api.deploy("shop", web(SITE), users())
