@@ -50,11 +50,16 @@ def with_host_cgroups(command: Sequence[str], *, description: str) -> list[str]:
         enter += ["--property=Delegate=yes", f"--description={description}", "env", "--unset=XDG_RUNTIME_DIR"]
         mounts.append(f"mount -t cgroup2 cgroup2 {CGROUP_ROOT}")
         # A cgroup with a process cannot enable controllers, and the host cannot move this one: it does not see its pid.
-        mounts += [f"mkdir {CGROUP_ROOT}/init", f"echo $$ > {CGROUP_ROOT}/init/cgroup.procs"]
+        mounts += [f"mkdir {CGROUP_ROOT}/init", _enter_cgroup(CGROUP_ROOT / "init")]
     else:
-        enter = _after_shell_commands([f"echo $$ > {shlex.quote(str(top))}/cgroup.procs" for top in hierarchies()])
+        enter = _after_shell_commands([_enter_cgroup(top) for top in hierarchies()])
         mounts += [_mount_v1_hierarchy(top.parent) for top in hierarchies()]
     return [*enter, "unshare", "--cgroup", *_after_shell_commands(mounts), *command]
+
+
+def _enter_cgroup(cgroup: Path) -> str:
+    """Return a shell command. The kernel reads 0 as the writer; systemd-run 258 and later would turn `$$` into `$`."""
+    return f"echo 0 > {shlex.quote(str(cgroup))}/cgroup.procs"
 
 
 def _mount_v1_hierarchy(mount_point: Path) -> str:
