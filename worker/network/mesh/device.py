@@ -137,8 +137,10 @@ class MeshDevice:
         prefix = path_address(family, entry=config.end.number, node=node)
         # Packets forwarded to this node have the same mark as its replies, but must reach the bridge.
         subnets = [(str(net.network_address), net.prefixlen) for net in (config.subnets if is_ipv4 else [SUBNET6])]
+        # systemd-networkd deletes other programs' routes that have no link, unless their protocol is the kernel's.
+        throw_route = Route("", 0, table=table, kind=_THROW, protocol=rtnetlink.KERNEL_PROTOCOL)
         return [
-            *(Route(address, length, table=table, kind=_THROW) for address, length in subnets),
+            *(throw_route._replace(destination=address, prefix_length=length) for address, length in subnets),
             reply_route._replace(table=table),
             reply_route._replace(destination=prefix, prefix_length=prefix_length),
         ]

@@ -317,6 +317,12 @@ def test_what_others_remove_of_the_mesh_is_restored_at_the_next_resync(
     assert [ask(mesh.client, address, 8014)[0] for address in (first.address, first.address6)] == ["only"] * 2
 
 
+def test_the_routes_without_a_link_have_the_protocol_that_networkd_spares(mesh: Machines):
+    routes = mesh.nodes[0].machine.ip("-details", "route", "show", "table", "all", "type", "throw").splitlines()
+    assert routes
+    assert [route for route in routes if "proto kernel" not in route] == []
+
+
 def test_mesh_traffic_passes_a_firewall_that_drops_forwarded_packets(mesh: Machines):
     first = mesh.nodes[0]
     table = "table {0} filter {{ chain FORWARD {{ type filter hook forward priority 0; policy {1}; }}; }}; "
