@@ -14,6 +14,7 @@ from pyswarm.cli.commands.projects.plan import UpOptions
 from pyswarm.cli.commands.projects.up import Questions, attempt_up, describe_uploads
 from pyswarm.cli.commands.projects.up_result import UpResult
 from pyswarm.cli.commands.projects.written_files import describe_loss
+from pyswarm.cli.compose.loader.limits import DEPTH_MAX, VALUES_MAX
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.projects.discovery import STDIN, compose_file_above
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
@@ -41,6 +42,7 @@ def load(
         # The default would be the current folder's name, and so replace the stack of that folder's own project.
         if not (name or source.get("name")):
             raise InvalidArgument("a project that is a dict needs a name", remedy='Add one, as in name="shop".')
+        _check_size(source)
         text = json.dumps(source, indent=1, ensure_ascii=False, default=_json_value)
         return load_project(replace(options, files=(STDIN,), stdin_text=text))
 
@@ -56,6 +58,24 @@ def load(
     if file := compose_file_above(path):
         raise InvalidArgument(f'the folder "{path}" has no Compose file', remedy=f'Add one, or did you mean "{file}"?')
     return load_project(replace(options, directory=path))
+
+
+def _check_size(project: Mapping[str, Any]) -> None:
+    """Apply the limits of a file before the text exists: lists that share their items can expand to any size."""
+    counts: dict[int, tuple[object, int]] = {}  # holds each value, so that no other gets its id
+
+    def count(value: object, depth: int) -> int:
+        if not isinstance(value, Mapping | list | tuple):
+            return 1
+        if depth > DEPTH_MAX:
+            raise InvalidArgument(f"the project is nested deeper than {DEPTH_MAX} levels", remedy="Flatten it.")
+        if id(value) not in counts:
+            items = value.values() if isinstance(value, Mapping) else value
+            counts[id(value)] = value, 1 + sum(count(item, depth + 1) for item in items)
+        return counts[id(value)][1]
+
+    if count(project, 1) > VALUES_MAX:
+        raise InvalidArgument(f"the project has more than {VALUES_MAX:,} values", remedy="Split it into several.")
 
 
 def _json_value(value: object) -> object:
