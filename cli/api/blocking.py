@@ -20,6 +20,9 @@ from pyswarm.proto.errors import FailedPrecondition
 P = ParamSpec("P")
 T = TypeVar("T")
 
+_READ_AHEAD_ITEMS = 1000
+"""A stream's items reach the caller's thread in batches, because a handover takes as long as reading a hundred."""
+
 _deadline = ContextVar("pyswarm_deadline", default=math.inf)
 
 
@@ -41,10 +44,8 @@ def _iterating(
 ) -> Callable[Concatenate["BlockingClient", P], Iterator[T]]:
     @functools.wraps(method)
     def iterate(self: "BlockingClient", /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
-        # When the caller drops this generator, asyncio closes the stream on the loop.
-        stream = method(self._session.client, *args, **kwargs)
-        while (item := self._session.run(lambda: anext(stream, None))) is not None:
-            yield item
+        # As a generator, it keeps the client from being collected while the caller iterates.
+        yield from self._session.iterate(method(self._session.client, *args, **kwargs))
 
     return iterate
 
@@ -143,6 +144,25 @@ class _Session:
             raise
 
     def run(self, action: Callable[[], Awaitable[T]]) -> T:
+        with self._started(action) as call:
+            return call.result(deadline=_deadline.get())
+
+    def iterate(self, stream: AsyncIterator[T]) -> Iterator[T]:
+        queue: asyncio.Queue[T | None] = asyncio.Queue(_READ_AHEAD_ITEMS)
+        with self._started(lambda: _fill(queue, stream)) as reader:
+            try:
+                while True:
+                    for item in self.run(lambda: _take_all(queue)):
+                        if item is None:
+                            reader.result()  # raises what has ended the stream
+                            return
+                        yield item
+            finally:
+                reader.cancel()
+
+    @contextmanager
+    def _started(self, action: Callable[[], Awaitable[T]]) -> Iterator[Call[T]]:
+        """Start a call that `close` cancels."""
         if self._closed.is_set():
             raise _closed_error()
         if self._connection.future.done():
@@ -155,7 +175,7 @@ class _Session:
         if self._closed.is_set():
             call.cancel()  # `close` has run in another thread meanwhile, and may have missed this call
         try:
-            return call.result(deadline=_deadline.get())
+            yield call
         except concurrent.futures.CancelledError:
             raise _closed_error() from None
         finally:
@@ -183,6 +203,23 @@ async def _hold_open(settings: Settings, opened: concurrent.futures.Future[Clien
         if opened.done():
             raise
         opened.set_exception(error)
+
+
+async def _fill(queue: asyncio.Queue[T | None], stream: AsyncIterator[T]) -> None:
+    """Put the items into the queue, and None after the last one, also if the stream fails."""
+    try:
+        async for item in stream:
+            await queue.put(item)
+    except Exception:
+        await queue.put(None)
+        raise
+    await queue.put(None)
+
+
+async def _take_all(queue: asyncio.Queue[T]) -> list[T]:
+    """Wait for an item, and return it with all that are queued behind it."""
+    first = await queue.get()
+    return [first, *(queue.get_nowait() for _ in range(queue.qsize()))]
 
 
 def _closed_error() -> FailedPrecondition:

@@ -46,6 +46,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.timeouts import wait_shielded
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.printable import escape_text
+from pyswarm.common.rules.tasks.log_deduplication import split_into_lines
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, OutcomeUnknown, SwarmError, Unavailable
 from pyswarm.proto.model.objects import STACK_LABEL
@@ -268,9 +269,10 @@ class Client(ResourceClient):
         self, name: str, *, follow: bool = False, tail: int | None = None
     ) -> AsyncIterator[LogMessage]:
         """Yield one message for each log line of a service or task, as `pyswarm service logs` does."""
-        options = LogOptions(follow=follow, tail=-1 if tail is None else tail)
+        options = LogOptions(follow=follow, tail=-1 if tail is None else tail, in_pieces=True)
         async for message, _ in read_logs(self, *await find_log_sources(self, name), options):
-            yield message
+            for line in split_into_lines(message):
+                yield line
 
     async def follow_events(self, *kinds: str, since: float = 0.0) -> AsyncIterator[ClusterEvent]:
         """Yield events of these kinds (by default all) from the Unix time `since` (by default now), and reconnect."""

@@ -8,8 +8,10 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from lib.fakes.live_manager import LiveManager, live_manager
@@ -21,8 +23,10 @@ from pyswarm.cli.api.loop_thread import Call
 from pyswarm.cli.api.projects import load
 from pyswarm.cli.api.resources import ResourceClient
 from pyswarm.cli.commands.following import continues_in_background
-from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.states import Availability
+from pyswarm.proto.v1.logs_pb2 import LogMessage
+from pyswarm.proto.v1.types_pb2 import LogLines
 
 pytestmark = pytest.mark.long
 
@@ -123,6 +127,38 @@ def test_leaving_a_loop_closes_its_stream_and_closing_the_client_ends_it(
             reader.result()
     with pytest.raises(FailedPrecondition, match="closed"):
         client.nodes()
+
+
+def test_a_large_log_crosses_threads_in_batches_and_its_error_comes_last(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lines = [b"line %d" % number for number in range(5000)]
+
+    async def read_logs(*arguments: Any) -> AsyncIterator[tuple[LogMessage, None]]:
+        assert arguments[-1].in_pieces
+        yield LogMessage(task_id="t", pieces=[LogLines(stream="stdout", data=b"\n".join(lines))]), None
+        raise Unavailable("the logs are incomplete")
+
+    calls = Mock(wraps=Call)
+    monkeypatch.setattr("pyswarm.cli.api.client.find_log_sources", AsyncMock(return_value=([], [], None)))
+    monkeypatch.setattr("pyswarm.cli.api.client.read_logs", read_logs)
+    monkeypatch.setattr(blocking, "Call", calls)
+
+    stream = client.service_logs("web")
+    received = [(message.task_id, message.stream, message.data) for message in islice(stream, len(lines))]
+    with pytest.raises(Unavailable, match="incomplete"):
+        next(stream)
+
+    assert received == [("t", "stdout", line) for line in lines]
+    assert calls.call_count < 20
+
+
+def test_a_dict_whose_shared_lists_multiply_is_refused(client: Client) -> None:
+    nested: list[object] = ["x"]
+    for _ in range(40):
+        nested = [nested, nested]
+    with pytest.raises(InvalidArgument, match="more than 1,500,000 values"):
+        client.plan({**PROJECT, "x-nested": nested}, name="s")
 
 
 def test_a_node_is_labelled_drained_and_activated(client: Client) -> None:
