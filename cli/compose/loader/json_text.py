@@ -13,7 +13,7 @@ from typing import Any
 from pyswarm.cli.compose.document import FilePosition, Node, Scalar, Sequence, Table
 from pyswarm.cli.compose.loader.limits import DEPTH_MAX, VALUES_MAX, too_deep, too_large
 
-_TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[-+.\w]++|[\[{]')
+_TOKEN = re.compile(r'"[^"]*+"?|[-+.\w]++|[\[{]')
 _NOT_SPACE = re.compile(r"[^ \t\r\n]")
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 _DECODER = json.JSONDecoder(object_pairs_hook=tuple, parse_int=str)
@@ -44,8 +44,10 @@ class JsonParser:
 
     def documents(self) -> list[tuple[FilePosition, Node]]:
         """Return each top-level value with its position. Raises MalformedJson, and InvalidStackFile for a limit."""
+        # Without escaped quotes, a string ends at the next quote. The offsets stay the same.
+        unescaped = self._text.replace(r"\\", "__").replace(r"\"", "__")
         # `json` has no limit of its own, and a value takes far more memory than its text. Each has at most one key.
-        if excess := next(islice(_TOKEN.finditer(self._text), 2 * VALUES_MAX, None), None):
+        if excess := next(islice(_TOKEN.finditer(unescaped), 2 * VALUES_MAX, None), None):
             raise too_large(self._location(excess.start()), VALUES_MAX, "values")
 
         documents, end = [], 0
@@ -57,7 +59,7 @@ class JsonParser:
                 raise MalformedJson(FilePosition(self._file, error.lineno, error.colno), problem) from error
             except RecursionError as error:
                 raise too_deep(self._location(first.start())) from error
-            self._tokens = _TOKEN.finditer(self._text, first.start(), end)
+            self._tokens = _TOKEN.finditer(unescaped, first.start(), end)
             root = self._node(value, 0)
             documents.append((root.location, root))
         return documents

@@ -39,7 +39,8 @@ class Counted:
         self._look(text, pos)
         return self._pattern.search(text, pos)
 
-    def finditer(self, text: Any, pos: int = 0) -> Iterator[Any]:
+    def finditer(self, text: Any, pos: int = 0, endpos: int | None = None) -> Iterator[Any]:
+        text = text[:endpos]
         while pos <= len(text):
             self._look(text, pos)
             found = self._pattern.search(text, pos)

@@ -1,10 +1,10 @@
 """Following logs continues after a leader change: no line is lost or duplicated."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import pytest
+from lib.scale.sessions import time_passes
 from lib.sim.virtual_time import on_a_virtual_clock
 from lib.specs.builders import FakeClock
 
@@ -75,7 +75,7 @@ async def test_an_idle_stream_is_abandoned_only_if_no_manager_responds(
 
     async def ask(options: LogOptions) -> AsyncIterator[LogMessage]:
         asked.append(options)
-        await asyncio.sleep(seconds)
+        await time_passes(seconds)
         if len(asked) < 10:
             raise CHANGED
         yield line("a", 100)
