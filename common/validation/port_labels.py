@@ -46,7 +46,8 @@ def _label_problems(spec: ServiceSpec, key: str) -> Iterator[Problem]:
         yield Problem(f"label {key}: {error.message}", error.remedy)
         return
 
-    ports = spec.endpoint_spec.ports
+    # `compose run` keeps a service's labels, and replaces its ports.
+    ports = spec.endpoint_spec.ports if spec.task_template.one_off is None else ()
     if len(entries) > _ENTRIES_MAX:
         yield Problem(f"label {key} has more than {_ENTRIES_MAX} entries", "Combine them in ranges: 7000-7005.")
     elif entries and _LABELS[key] is not Access.PUBLIC and uses_host_network(spec.task_template):

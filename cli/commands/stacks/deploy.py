@@ -40,8 +40,10 @@ from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.output import echo_document
 from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.progress.follow import prepare_goal
-from pyswarm.cli.records import StackChange
+from pyswarm.cli.records import ServiceRow, StackChange
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.specs.port_access import usual_program
+from pyswarm.common.specs.port_notices import default_access_notices
 
 
 @click.command(
@@ -155,9 +157,17 @@ async def submit_stack(
     with explaining_refusals(request, policy):
         result = await client.deploy_stack(replace(stack_deploy, logins=logins))
     echo_warnings(warning for warning in result.warnings if warning not in unmet)
+    if any(usual_program(port) for spec in services for port in spec.endpoint_spec.ports):
+        echo_warnings(_port_notices(before=rows, after=await client.services(stack=name)))
     written = [c for c in result.changes if c.kind == "service" and c.action != "removed"]
     goals = [goals_by_name.get(c.name, Goal(c.id, c.name)) for c in written]
     if request.is_from_manifests:
         goals = [replace(goal, tolerates_crashes=True) for goal in goals]
     routed = {spec.name for spec in services if spec.endpoint_spec.routes}
     return result.changes, goals, routed
+
+
+def _port_notices(*, before: Sequence[ServiceRow], after: Sequence[ServiceRow]) -> list[str]:
+    """Unlike `up`, this command shows no plan that would name the ports which it keeps private."""
+    stored = {row.service.id: row.service for row in before}
+    return [text for row in after for text in default_access_notices(stored.get(row.service.id), row.service)]

@@ -7,7 +7,8 @@ from msgspec import Struct
 
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.ports import service_and_port
-from pyswarm.common.values.ports import with_host_ports
+from pyswarm.common.values.network_address import is_public
+from pyswarm.common.values.ports import LOOPBACK, with_host_ports
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import PortConfig
 from pyswarm.proto.model.states import PublishMode, TaskState
@@ -45,10 +46,11 @@ def endpoints_of(
     for service in sorted(services, key=lambda service: service.spec.name):
         name = service.spec.name
         for index, port in enumerate(service.ports):
-            if port.host_ip and not is_lab:
+            is_out_of_reach = port.host_ip or (port.is_private and is_public(cluster_host.strip("[]")))
+            if is_out_of_reach and not is_lab:
                 number = port.published_port or port.target_port
                 command = f"pyswarm service port-forward {name} {number}:{port.target_port}"
-                yield Endpoint(name, _url(port.host_ip, number, port), port.target_port, command)
+                yield Endpoint(name, _url(port.host_ip or LOOPBACK, number, port), port.target_port, command)
             elif port.publish_mode is PublishMode.HOST:
                 addresses = _host_mode_addresses(service, index, tasks, public_addresses or {})
                 urls = dict.fromkeys(_url(cluster_host if is_lab else host, number, port) for host, number in addresses)

@@ -10,9 +10,15 @@ from shlex import quote
 from msgspec import Struct
 
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.node_support.agent_features import CLUSTER_VOLUMES, required_features, unmet_requirements
+from pyswarm.common.rules.node_support.agent_features import (
+    CLUSTER_VOLUMES,
+    PRIVATE_PORTS,
+    required_features,
+    unmet_requirements,
+)
 from pyswarm.common.rules.silent_nodes import SILENT_REMEDY, is_silent
 from pyswarm.common.specs.constraint import parse_constraint
+from pyswarm.common.specs.port_access import Access
 from pyswarm.common.specs.privileges import remedy_for, task_privileges
 from pyswarm.common.specs.storage.cluster_volumes import INSTALL_REMEDY
 from pyswarm.manager.core.scheduler.affinity import RevisionAffinityFilter, affinity_filter_for
@@ -294,6 +300,11 @@ def _platform_remedy(revision: Revision, node: Node) -> str:
 
 
 def _features_remedy(refusal: str, node: str) -> str:
+    if refusal == f"lacks {PRIVATE_PORTS}":
+        return (
+            f"Node {node} cannot keep a database's port private. Use a native node, or open the port to everyone who "
+            f"reaches the node: write 0.0.0.0: in front of it, or list its target in the label {Access.PUBLIC.label}."
+        )
     other = "push the image to a registry" if refusal == f"lacks {CLUSTER_IMAGES}" else "remove those settings"
     return f"Node {node} {refusal}: add a node with such support, or {other}."
 
