@@ -322,7 +322,7 @@ _CREATE: OptionGroups = {
         Option("--name", "TEXT", "Service name"),
         Option(
             "-p --publish",
-            "[PUBLISHED:]TARGET[/PROTOCOL]...",
+            "[[IP:]PUBLISHED:]TARGET[/PROTOCOL]...",
             "Publish a port, or route a host name: HOST[/PATH]:TARGET/https",
         ),
         Option("-e --env", "NAME[=VALUE]...", "Set environment variables"),
@@ -358,7 +358,7 @@ _UPDATE: OptionGroups = {
         Option("--env-rm", "NAME...", "Remove an environment variable"),
         Option(
             "--publish-add",
-            "[PUBLISHED:]TARGET[/PROTOCOL]...",
+            "[[IP:]PUBLISHED:]TARGET[/PROTOCOL]...",
             "Add or update a published port, or a route: HOST[/PATH]:TARGET/https",
         ),
         Option(

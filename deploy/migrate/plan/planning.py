@@ -10,6 +10,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from pyswarm.common.docker_api.json_object import JsonObject
+from pyswarm.common.specs.port_access import Access, PortRules, format_targets, target_of, usual_program
 from pyswarm.deploy.migrate.plan.blockers import general_blockers, group_conflicts
 from pyswarm.deploy.migrate.plan.grouping import connected_parts
 from pyswarm.deploy.migrate.plan.records import Group, Host, Inventory, Plan, Stack, Standalone, Swarm, Volume
@@ -17,6 +18,7 @@ from pyswarm.deploy.migrate.plan.stack_file import stack_of
 from pyswarm.deploy.migrate.plan.translation import Translation
 from pyswarm.proto.model.networks import NetworkSpec
 from pyswarm.proto.model.objects import Node
+from pyswarm.proto.model.spec import ServiceSpec
 
 _DEFAULTS: Final = (
     "a container has at most 4,096 processes and a soft limit of 1,024 open files, unless its service sets others",
@@ -107,6 +109,7 @@ def _merged(parts: Sequence[Group]) -> Group:
     networks = _merged_networks(group)
     volumes, containers = _with_shared_volumes(group.volumes, group.containers)
     stacks, stack_warnings = _merged_stacks(group.stacks, networks)
+    port_notes = [note for stack in stacks for spec in stack.services for note in _private_port_notes(spec)]
     encryption_notes = [
         f"network {network.name} is encrypted with WireGuard instead of IPsec; nodes without it get none of its tasks"
         for network in networks
@@ -123,8 +126,18 @@ def _merged(parts: Sequence[Group]) -> Group:
         configs=tuple(sorted(set(group.configs))),
         volumes=volumes,
         images=tuple(dict.fromkeys(group.images)),
-        differences=tuple(dict.fromkeys((*group.differences, *stack_warnings, *encryption_notes))),
+        differences=tuple(dict.fromkeys((*group.differences, *stack_warnings, *encryption_notes, *port_notes))),
     )
+
+
+def _private_port_notes(spec: ServiceSpec) -> Iterator[str]:
+    rules = PortRules(spec)
+    if ports := [port for port in spec.endpoint_spec.ports if usual_program(port) and rules.stated(port) is None]:
+        targets = format_targets(map(target_of, ports))
+        yield (
+            f"service {spec.name}: port {targets} admits only private addresses and the nodes, "
+            f"unless the service has the label {Access.PUBLIC.label}={targets}"
+        )
 
 
 def _concatenated(parts: Sequence[Group]) -> Group:

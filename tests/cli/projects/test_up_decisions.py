@@ -229,6 +229,12 @@ def test_addresses_use_the_users_host_and_never_promise_a_loopback_port():
     assert (database.url, database.command) == ("tcp://127.0.0.1:15432", "pyswarm service port-forward web 15432:5432")
 
 
+@pytest.mark.parametrize(("host", "url"), [("10.0.0.1", "tcp://10.0.0.1:15432"), ("8.8.8.8", "tcp://127.0.0.1:15432")])
+def test_a_private_port_is_not_promised_at_a_public_address(host: str, url: str):
+    service = a_service("db", ports=(PortConfig(target_port=5432, published_port=15432, is_private=True),))
+    assert [endpoint.url for endpoint in endpoints_of([service], TaskList((), {}, {}, {}), host)] == [url]
+
+
 @pytest.mark.parametrize(
     ("changes", "is_dropped"),
     [

@@ -5,31 +5,20 @@ from collections.abc import Iterator
 
 import pytest
 from lib.labs.cluster import Cluster, daemon_pid
+from lib.labs.outside_clients import EVERYONE, INSIDERS, PUBLIC, admitted, outside_clients
 from lib.projects.project_lab import BUSYBOX, Developer
 
-from pyswarm.deploy.lab.topology import GATEWAY
 from pyswarm.proto.paths import NodePaths
 
 pytestmark = pytest.mark.long
 
-PUBLIC, PRIVATE = "203.0.113.9", "192.168.77.9"
-EVERYONE, INSIDERS, NOBODY = {PUBLIC, PRIVATE}, {PRIVATE}, set()
 SERVER = json.dumps(["sh", "-c", "mkdir -p /www; echo rows > /www/index.html; exec httpd -f -p 5432 -h /www"])
 
 
 @pytest.fixture(autouse=True)
 def client_addresses(cluster: Cluster) -> Iterator[None]:
-    """The lab's switch stands in for both clients."""
-
-    def change(verb: str) -> None:
-        for address in EVERYONE:
-            cluster.lab.switch.ip("address", verb, f"{address}/32", "dev", "lo")
-            for host in cluster.lab.hosts.values():
-                host.run("ip", "route", verb, address, "via", GATEWAY)
-
-    change("add")
-    yield
-    change("delete")
+    with outside_clients(cluster.lab):
+        yield
 
 
 class Database:
@@ -45,8 +34,7 @@ class Database:
         self._developer.write({"compose.yaml": f"version: '3.8'\nservices: {{db: {{{keys}}}}}"})
 
     def admitted(self, host: str) -> set[str]:
-        curl = ("curl", "-fsS", "--max-time", "2", "--noproxy", "*", self._developer.url(8032, host=host))
-        return {source for source in EVERYONE if self._developer.laptop.run(*curl, "--interface", source).stdout}
+        return admitted(self._cluster.lab, host, 8032)
 
     def await_clients(self, expected: set[str], hosts: tuple[str, ...] = ("m1", "w1")) -> None:
         self._cluster.until(lambda: all(self.admitted(host) == expected for host in hosts), f"clients {expected}")
@@ -72,7 +60,7 @@ def test_a_databases_port_is_as_open_as_its_file_says(cluster: Cluster, develope
 
     database.write("'127.0.0.1:8032:5432'")
     developer.ok("stack", "deploy", "-c", "compose.yaml", developer.name)
-    database.await_clients(NOBODY)
+    database.await_clients(set())
     cluster.until(lambda: "rows" in cluster.lab.host("m1").run("curl", "-s", "127.0.0.1:8032").stdout, "loopback")
 
 
@@ -116,7 +104,7 @@ def test_dockers_client_is_told_of_the_label(cluster: Cluster, developer: Develo
     database.await_clients(INSIDERS)
     assert "com.pyswarm.ports.public=5432/tcp for everyone" in deploy()
 
-    for access, clients in (("public", EVERYONE), ("loopback", NOBODY)):
+    for access, clients in (("public", EVERYONE), ("loopback", set())):
         database.write("'8032:5432'", labels=f"{{com.pyswarm.ports.{access}: '5432'}}")
         assert "for everyone" not in deploy()
         database.await_clients(clients)

@@ -1,5 +1,6 @@
 """The managers keep a database's port private unless its spec says otherwise, and an upgrade cuts nobody off."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,7 +10,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import PRIVATE_PORTS, TASK_FEATURES, required_features
 from pyswarm.common.rules.node_support.engine_features import engine_features
-from pyswarm.common.specs.port_access import access_of
+from pyswarm.common.specs.port_access import PRIVATE_BY_DEFAULT, access_of
 from pyswarm.common.validation.specs import PORTS_MAX
 from pyswarm.common.values.ports import parse_short_port
 from pyswarm.manager.features.alerts.predicates.deferred_defaults import deferred_default_alerts
@@ -86,6 +87,12 @@ async def test_the_target_port_and_the_labels_decide(spec: ServiceSpec, expected
 async def test_a_mistake_is_refused_by_name(spec: ServiceSpec, message: str) -> None:
     with pytest.raises(InvalidArgument, match=message):
         await (await AccessApi.start()).create(spec)
+
+
+def test_the_manual_lists_the_ports_that_are_private_by_default() -> None:
+    manual = (Path(__file__).parents[3] / "docs/reference/networking.md").read_text()
+    for program, numbers in PRIVATE_BY_DEFAULT.items():
+        assert f"| {program} | {', '.join(map(str, numbers))} |" in manual
 
 
 def test_other_releases_get_a_protocol_that_they_refuse() -> None:
