@@ -187,7 +187,18 @@ class ManagerDaemon:
                 group.create_task(trust.run(), name="root-trust")
                 feature_loops = [loop for feature in self._features for loop in feature.manager_loops]
                 group.create_task(run_loops(feature_loops, self._failure_log), name="features")
-                leader_loops = during_leadership(engine.watch_leadership(), partial(self._lead, engine, writer))
+                migrator = Migrator(
+                    store=self._store,
+                    writer=writer,
+                    consensus=engine,
+                    clock=self._clock,
+                    failure_log=self._failure_log,
+                    ping=self._ping,
+                )
+                group.create_task(migrator.stop_beside_old_managers(), name="release-check")
+                leader_loops = during_leadership(
+                    engine.watch_leadership(), partial(self._lead, migrator, engine, writer)
+                )
                 group.create_task(leader_loops, name="leadership")
                 report = notify_each_supervisor(
                     self._config.paths.supervisor_socket, partial(self._report_to_supervisor, lock)
@@ -477,15 +488,9 @@ class ManagerDaemon:
 
     # -- leading
 
-    async def _lead(self, engine: RaftEngine, writer: Writer, term: int, after_outage: bool) -> None:
-        migrator = Migrator(
-            store=self._store,
-            writer=writer,
-            consensus=engine,
-            clock=self._clock,
-            failure_log=self._failure_log,
-            ping=self._ping,
-        )
+    async def _lead(
+        self, migrator: Migrator, engine: RaftEngine, writer: Writer, term: int, after_outage: bool
+    ) -> None:
         await migrator.lead_when_migrated(partial(self._run_leader_loops, engine, writer, term, after_outage))
 
     async def _run_leader_loops(self, engine: RaftEngine, writer: Writer, term: int, after_outage: bool) -> None:

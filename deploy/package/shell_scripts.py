@@ -1,7 +1,10 @@
 """Assemble the install and removal scripts in `scripts/`, which run on the target machine."""
 
+import shlex
 import shutil
 from pathlib import Path
+
+from pyswarm.common.upgrade_paths import PREVIOUS_RELEASE, unsupported_upgrade
 
 HOME = Path("/opt/pyswarm")
 SCRIPTS = Path(__file__).with_name("scripts")
@@ -22,7 +25,14 @@ def write_hooks(share: Path) -> None:
 def script(name: str, *, home: Path = HOME) -> str:
     """Return a self-contained script: dpkg runs some scripts while the package's files are not installed."""
     steps, body = ((SCRIPTS / f"{part}.sh").read_text() for part in ("steps", name))
-    return f"#!/bin/sh\nset -eu\nhome={home}\n\n{steps}\n{body}"
+    refusal = unsupported_upgrade("a node of the running cluster")
+    variables = {
+        "home": str(home),
+        "previous_release": "{}.{}".format(*PREVIOUS_RELEASE),
+        "too_old": f"{refusal.message}. {refusal.remedy}",
+    }
+    assignments = "".join(f"{variable}={shlex.quote(value)}\n" for variable, value in variables.items())
+    return f"#!/bin/sh\nset -eu\n{assignments}\n{steps}\n{body}"
 
 
 def write_program(file: Path, text: str) -> None:

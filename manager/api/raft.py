@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.rpc.identity import current_caller
+from pyswarm.common.upgrade_paths import unsupported_upgrade
 from pyswarm.manager.raft.port import Consensus, Member
 from pyswarm.manager.raft.status import JoinFailure
 from pyswarm.manager.store import formats
@@ -121,6 +122,8 @@ class RaftMembershipServicer(PingServicer):
                 f"node {response.node_id}, not {member.node_id}, answers at {member.api_addr}",
                 remedy="Join with --advertise-addr set to this machine's own address.",
             )
+        if response.format < formats.PREVIOUS_FORMAT:
+            raise unsupported_upgrade(f"the joining manager at {member.api_addr}")
         return response.format
 
     async def Leave(self, request: pb.RaftLeaveRequest, context: Any) -> pb.RaftLeaveResponse:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from pyswarm.common.clock import Clock
 from pyswarm.common.log import get_logger
+from pyswarm.common.upgrade_paths import unsupported_upgrade
 from pyswarm.manager.core.leader.failures import FailureLog
 from pyswarm.manager.core.leader.runner import Loop, run_loops
 from pyswarm.manager.migrations.steps import changes_of, pending_steps
@@ -36,6 +37,7 @@ class Migrator:
 
     async def lead_when_migrated(self, lead: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run `lead`, which has the leader's loops and opens its API, whenever no step of the migration is due."""
+        await self._refuse_old_managers()
         await self._migrate(has_older_managers=len(self.consensus.members()) > 1)
 
         if formats.has_older_managers(self.store.view):
@@ -46,6 +48,22 @@ class Migrator:
             await self._migrate(has_older_managers=False)
 
         await lead()
+
+    async def stop_beside_old_managers(self) -> None:
+        """Raise FailedPrecondition if this manager turns out to follow a release before the previous one."""
+        while self.store.view.cluster is None:
+            await self.store.wait_for_change(self.store.view.version, ["cluster"])
+        await self._refuse_old_managers()
+
+    async def _refuse_old_managers(self) -> None:
+        """The first write of the migration would stop such managers, and could cost the cluster its quorum."""
+        cluster = self.store.view.cluster
+        if cluster is None or cluster.format >= formats.PREVIOUS_FORMAT:
+            return
+
+        for member, newest_format in (await self._ask_formats()).items():
+            if newest_format is not None and newest_format < formats.PREVIOUS_FORMAT:
+                raise unsupported_upgrade(f"the manager at {member.api_addr}")
 
     async def _migrate(self, *, has_older_managers: bool) -> None:
         if pending_steps(self.store.view, has_older_managers=has_older_managers):
@@ -67,16 +85,22 @@ class Migrator:
     async def _wait_for_all_managers(self) -> None:
         """A manager that does not respond may come back with the previous release, so it counts until it is removed."""
         while True:
-            members = tuple(self.consensus.members())
-            are_upgraded = await asyncio.gather(*map(self._is_upgraded, members))
-            if all(are_upgraded) and members == tuple(self.consensus.members()):
+            answers = await self._ask_formats()
+            if all((answers.get(member) or 0) >= formats.FORMAT for member in self.consensus.members()):
                 return
             await asyncio.sleep(POLL_SECONDS)
 
-    async def _is_upgraded(self, member: Member) -> bool:
+    async def _ask_formats(self) -> dict[Member, int | None]:
+        """Return the newest format that each manager reads; None for one that does not respond."""
+        members = self.consensus.members()
+        return dict(zip(members, await asyncio.gather(*map(self._ask_format, members)), strict=True))
+
+    async def _ask_format(self, member: Member) -> int | None:
+        if member.raft_id == self.consensus.self_member.raft_id:
+            return formats.FORMAT
         try:
             response = await self.ping(member.api_addr)
         except SwarmError as error:
             log.debug("failed to ask a manager for its store format", node=member.node_id, reason=error.message)
-            return False
-        return response.node_id == member.node_id and response.format >= formats.FORMAT
+            return None
+        return response.format if response.node_id == member.node_id else None

@@ -86,19 +86,10 @@ def test_a_released_cluster_whose_certificates_have_expired_is_upgraded(site: Ca
         host.extra_environment["PYTHONPATH"] = str(tmp_path / name)
     here.lab.form_cluster()
     here.pyswarm("secret", "create", "kept", "/etc/hosts")
-    # The released managers do not support the request that checks paths.
-    nowhere = ("--mount", "type=bind,source=/nowhere,target=/x", "--no-resolve-image", f"{REGISTRY}/none:1")
-    assert here.lab.host("m1").run("pyswarm", "service", "create", "-d", "--name", "old", *nowhere).stderr == ""
     here.switch_off()
-    here.switch_on("m1", "m2", "w1", day=120)
-    for name in ("m1", "m2", "w1"):
+    for name in here.lab.hosts:
         (tmp_path / name / "pyswarm").unlink()
-        here.lab.kill(name)
-        here.switch_on(name, day=120)
-        if name == "m1":
-            here.until(lambda: "certificate has expired" in here.type("m1", "raft", "status").stdout, "the cause")
-        if name == "m2":
-            here.until_ready("m1", "m2")
+    here.switch_on("m1", "m2", "w1", day=120)
     here.until_ready("m1", "m2", "w1")
     assert "kept" in here.do("m2", "secret", "ls")
 

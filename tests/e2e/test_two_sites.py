@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 from lib.applications.awkward_app import IMAGE, PORT
 from lib.images.debian_image import debian_image, push_to_lab
-from lib.labs import release
 from lib.labs.sites import Sites, sites_lab
 from lib.lifecycle.ledger import Ledger
 from lib.lifecycle.site import DATABASE, DOMAIN, STACK, VOLUME, WEB, Site, stack_of
@@ -21,7 +20,6 @@ from lib.volumes.sync_lab import fake_drbd
 pytestmark = pytest.mark.thorough
 
 MESH_PORT = 8080
-RELEASE_WITHOUT_NAT = "1ea9e419"
 MISTYPED = "192.88.99.200"
 """In the lab's public range, and no host's."""
 
@@ -129,32 +127,6 @@ def test_a_wrong_address_is_reported_and_the_printed_remedy_works():
             sites.do(name, *remedy.split())
             sites.until_ready("m1", "w1")
             wait_for_mesh(sites)
-
-
-@pytest.mark.exhaustive
-@pytest.mark.timeout(600)
-def test_a_released_cluster_keeps_its_task_through_a_silence_and_crosses_nat_once_upgraded(tmp_path: Path):
-    present = release.importable(release.REPOSITORY, tmp_path)
-    with sites_lab(["m1"], ["w1"], equal_addresses=False, version=release.built(RELEASE_WITHOUT_NAT)) as sites:
-        sites.form(sites.public)
-        create_web(sites, "--mount=source=data,target=/data")
-        sites.until(lambda: bool(sites.running("web")), "the task to run")
-        containers = sites.containers(sites.lab.host("w1"))
-
-        release.upgrade(present, sites, "m1")
-        sites.until_ready("m1", "w1")
-        with sites.silent("w1"):
-            sites.until(lambda: not sites.running("web"), "the eviction")
-        sites.until(lambda: bool(sites.running("web")), "the task to return")
-        assert [task.id for task in sites.replicas("web")] == list(containers)
-
-        release.upgrade(present, sites, "w1")
-        for name in sites.lab.hosts:
-            remedy = f"node update --advertise-addr {sites.public(name)} self"
-            sites.until(lambda text=remedy: text in sites.type("m1", "doctor").stdout, "doctor to give the remedy")
-            assert "are blocked" not in sites.type(name, *remedy.split()).stderr
-        wait_for_mesh(sites)
-        assert sites.containers(sites.lab.host("w1")) == containers
 
 
 def create_web(sites: Sites, *options: str) -> None:

@@ -7,6 +7,7 @@ package therefore takes down one node, but never the quorum.
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from pyswarm.common.upgrade_paths import PREVIOUS_RELEASE, is_too_old, release_of, unsupported_upgrade
 from pyswarm.deploy.machines import artefacts, records
 from pyswarm.deploy.machines.interface import Artefact, DataLossWarning, DeployError, Machine, MachineState
 from pyswarm.deploy.machines.shells import run_script
@@ -54,6 +55,8 @@ def upgrade(
         )
     members = [m for m in in_upgrade_order(cluster_state.members) if m.machine.state is not MachineState.LEAVING]
     infos = dict(zip(members, run_parallel(members, lambda m: _checked_info(deployment, m, artefact)), strict=True))
+    if artefact:
+        _check_rolling_upgrade(infos, artefact)
     outdated = [m for m in members if artefact is None or not infos[m].has(artefact)]
     if is_dry_run:
         for m in outdated:
@@ -83,6 +86,18 @@ def upgrade(
         if artefact:
             artefacts.prune_packages(artefact, deployment.directory)
     return cluster.state()
+
+
+def _check_rolling_upgrade(infos: Mapping[Member, MachineInfo], artefact: Artefact) -> None:
+    """A single machine has no peer, and a package of an earlier release has its own rules."""
+    release = release_of(artefact.name.removeprefix("pyswarm")[1:])
+    if len(infos) == 1 or (release is not None and release <= PREVIOUS_RELEASE):
+        return
+
+    for member, info in infos.items():
+        if is_too_old(info.version):
+            refusal = unsupported_upgrade(f"the machine {member.machine.id}", info.version)
+            raise DeployError(refusal.message, remedy=refusal.remedy)
 
 
 def _upgrade_workers(

@@ -43,6 +43,8 @@ require_library libstdc++.so.6 libstdc++6 libstdc++
 "$here/bin/python3" -I -c 'import grpc, uvloop, cryptography.x509' ||
   fail "this tarball does not run here. It needs glibc 2.34 or later."
 
+refuse_unsupported_upgrade
+
 if [ -e "$home/uninstall" ]; then kind=again; else kind=first; fi
 if [ "$kind" = first ]; then
   "$here/bin/python3" -I -m pyswarm.deploy.package.preflight || fail "no node can run here; nothing was changed."

@@ -1,3 +1,4 @@
+if [ "$1" = install ] || [ "$1" = upgrade ]; then refuse_unsupported_upgrade; fi
 if [ "$1" = install ]; then
   [ ! -e "$home/uninstall" ] ||
     fail "the tarball is installed in $home. Upgrade with a tarball, or first run $home/uninstall, which stops containers."

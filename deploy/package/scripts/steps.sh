@@ -1,4 +1,5 @@
-# The steps that all kinds of installation share. shell_scripts.py sets $home, and prepends them to each script.
+# The steps that all kinds of installation share. shell_scripts.py sets $home, $previous_release and
+# $too_old, and prepends them to each script.
 
 linked=/usr/local/lib/pyswarm
 apt_config=/etc/apt/apt.conf.d/50pyswarm
@@ -18,6 +19,18 @@ systemd_runs() { [ -d /run/systemd/system ]; }
 has_systemd() { command -v systemctl > /dev/null; }
 is_deb() { dpkg-query --search "$home/bin/pyswarmd" > /dev/null 2>&1; }
 node() { "$home/bin/python3" -I -m pyswarm.deploy.package.node "$1"; }
+
+# Ask the installed release whether a node that is older than the previous release still works with its managers. In a
+# cold upgrade, no manager answers, or the upgraded ones have refused that node. A single node has no peer to consider.
+refuse_unsupported_upgrade() {
+  [ -e "$state/node.json" ] || return 0
+  nodes=$(PATH=$PATH:/usr/local/bin timeout 20 pyswarm node ls --format '{{.Status}} {{.EngineVersion}}' 2> /dev/null) ||
+    return 0
+  [ "$(printf '%s\n' "$nodes" | wc -l)" -gt 1 ] || return 0
+  releases=$(printf '%s\n' "$nodes" | sed -n 's/^Ready \([0-9]*\.[0-9]*\).*/\1/p'; echo "$previous_release")
+  oldest=$(printf '%s\n' "$releases" | sort --version-sort | head -n 1)
+  [ "$oldest" = "$previous_release" ] || fail "nothing was changed: $too_old"
+}
 
 # An installation from a clone has links and units that would hide the installed ones.
 replace_source_installation() {

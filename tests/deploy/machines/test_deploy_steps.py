@@ -223,6 +223,19 @@ def test_an_upgrade_installs_on_followers_then_the_leader_then_workers_once_each
     assert world.there["w3"].version == "2"
 
 
+def test_an_upgrade_that_skips_a_release_is_refused_before_anything_is_installed(user: User):
+    user.run("up fake --package @0.6.0 --managers 3 --workers 1 --yes")
+    user.world.done.clear()
+    for flag in ("--dry-run", "--yes"):
+        output = user.run(f"upgrade --package @0.8.0 {flag}", status=1)
+        assert ("(0.6.0) is too old for a rolling upgrade" in output, "Upgrade cold" in output) == (True, True)
+    assert user.world.done == []
+
+    user.run("upgrade --package @0.7.0 --yes")
+    user.run("upgrade --package @0.8.0 --yes")
+    assert user.world.there["w1"].version == "0.8.0"
+
+
 def test_an_upgrade_never_has_the_provider_delete_machines(user: User, monkeypatch: pytest.MonkeyPatch):
     world = user.has()
     monkeypatch.setattr(world, "check", lambda desired: [DataLossWarning("all is recreated.")])

@@ -43,7 +43,7 @@ def old_cluster(old: Path) -> Iterator[Cluster]:
         yield Cluster(lab)
 
 
-def test_up_carries_over_what_the_tasks_of_the_last_release_have_written(
+def test_up_carries_over_what_the_tasks_of_release_0_4_have_written(
     old_cluster: Cluster, old: Path, tmp_path: Path
 ) -> None:
     cluster, new = old_cluster, release.importable(release.REPOSITORY, tmp_path / "new")
@@ -75,10 +75,8 @@ def test_up_carries_over_what_the_tasks_of_the_last_release_have_written(
             assert project.files("/app", service=service) == {"main.py": edited, "report.txt": "worker"}
 
     developer.write(dict.fromkeys(("config/settings.yml", "app/main.py", "data/rows"), "second\n"))
-    for host in ("m1", "w1"):
-        assert "upgrade" in developer.fails("up").lower()
-        release.upgrade(new, cluster, host)
-        cluster.recover()
+    release.upgrade_cold(new, cluster)
+    cluster.recover()
     assert "private copy" in developer.run("up", "--dry-run").stderr
     assert (project.tasks(), project.files("/config")) == (tasks, written)
 
@@ -111,9 +109,8 @@ def test_services_that_share_a_folder_across_nodes_are_converted_once_their_cons
     del developer.laptop.environment["PYTHONPATH"]
     project.execute("echo web > /app/report.txt")
     tasks = project.tasks()
-    for host in ("m1", "w1"):
-        release.upgrade(new, cluster, host)
-        cluster.recover()
+    release.upgrade_cold(new, cluster)
+    cluster.recover()
 
     assert "Change their constraints" in developer.fails("up")
     assert project.tasks() == tasks
@@ -124,7 +121,7 @@ def test_services_that_share_a_folder_across_nodes_are_converted_once_their_cons
     assert project.files("/app", service="remote") == {"main.py": "first", "report.txt": "web"}
 
 
-def test_the_host_folder_of_a_project_of_the_last_release_is_protected_after_the_upgrade(
+def test_the_host_folder_of_a_project_of_release_0_4_is_protected_after_the_upgrade(
     old_cluster: Cluster, tmp_path: Path
 ) -> None:
     cluster, new = old_cluster, release.importable(release.REPOSITORY, tmp_path / "new")
@@ -137,11 +134,12 @@ def test_the_host_folder_of_a_project_of_the_last_release_is_protected_after_the
         command = ["sh", "-c", "touch /data/rows; exec httpd -f"]
         db = {"image": BUSYBOX, "command": command, "volumes": [f"{disk}:/data"], "stop_grace_period": "0s"}
         admin.write({"compose.yaml": json.dumps({"services": {"db": db}})})
+        admin.laptop.environment["PYTHONPATH"] = str(release.built(RELEASE))
         admin.ok("up")
+        del admin.laptop.environment["PYTHONPATH"]
         (task,) = cluster.running("shop_db")
-        for name in ("m1", "w1"):
-            release.upgrade(new, cluster, name)
-            cluster.recover()
+        release.upgrade_cold(new, cluster)
+        cluster.recover()
         assert "is unchanged" in admin.ok("up")
         assert [replica.id for replica in cluster.running("shop_db")] == [task.id]
         admin.ok("node", "update", "--availability=drain", task.host)

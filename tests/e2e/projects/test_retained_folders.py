@@ -2,17 +2,9 @@
 
 import json
 import re
-from pathlib import Path
 
 import pytest
-from lib.images.debian_image import push_to_lab
-from lib.labs import release
-from lib.labs.cluster import Cluster
-from lib.labs.startup import formed_lab
 from lib.projects.project_lab import BUSYBOX, Developer
-from lib.runtime.own_node import busybox_image
-
-RELEASE = "1ea9e419"
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 
@@ -58,24 +50,3 @@ def test_a_folder_comes_back_before_the_next_up_and_after_one_on_another_node(de
     (discard,) = re.findall(r"To delete it: pyswarm (.*)", restore.stderr)
     developer.ok(*discard.split(), "--yes")
     assert "only an admin" in developer.fails(*way_back, "--as", f"{developer.name}_dir.other")
-
-
-def test_a_released_versions_folder_survives_each_stage_of_an_upgrade(tmp_path: Path) -> None:
-    old, new = release.built(RELEASE), release.importable(release.REPOSITORY, tmp_path / "new")
-    with formed_lab(managers=1, workers=1, version=old) as lab:
-        push_to_lab(lab, busybox_image(), "busybox:1")
-        cluster = Cluster(lab)
-        developer = Developer(cluster, tmp_path / "home", "shop")
-        deploy(developer, node="w1")
-        developer.ok("compose", "exec", "-T", "web", "touch", "/uploads/photo")
-        for node, cause in (("m1", "the managers are too old"), ("w1", "node w1 is too old")):
-            error = developer.fails("down", "--volumes")
-            assert (cause in error, "shop_cache" in error) == (True, False)
-            release.upgrade(new, cluster, node)
-            cluster.recover()
-        old_client = release.command_line(old)
-        warnings = lab.host("m1").run(*old_client, "down", "--name", "shop", "--volumes").stderr
-        (command,) = re.findall(r"`pyswarm (volume restore .*?)`", warnings)
-        lab.host("m1").run(*old_client, *command.split())
-        deploy(developer, node="w1")
-        assert files(developer) == ["/uploads/photo"]

@@ -5,9 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from lib.labs import release
-from lib.labs.cluster import Cluster, daemon_pid
-from lib.labs.startup import formed_lab
+from lib.labs.cluster import daemon_pid
 from lib.network.machine import await_local_address
 from lib.network.mesh_machines import socket_in
 from lib.routes.route_lab import RouteLab, route_lab
@@ -16,7 +14,6 @@ from pyswarm.deploy.lab.switch import BRIDGE
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(300)]
 
-RELEASE = "f4c4e27c"
 CLIENT = "fd77::1"
 NODES = {"m1": "fd77::2", "w1": "fd77::3"}
 CURL = ("curl", "-sS", "--noproxy", "*", "--max-time", "3", "--header", "Host: shop.test")
@@ -105,31 +102,3 @@ def test_a_node_can_turn_ipv6_off(routes: RouteLab) -> None:
         lambda: all(forwarded_for(curl(routes, url)) == CLIENT for _ in range(12)), "the mesh to skip the node's proxy"
     )
     routes.wait_for(routes.client("m1"), "http://shop.test/")
-
-
-@pytest.fixture
-def old_routes() -> Iterator[RouteLab]:
-    """A manager and a worker of the last release, which has no IPv6 for these ports."""
-    old = release.built(RELEASE)
-    with formed_lab(managers=1, workers=1, version=old) as lab:
-        yield RouteLab(Cluster(lab))
-
-
-def test_an_upgrade_adds_ipv6_node_by_node_under_running_tasks(old_routes: RouteLab, tmp_path: Path) -> None:
-    routes, cluster = old_routes, old_routes.cluster
-    new = release.importable(release.REPOSITORY, tmp_path / "new")
-    routes.create_backend("shop", "shop.test:8000/http", "--publish", "8080:8000", "--constraint", "node.role==worker")
-    routes.wait_for(routes.client("m1"), "http://shop.test/")
-    add_addresses(routes)
-    urls = {(node, port): f"http://[{ip}]:{port}/" for node, ip in NODES.items() for port in (80, 8080)}
-    address = routes.lab.host("m1").address
-    with socket_in(outside(routes), address) as connection:
-        connection.connect((address, 8080))
-        for node, expected in (("m1", [("m1", 80)]), ("w1", list(urls))):
-            release.upgrade(new, cluster, node)
-            cluster.recover()
-            for key, url in urls.items():
-                answer = "shop.test" if key in expected else "curl: (7)"
-                cluster.until(lambda u=url, a=answer: all(a in curl(routes, u) for _ in range(8)), f"{answer} at {url}")
-        connection.sendall(b"GET / HTTP/1.1\r\nHost: shop.test\r\n\r\n")
-        assert connection.recv(100).startswith(b"HTTP/1.1 200")

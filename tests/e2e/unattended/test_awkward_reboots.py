@@ -13,10 +13,8 @@ from threading import Event
 
 import grpc
 import pytest
-from lib.applications.awkward_app import IMAGE, PORT, PROGRAM, SETTINGS, awkward_stack
-from lib.applications.postgres import DATA
+from lib.applications.awkward_app import IMAGE, PORT, SETTINGS, awkward_stack
 from lib.images.debian_image import USER_ID, debian_image, push_to_lab
-from lib.labs import release
 from lib.labs.rebooting_lab import rebooting_lab
 from lib.projects.project_lab import Developer
 from lib.routes.route_lab import RouteLab
@@ -26,7 +24,6 @@ from pyswarm.proto.v1 import reboots_pb2_grpc
 
 pytestmark = pytest.mark.exhaustive
 
-RELEASE = "6106a13d"
 SERVICES = ("shop_db", "shop_web", "shop_proxy")
 URL = "http://shop.test/rows"
 PAUSE_SECONDS = 0.1
@@ -138,39 +135,3 @@ def test_the_site_is_down_no_longer_than_the_restarts_of_the_node_and_the_applic
         print(f"site down {down_seconds:.1f} s, node {node_seconds:.1f} s, application {application_seconds:.1f} s")
         assert "Failed" not in developer.ok("service", "ps", "shop_web")
         assert down_seconds <= node_seconds + application_seconds + REQUEST_SECONDS
-
-
-@pytest.mark.timeout(900)
-def test_a_new_leader_completes_the_reboot_of_an_old_node_that_release_0_4_left_stuck(
-    tmp_path_factory: pytest.TempPathFactory,
-):
-    old = release.built(RELEASE)
-    with rebooting_lab(managers=1, workers=1, version=old) as cluster:
-        lab, image = cluster.lab, push_to_lab(cluster.lab, debian_image(IMAGE), "awkward:1")
-        curl = lab.switch.command("curl", "-fsm2", "--noproxy", "*", f"http://{lab.host('m1').address}:{PORT}/starts")
-
-        def has_started() -> bool:
-            return subprocess.run(curl, capture_output=True, check=False).returncode == 0
-
-        cluster.pyswarm("node", "update", "--availability=pause", "m1")
-        cluster.pyswarm("network", "create", "shop")
-        create = ("service", "create", "-d", "--network=shop")
-        cluster.pyswarm(*create, "--name=db", f"--mount=source=data,target={DATA}", image)
-        web = ("--name=web", "--user=0", "--env=VERSION=v1", f"--publish={PORT}:{PORT}", f"--entrypoint={PROGRAM[0]}")
-        # Without a check, release 0.4 takes the new task for started before it crashes, and reboots.
-        check = f"{PROGRAM[0]} -Sc 'import socket; socket.create_connection((None, {PORT}))'"
-        health = (f"--health-cmd={check}", "--health-interval=2s", "--health-start-period=2m")
-        cluster.pyswarm(*create, *web, *health, image, *PROGRAM[1:], "web")
-        cluster.until(has_started, "the application to start", 240)
-        cluster.pyswarm("node", "update", "--availability=active", "m1")
-        first_boot = lab.host("w1").init
-
-        cluster.pyswarm("node", "reboot", "--yes", "--detach", "w1")
-        cluster.until(lambda: any(r.host == "m1" and r.error for r in cluster.replicas("web")), "a crash on m1", 180)
-        lab.refresh()
-        assert (cluster.running("db"), lab.host("w1").init) == ([], first_boot), cluster.pyswarm("why", "w1")
-        release.upgrade(release.importable(release.REPOSITORY, tmp_path_factory.mktemp("new")), cluster, "m1")
-        cluster.until(lambda: cluster.leader() == "m1", "the new manager to lead", 120)
-        print(cluster.pyswarm("node", "reboot", "--watch", on="m1", timeout_seconds=500))
-        lab.refresh()
-        assert (has_started(), lab.host("w1").init != first_boot) == (True, True)

@@ -25,7 +25,6 @@ from pyswarm.deploy.lab.topology import REGISTRY
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(1500)]
 
-RELEASE = "6106a13d"
 RELEASE_0_6 = "5497112b"
 SITE = "https://shop.test"
 LAYER_BYTES = 100_000
@@ -245,38 +244,3 @@ def test_a_cluster_that_is_lost_during_the_upload_of_an_image_runs_after_the_pri
     finally:
         shown(lab, "stack", "ps", "--no-trunc", "shop")
     assert "incomplete" not in shown(lab, "volume", "target", "ls")
-
-
-def test_the_last_releases_backup_restores_and_its_workers_provide_and_fetch_images(lab: Lab, tmp_path: Path) -> None:
-    cluster, target, key_file = Cluster(lab), str(lab.directory / "target"), str(lab.directory / "backup.key")
-    old = release.built(RELEASE)
-
-    def restore_with_old_worker(manager: str, worker: str) -> None:
-        """The manager is drained, so only the worker builds, holds and runs images."""
-        lab.set_hosts([manager, worker])
-        release.install(old, lab.host(worker))
-        boot_with_mirror(lab)
-        shown(lab, "restore", "--target", target, "--key-file", key_file)
-        shown(lab, "node", "update", "--availability=drain", manager)
-        if lost := {node["Hostname"] for node in lab.nodes()} - {manager}:
-            shown(lab, "node", "rm", "--force", *lost)
-        lab.form_cluster()
-
-    lab.set_hosts(["m1"])
-    release.install(old, lab.host("m1"))
-    lab.form_cluster()
-    shown(lab, "volume", "target", "create", "--key-file", key_file, "offsite", target)
-
-    restore_with_old_worker("m2", "w2")
-    push_to_lab(lab, busybox_image(), "busybox:1")
-    developer = Developer(cluster, tmp_path / "home", "shop")
-    services = {"web": {"build": ".", "command": "httpd -f"}}
-    developer.write(
-        {"compose.yaml": json.dumps({"services": services}), "Dockerfile": f"FROM {BUSYBOX}\nCOPY . /app\n"}
-    )
-    developer.ok("up")
-    assert "m2" not in shown(lab, "image", "ls", "--cluster")
-    shown(lab, "volume", "target", "resume", "offsite")
-
-    restore_with_old_worker("m3", "w3")
-    cluster.until(lambda: [task.host for task in cluster.running("shop_web")] == ["w3"], "the task to run", 120)

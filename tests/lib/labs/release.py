@@ -7,6 +7,7 @@ which an upgrade turns to the present version under the running daemons, as `git
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from importlib import metadata
 from pathlib import Path
 
@@ -75,8 +76,47 @@ def upgrade(version: Path, cluster: Cluster, name: str) -> None:
     daemons = ["pyswarm-runtime", "pyswarm-worker", *(["pyswarm-manager"] if host.plan.is_manager else [])]
     before = {daemon_pid(host, daemon) for daemon in daemons}
     install(version, host)
-    host.run("kill", *host.run("pgrep", "--full", "pyswarm.worker.node").stdout.split())
+    _end_pyswarmd(host)
     cluster.until(lambda: before.isdisjoint(daemon_pid(host, each) for each in daemons), "its new daemons")
+
+
+def upgrade_cold(version: Path, cluster: Cluster) -> None:
+    """Stop pyswarmd on all managers, upgrade the workers, and start the managers with the new version."""
+    managers = [host for host in cluster.up() if host.plan.is_manager]
+    stop_pyswarmd(cluster, managers)
+    for host in cluster.up():
+        if not host.plan.is_manager:
+            upgrade(version, cluster, host.name)
+    start_pyswarmd(version, managers)
+
+
+def stop_pyswarmd(cluster: Cluster, hosts: Sequence[LabHost]) -> None:
+    """A lab host always restarts pyswarmd, so install one that does nothing."""
+    idle = cluster.lab.directory / "stopped"
+    (idle / "pyswarm/worker").mkdir(parents=True, exist_ok=True)
+    (idle / "pyswarm/__init__.py").touch()
+    (idle / "pyswarm/worker/node.py").write_text("import signal\nsignal.pause()\n")
+
+    stopping = {host.name: _pyswarmd_pids(host) for host in hosts}
+    for host in hosts:
+        install(idle, host)
+        _end_pyswarmd(host)
+    cluster.until(lambda: all(stopping[each.name].isdisjoint(_pyswarmd_pids(each)) for each in hosts), "them to stop")
+
+
+def start_pyswarmd(version: Path, hosts: Sequence[LabHost]) -> None:
+    for host in hosts:
+        install(version, host)
+        _end_pyswarmd(host)
+
+
+def _end_pyswarmd(host: LabHost) -> None:
+    if pids := _pyswarmd_pids(host):
+        host.run("kill", *pids)
+
+
+def _pyswarmd_pids(host: LabHost) -> set[str]:
+    return set(host.run("pgrep", "--full", "pyswarm.worker.node", check=False).stdout.split())
 
 
 def command_line(version: Path) -> tuple[str, ...]:

@@ -15,7 +15,6 @@ from pyswarm.manager.api.raft import RaftMembershipServicer
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.store import formats
 from pyswarm.manager.store.changes import Create, Update
-from pyswarm.manager.store.formats import ManagerTooOld
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.errors import FailedPrecondition, NotFound, Unreachable
@@ -117,12 +116,13 @@ async def test_a_node_that_was_removed_does_not_join(leader: Leader):
     assert leader.consensus.members() == (FAKE_MEMBER,)
 
 
-async def test_a_node_whose_version_is_too_old_does_not_join(leader: Leader):
-    leader.reads = 0
+@pytest.mark.parametrize(("format", "remedy"), [(7, "Install the version"), (6, "Upgrade cold")])
+async def test_a_node_whose_version_is_too_old_does_not_join(leader: Leader, format: int, remedy: str):
+    leader.reads = format
     leader.may_answer.set()
-    with pytest.raises(ManagerTooOld, match="reads 0") as refused:
+    with pytest.raises(FailedPrecondition, match="too old") as refused:
         await leader.membership.Join(JOIN, None)
-    assert "Install the version" in refused.value.remedy
+    assert remedy in refused.value.remedy
     assert leader.consensus.members() == (FAKE_MEMBER,)
 
 

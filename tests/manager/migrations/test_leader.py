@@ -26,7 +26,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.snapshot_codec import encode_state_chunks
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import Unreachable
+from pyswarm.proto.errors import FailedPrecondition, Unreachable
 from pyswarm.proto.model.objects import Cluster, VolumeHome
 from pyswarm.proto.v1.raft_pb2 import RaftPingResponse
 
@@ -63,10 +63,9 @@ class Managers(SingleNodeConsensus):
     def is_migrated(self) -> bool:
         return bool(self.led_in) and self.led_in[-1].format == FORMAT
 
-    @asynccontextmanager
-    async def new_leader(self) -> AsyncIterator[None]:
+    def new_migrator(self) -> Migrator:
         clock = FakeClock()
-        migrator = Migrator(
+        return Migrator(
             store=self.store,
             writer=Writer(self, self.store, clock=clock, entropy=SeededEntropy(next(self._seeds))),
             consensus=self,
@@ -74,12 +73,15 @@ class Managers(SingleNodeConsensus):
             failure_log=StrictFailureLog(),
             ping=self._ping,
         )
+
+    @asynccontextmanager
+    async def new_leader(self) -> AsyncIterator[None]:
         async with asyncio.TaskGroup() as group:
-            leading = group.create_task(migrator.lead_when_migrated(self._lead))
+            leading = group.create_task(self.new_migrator().lead_when_migrated(self.lead))
             yield
             leading.cancel()
 
-    async def _lead(self) -> None:
+    async def lead(self) -> None:
         assert self.store.view.cluster is not None
         self.led_in.append(self.store.view.cluster)
         await asyncio.Event().wait()
@@ -147,3 +149,15 @@ async def test_a_manager_delays_the_new_format_but_not_the_leaders_work(third: R
 
         managers.answers["m3:3377"] = upgraded
         await eventually(lambda: managers.is_migrated)
+
+
+@pytest.mark.parametrize("is_leader", [True, False])
+async def test_a_manager_stops_before_it_writes_if_another_is_older_than_the_previous_release(is_leader: bool) -> None:
+    managers = Managers(Snapshot.of(replace(a_cluster(), format=6), version=1))
+    managers.answers["m3:3377"] = RaftPingResponse(node_id="m3", format=6)
+    migrator = managers.new_migrator()
+
+    with pytest.raises(FailedPrecondition, match="the manager at m3:3377 is too old for a rolling upgrade") as refusal:
+        await (migrator.lead_when_migrated(managers.lead) if is_leader else migrator.stop_beside_old_managers())
+    assert "stop pyswarmd on all managers" in refusal.value.remedy
+    assert (managers.store.view.version, managers.led_in) == (1, [])

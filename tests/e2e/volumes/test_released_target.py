@@ -1,18 +1,16 @@
-"""Today's code with a backup target that the last release wrote, and with a worker that still runs that release.
+"""Today's code with a backup target that release 0.3.0 wrote.
 
 The release is built from the git history.
 """
 
-import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 from lib.labs import release
-from lib.labs.cluster import REGISTRY, Cluster, records
+from lib.labs.cluster import REGISTRY, Cluster
 from lib.labs.startup import new_lab
-from lib.routes.route_lab import RouteLab
 from lib.volumes.backup_node import weaken_key
 
 from pyswarm.common.restic.repository import repository_password
@@ -23,8 +21,6 @@ pytestmark = [pytest.mark.exhaustive, pytest.mark.timeout(600)]
 RELEASE = "f4c4e27c"
 DRIVERS = ("local", "cluster")
 """Each has a service and a volume of its name."""
-
-OLDER_NODES = "these nodes run an older version of pyswarm: w1"
 
 
 class Site:
@@ -45,9 +41,9 @@ class Site:
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    def start(self, *released_hosts: str) -> None:
+    def start(self) -> None:
         for host in self.lab.hosts.values():
-            release.install(self.old if host.name in released_hosts else self.new, host)
+            release.install(self.old, host)
         self.lab.start_network()
         self.lab.form_cluster()
         self.cluster.web_image("1")
@@ -69,10 +65,6 @@ class Site:
     def create_service(self, name: str, *options: str) -> None:
         quick = ("--stop-grace-period", "100ms", "--update-monitor", "100ms", "--restart-delay", "1s")
         self.run("service", "create", "-q", "--name", name, *quick, *options, f"{REGISTRY}/web:1", is_old=True)
-
-    def upgrade(self, name: str) -> None:
-        release.upgrade(self.new, self.cluster, name)
-        self.cluster.recover()
 
     def wait_for_rows(self, service: str, rows: str, *, on: str = "m1") -> None:
         read = ("service", "exec", service, "cat", "/data/rows")
@@ -99,12 +91,13 @@ def site(versions: tuple[Path, Path]) -> Iterator[Site]:
         yield Site(lab, old=versions[0], new=versions[1])
 
 
-def test_a_target_of_the_last_release_is_restored_browsed_protected_and_continued(site: Site) -> None:
+def test_a_target_of_an_early_release_is_restored_browsed_protected_and_continued(site: Site) -> None:
     def run(*words: str) -> str:
         return site.run(*words, on="w1")
 
-    site.start("m1")
+    site.start()
     run("leave")  # w1 never has the data, and is the only machine that remains
+    release.upgrade(site.new, site.cluster, "w1")
     for kind in ("secret", "config"):
         (file := site.lab.directory / kind).write_text(f"{kind}\n")
         site.run(kind, "create", kind, str(file), is_old=True)
@@ -139,78 +132,3 @@ def test_a_target_of_the_last_release_is_restored_browsed_protected_and_continue
         now = site.backups(name, on="w1")
         assert (now[: len(ids)], len(now) > len(ids)) == (ids, True)
         assert "protected" in run("volume", "target", "browse", "nas", name).splitlines()[-1]
-
-
-def test_new_features_work_or_ask_for_the_upgrade_on_a_worker_of_the_last_release(site: Site) -> None:
-    site.start("m1", "w1")
-    routes, on_w1 = RouteLab(site.cluster), ("--constraint", "node.hostname==w1")
-    released = site.fill_target(*on_w1)
-    site.create_service("site", *on_w1, "--publish", "site.test:80/https")
-    site.upgrade("m1")
-
-    protect = ("volume", "protect", "local", released["local"][0])
-    site.cluster.until(lambda: site.attempt(*protect).returncode == 0, "format 4")
-    site.run("volume", "protect", "cluster", released["cluster"][0])
-    for name in DRIVERS:
-        site.run("volume", "update", "--backup", "nas", "--backup-schedule=* * * * *", "--backup-keep=last=1", name)
-    site.run("volume", "update", "-o", "snapshot-schedule=* * * * *", "-o", "snapshot-keep=last=1", "cluster")
-    pools = ("volume", "ls", "--pools", "--format", "json")
-    site.cluster.until(lambda: bool(site.cluster.pyswarm(*pools)), "the restarted leader to get a report")
-    (pool,) = records(site.run(*pools))
-    assert (pool["Node"], pool["Status"], pool["Volumes"]) == ("w1", "ok", 1)
-
-    _check_routed_updates(site, routes)
-    _check_schedules(site, released)
-    _check_vanished_volume(site, released["local"])
-
-    site.upgrade("w1")
-    site.cluster.until(lambda: OLDER_NODES not in site.cluster.pyswarm("doctor"), "w1 to describe itself again")
-    assert site.attempt("service", "update", "-d", "--env-add", "A=1", "site").stderr == ""
-
-
-def _check_routed_updates(site: Site, routes: RouteLab) -> None:
-    client = routes.client()
-    routes.wait_for(client, "https://site.test/version")
-    site.run("service", "update", "-q", "--image", site.cluster.web_image("2"), "site")
-    assert routes.wait_for(client, "https://site.test/version").body.strip() == "2"
-
-    on_loopback = ("--no-healthcheck", "--entrypoint", "busybox httpd -f -p 127.0.0.1:80", "--args", "")
-    done = site.attempt("service", "update", "-q", *on_loopback, "site")
-    site.cluster.until(lambda: client.get("https://site.test/version").status == 503, "the site to be down")
-    assert "the agent of node w1 is too old to check" in done.stderr
-
-
-def _check_schedules(site: Site, released: dict[str, list[str]]) -> None:
-    """The release's own rule would delete every backup but the scheduled one, also the protected one."""
-
-    def scheduled_snapshots() -> list[str]:
-        rows = records(site.cluster.pyswarm("volume", "history", "--no-trunc", "--format", "json", "cluster"))
-        return [row["ID"] for row in rows if row["Details"] == "scheduled"]
-
-    site.cluster.until(lambda: bool(scheduled_snapshots()), "a scheduled snapshot", 90)
-    first = scheduled_snapshots()[0]
-    site.cluster.until(lambda: first not in scheduled_snapshots(), "the scheduled snapshot to expire", 90)
-    site.run("volume", "update", "-o", "snapshot-schedule=off", "cluster")
-    for name, ids in released.items():
-        # The second scheduled backup shows that the first has ended, with whatever it deletes.
-        site.cluster.until(lambda n=name: len(site.backups(n)) >= 4, "two scheduled backups", 90)
-        site.run("volume", "update", "--backup", "off", name)
-        assert site.backups(name)[:2] == ids
-        assert "protected" in site.run("volume", "history", name)
-
-    site.run("service", "exec", "cluster", "rm", "/data/rows")
-    site.run("volume", "restore", "--yes", "cluster", scheduled_snapshots()[0])
-    site.wait_for_rows("cluster", "first second")
-
-
-def _check_vanished_volume(site: Site, released: list[str]) -> None:
-    """The release's agent starts the task empty. The user has been told so, and the good backups stay."""
-    assert OLDER_NODES in site.attempt("doctor").stdout
-    site.lab.kill("w1")
-    shutil.rmtree(site.lab.host("w1").state / "var/lib/pyswarm/runtime/volumes/local")
-    site.cluster.recover()
-    site.cluster.until(lambda: site.cluster.pyswarm("service", "exec", "local", "ls", "/data") == "", "an empty start")
-    site.run("volume", "backup", "local")
-    assert site.backups("local")[:2] == released
-    site.run("volume", "restore", "--yes", "local", released[1])
-    site.wait_for_rows("local", "first second")
