@@ -17,6 +17,9 @@ MANAGERS_NEED_CLIENT_FLAGS: Final = True
 which does not know those features. This release's managers ignore the flags.
 """
 
+MANAGERS_MAY_LACK_TICKET_KEY: Final = True
+"""In a cluster that was created before 0.3.0, they sign image tickets only with the root's key."""
+
 
 def managers_ignore_port_labels(labels: Collection[str]) -> bool:
     """They would store a label that restricts a port, and open the port. A request's `has_port_labels` stops them."""
@@ -24,6 +27,9 @@ def managers_ignore_port_labels(labels: Collection[str]) -> bool:
 
 
 # Its agents and runtimes, as this release's managers and clients meet them.
+
+AGENTS_REPORT_POWER_LOSS_AS: Final = "the machine went down "
+"""The start of the error with which they end such a task. They send no reason code with it."""
 
 # Its clients, as this release's daemons meet them.
 

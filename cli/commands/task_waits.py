@@ -9,7 +9,6 @@ from pyswarm.cli.progress.volume_moves import VolumeMoves
 from pyswarm.cli.progress.waiting import RemainingWork, WorkInProgress, wait_until
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.logs import task_name
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.storage.mount_claims import slot_values
 from pyswarm.common.rules.tasks.task_waits import pulled_bytes, reported_wait, wait_reason, waits_for_volume_operation
 from pyswarm.common.specs.storage.volume_options import is_node_local_volume
@@ -17,7 +16,7 @@ from pyswarm.common.template.placeholders import expand_placeholders
 from pyswarm.common.values.human import plural
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import Availability, NodeState, TaskState
 
@@ -106,7 +105,7 @@ async def wait_until_moved(client: ControlClient, task_ids: Sequence[str], *, no
             reasons.append(f"{task_name(rejected, slots)}: {rejected.status.err}")
         for line in reasons:
             report(line)
-        if any(task.is_live and pulled_bytes(task_reason(task.status)) for task in slots.tasks):
+        if any(task.is_live and pulled_bytes(known_reason(task.status.reason)) for task in slots.tasks):
             return WorkInProgress()  # the managers end the move if the download stalls
         if moving:
             error = FailedPrecondition(
@@ -182,7 +181,7 @@ async def _pending_placements(client: ControlClient, node_id: str, report: Repor
         previous = latest.get((task.service_id, task.slot))
         if previous:
             return previous.node_id == node_id
-        reason = task_reason(task.status)
+        reason = known_reason(task.status.reason)
         return reason.code == ReasonCode.DATA_NODE and reason.args["node"] == name
 
     waiting = [t for t in listing.tasks if t.is_live and not t.node_id and was_on_node(t)]

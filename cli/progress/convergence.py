@@ -34,7 +34,6 @@ from pyswarm.cli.progress.failures import (
 )
 from pyswarm.cli.progress.slots import is_stopping, job_slots, service_slots
 from pyswarm.cli.progress.watch import Watch, crash_seconds, is_checked, is_listening, unchecked_warning, watched_until
-from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.restart_tracker import STABLE_SECONDS, tracker_of
 from pyswarm.common.rules.tasks.served_ports import PortProblem
@@ -43,7 +42,7 @@ from pyswarm.common.rules.tasks.slot_history import age_key, slot_key, without_h
 from pyswarm.common.rules.tasks.task_ends import has_exited
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.objects import Hold, Service, Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.states import JobState, StableSlots, TaskState, UpdateState
 
 UNPLACED_SECONDS_MAX = 20.0
@@ -211,7 +210,7 @@ def _converged_note(service: Service, goal: Goal) -> str:
 
     # If no task had to be replaced, running tasks may violate the new spec.
     is_updated = update_since_request(service, goal) in _COMPLETED_UPDATES
-    reason = update_reason(service.update_status)
+    reason = known_reason(service.update_status.reason)
     if is_updated and reason.code == ReasonCode.TASKS_VIOLATE_SPEC:
         note += f"; {reason.args['violations']}"
     return note

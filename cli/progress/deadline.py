@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from pyswarm.cli.progress.convergence import UNPLACED_SECONDS_MAX
 from pyswarm.cli.progress.convergence_model import Convergence, Observation, ServiceProgress, Verdict
 from pyswarm.cli.progress.slots import is_stopping, slot_name
-from pyswarm.common.rules.state_reasons import task_reason, update_reason
 from pyswarm.common.rules.tasks.restart_tracker import replayed_tracker
 from pyswarm.common.rules.tasks.served_ports import is_awaiting_ports
 from pyswarm.common.rules.tasks.task_waits import (
@@ -32,7 +31,7 @@ from pyswarm.common.rules.tasks.task_waits import (
     waits_for_volume_operation,
 )
 from pyswarm.proto.model.objects import Service, Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.states import FailureAction, RestartCondition, TaskState
 
 SHOW_AFTER_SECONDS: Final = 2.0
@@ -120,7 +119,7 @@ def is_active(verdict: Verdict, observation: Observation) -> bool:
 
 
 def _is_blocked(service: Service) -> bool:
-    return _is_updating(service) and update_reason(service.update_status).code == ReasonCode.UPDATE_BLOCKED
+    return _is_updating(service) and known_reason(service.update_status.reason).code == ReasonCode.UPDATE_BLOCKED
 
 
 def _tasks_by_slot(service: Service, observation: Observation) -> dict[str, list[Task]]:
@@ -179,7 +178,7 @@ def _update_slot_clock(clock: SlotClock, task: Task, now: float) -> SlotClock:
     if clock.task_state != (task.id, task.state):
         clock = replace(clock, task_state=(task.id, task.state), task_state_since=now, pull=(0, 0))
     state = 0 if task.state.is_terminal else int(task.state)
-    reason = task_reason(task.status)
+    reason = known_reason(task.status.reason)
     pull = pulled_bytes(reason), unpacking_layer(reason)
     # The count starts again with the task's next image or another source, and may then advance below its peak.
     if any(clock.pull) and any(pull) and pull != clock.pull:

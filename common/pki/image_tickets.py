@@ -2,9 +2,6 @@
 
 They are signed with the cluster's ticket key, which every manager has and which a root rotation does not change. A node
 that serves images gets the public key with its image assignments.
-
-Release 7e450e6c signs and verifies with the root's key instead, and its clusters have no ticket key until their CA is
-first changed. So a ticket also carries that signature if the managers have the key, and either one makes it valid.
 """
 
 from functools import lru_cache
@@ -15,6 +12,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from pyswarm.common import previous_release
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.v1 import layers_pb2 as pb
 
@@ -26,19 +24,9 @@ _PURPOSE: Final = "pyswarm image ticket 1"
 """Domain separation prefix: no certificate starts like this, so a ticket's signature is valid for nothing else."""
 
 
-def make_ticket(
-    root_key: ec.EllipticCurvePrivateKey | None,
-    digest: str,
-    node_id: str,
-    *,
-    now: float,
-    ticket_key: ec.EllipticCurvePrivateKey | None = None,
-) -> pb.Ticket:
+def make_ticket(ticket_key: ec.EllipticCurvePrivateKey, digest: str, node_id: str, *, now: float) -> pb.Ticket:
     ticket = pb.Ticket(digest=digest, node_id=node_id, until=int(now) + VALIDITY_SECONDS)
-    if ticket_key is not None:
-        ticket.ticket_key_signature = ticket_key.sign(_signed_payload(ticket), ec.ECDSA(hashes.SHA256()))
-    if root_key is not None:
-        ticket.signature = root_key.sign(_signed_payload(ticket), ec.ECDSA(hashes.SHA256()))
+    ticket.ticket_key_signature = ticket_key.sign(_signed_payload(ticket), ec.ECDSA(hashes.SHA256()))
     return ticket
 
 
@@ -50,10 +38,12 @@ def check_ticket(
     `root_pem` holds the trusted roots, and `ticket_key` is the public key as the managers sent it.
     """
     remedy = "A node may download only the images of its own tasks."
-    candidates = [(key, ticket.signature) for key in _root_keys(root_pem)]
+    candidates = []
     if ticket_key:
         key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), ticket_key)
-        candidates.insert(0, (key, ticket.ticket_key_signature))
+        candidates.append((key, ticket.ticket_key_signature))
+    if previous_release.MANAGERS_MAY_LACK_TICKET_KEY:
+        candidates += [(key, ticket.signature) for key in _root_keys(root_pem)]
     if not any(_is_signed(ticket, key, signature) for key, signature in candidates):
         raise PermissionDenied("the image download ticket is not from this cluster's managers", remedy=remedy)
     if ticket.node_id != node_id:

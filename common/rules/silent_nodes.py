@@ -6,9 +6,8 @@ The policy is in manager/core/dispatcher/eviction.py. Such a node is stored as U
 from collections.abc import Iterable
 from typing import Final
 
-from pyswarm.common.rules.state_reasons import node_reason
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.states import NodeState
 
 SILENT_REMEDY: Final = (
@@ -18,7 +17,7 @@ SILENT_REMEDY: Final = (
 
 
 def is_silent(node: Node) -> bool:
-    return node.status.state is NodeState.UNKNOWN and node_reason(node.status).code == ReasonCode.SILENT
+    return node.status.state is NodeState.UNKNOWN and known_reason(node.status.reason).code == ReasonCode.SILENT
 
 
 def describe_silent_nodes(nodes: Iterable[Node]) -> str:

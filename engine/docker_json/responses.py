@@ -10,12 +10,11 @@ from pyswarm.common.docker_api.cluster.task_json import task_json
 from pyswarm.common.docker_api.drivers import DRIVERS
 from pyswarm.common.docker_api.shown_ids import shown_id
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.values.ports import with_host_ports
 from pyswarm.engine.docker_json.docker_form import docker_spec, docker_template, spec_for_client, without
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Network, Node, Revision, Service, Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.states import NodeState, PublishMode, TaskState, UpdateState
 
 _NOT_IN_TEMPLATES: Final = ("RestartPolicy", "ContainerSpec.StopGracePeriod")
@@ -48,7 +47,7 @@ def service_response(
     if addresses := [vip for vip in result["Endpoint"].pop("VirtualIPs", ()) if vip["NetworkID"] != PROXY_NETWORK_ID]:
         result["Endpoint"]["VirtualIPs"] = addresses
     status = service.update_status
-    has_no_cause = not status.message or update_reason(status).code == ReasonCode.UPDATE_PHASE
+    has_no_cause = not status.message or known_reason(status.reason).code == ReasonCode.UPDATE_PHASE
     if status.state is UpdateState.ROLLBACK_STARTED and has_no_cause:
         # Docker's CLI prints its `rollback` line only if its first poll finds a message. Automatic rollbacks already
         # have one.

@@ -1,8 +1,7 @@
 """Why a task, an update, a node or a volume copy is in its state: a code, its arguments and the sentence for them.
 
-Code branches on `StateReason.code`, never on the sentence. A state stores the sentence too, for users, Docker's API and
-older peers. Text that no code reads needs no entry here. Read a state's reason through `common/rules/state_reasons.py`,
-which also covers states that have only text. See docs/contributing/decisions/reason-codes.md.
+Code branches on `StateReason.code`, never on the sentence. A state stores the sentence too, for users and Docker's
+API. Text that no code reads needs no entry here. See docs/contributing/decisions/reason-codes.md.
 """
 
 import re
@@ -157,6 +156,11 @@ class StateReason(Struct, frozen=True, omit_defaults=True, gc=False):
 
 Why = StateReason | str
 """A reason, or text that no code reads. `str()` gives the sentence in both cases."""
+
+
+def known_reason(reason: StateReason | None) -> StateReason:
+    """Return a state's reason for reading. Its code is "" if the state has none, or one that this version lacks."""
+    return reason if reason is not None and reason.is_known else StateReason()
 
 
 def structured(why: Why | None) -> StateReason | None:

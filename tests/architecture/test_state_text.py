@@ -26,7 +26,7 @@ def test_no_code_compares_the_text_of_a_state() -> None:
     functions = [(file, function) for file in files for function in _functions_with_text(nodes_of(file))]
     assert functions
     places = sorted({f"{file}:{line}" for file, function in functions for line in _comparisons(function)})
-    assert places == [], "add a code to proto/model/reasons.py, and read it with common/rules/state_reasons.py"
+    assert places == [], "add a code to proto/model/reasons.py, and read it with known_reason"
 
 
 @pytest.mark.parametrize(

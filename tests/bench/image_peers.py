@@ -90,7 +90,7 @@ def _inside(count: int, megabytes: int, mbit: int) -> dict[str, float]:
                     pb.ImageSource(node_id=n, name=n, host=addresses[n], port=LAYERS_PORT, is_new=True)
                     for n in source_nodes
                 ]
-                _write_line(machines[node], assigned(maker, node, reference, sources).SerializeToString().hex())
+                _write_line(machines[node], assigned(node, reference, sources).SerializeToString().hex())
             for node in names:
                 if remark := _read_line(machines[node]):
                     print(f"{node}: {remark}", file=sys.stderr)

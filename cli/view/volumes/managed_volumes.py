@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from pyswarm.cli.view.table import SHORT_ID, Row, column
 from pyswarm.common.docker_api.cluster_volume_json import ClusterVolumeInfo
 from pyswarm.common.docker_api.times import rfc3339_micros
-from pyswarm.common.rules.state_reasons import copy_origin
 from pyswarm.common.values.human import ago, human_duration, size
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound
+from pyswarm.proto.model.reasons import known_reason
 from pyswarm.proto.model.volumes import (
     Backup,
     CopyState,
@@ -207,7 +207,7 @@ def backup_details(backup: Backup) -> str:
 
 def _copy_fields(copy: VolumeCopy, now: float, *, is_node_removed: bool) -> dict[str, str]:
     expiry = f"expires in {human_duration(copy.expires_at - now).lower()}" if copy.expires_at else ""
-    origin = f"the data before the volume was {copy.reason}" if copy_origin(copy).code else copy.reason
+    origin = f"the data before the volume was {copy.reason}" if known_reason(copy.origin).code else copy.reason
     diverged = "diverged (may have writes that the volume lacks)" * copy.is_diverged
     state = (
         "its node was removed; `volume discard` drops it" if is_node_removed else _COPY_STATES.get(copy.state, expiry)

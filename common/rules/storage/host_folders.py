@@ -6,12 +6,11 @@ docs/contributing/decisions/host-folders.md describes how the client, the manage
 import posixpath
 from typing import Final
 
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.storage.host_data import host_data_paths, may_hold_data
 from pyswarm.common.specs.storage.volume_options import is_bind_volume
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used, has_placeholder
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, HostFolder, Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.spec import Mount, ServiceSpec, TaskSpec, mounts_of
 from pyswarm.proto.model.states import MountType, TaskState
 
@@ -116,7 +115,7 @@ def awaited_folder(task: Task) -> str:
     """Return the host folder that a task's node lacks or has empty, or ""."""
     if task.state is not TaskState.READY or not task.is_live:
         return ""
-    reason = task_reason(task.status)
+    reason = known_reason(task.status.reason)
     return reason.args["path"] if reason.code == ReasonCode.HOST_FOLDER else ""
 
 

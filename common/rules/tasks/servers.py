@@ -5,11 +5,10 @@ It matters only for a service that leaves its restarts or its update order to th
 
 from typing import Final
 
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.tasks.task_ends import has_exited
 from pyswarm.common.specs.inferred_settings import RESTART_LABEL, is_inferred
 from pyswarm.proto.model.objects import Service, Task, TaskStatus
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.states import TaskState
 
 SERVERS_ONLY: Final = "restart-servers-only"
@@ -43,4 +42,4 @@ def _has_program_failed(task: Task) -> bool:
     """A task also fails if its program cannot be started, or if its machine goes down."""
     container = task.status.container_status
     has_exit_status = task.state is TaskState.FAILED and container is not None and container.exit_code != 0
-    return has_exit_status and has_exited(task) and task_reason(task.status).code != ReasonCode.CONTAINER_ERROR
+    return has_exit_status and has_exited(task) and known_reason(task.status.reason).code != ReasonCode.CONTAINER_ERROR

@@ -1,10 +1,9 @@
 """Classify how a task has ended: by itself, because of its node, or because the cluster stopped it (pure)."""
 
-from pyswarm.common.rules.state_reasons import stop_reason
 from pyswarm.common.rules.tasks.task_waits import task_error
 from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.objects import ContainerStatus, Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.states import TaskState
 
 
@@ -31,7 +30,7 @@ def was_withdrawn(task: Task) -> bool:
 
 
 def was_stopped_for_volume(task: Task) -> bool:
-    return stop_reason(task).code == ReasonCode.STOPPED_FOR_VOLUME
+    return known_reason(task.stop_reason).code == ReasonCode.STOPPED_FOR_VOLUME
 
 
 def was_stopped_with_service(task: Task) -> bool:
@@ -44,7 +43,7 @@ def was_stopped_by_restore(task: Task) -> bool:
 
 def was_evicted(task: Task) -> bool:
     """Whether the task was stopped because its node is down."""
-    return task.desired_state is TaskState.SHUTDOWN and stop_reason(task).code == ReasonCode.NODE_DOWN
+    return task.desired_state is TaskState.SHUTDOWN and known_reason(task.stop_reason).code == ReasonCode.NODE_DOWN
 
 
 def ran_seconds(ended: Task) -> float:

@@ -8,10 +8,9 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
-from pyswarm.common.rules.state_reasons import task_reason, update_reason
 from pyswarm.common.rules.tasks.served_ports import PORT_WAIT_SECONDS, is_awaiting_ports, lost_port_problem
 from pyswarm.proto.model.objects import Service, Task, TaskStatus
-from pyswarm.proto.model.reasons import WAIT_CODES, ReasonCode, StateReason
+from pyswarm.proto.model.reasons import WAIT_CODES, ReasonCode, StateReason, known_reason
 from pyswarm.proto.model.spec import UpdateConfig
 from pyswarm.proto.model.states import PrefetchState, TaskState, UpdateState
 
@@ -42,7 +41,7 @@ def wait_reason(task: Task, *, with_detail: bool = False) -> str:
     if not task.is_wanted:
         return "waiting for its node to stop it" if task.state >= TaskState.ASSIGNED else ""
     if task.state is TaskState.RUNNING:
-        return status.message if status.is_shut and task_reason(status).code == ReasonCode.NOT_READY else ""
+        return status.message if status.is_shut and known_reason(status.reason).code == ReasonCode.NOT_READY else ""
     if task.state is TaskState.ASSIGNED:
         return "waiting for its node to accept it"
     if task.state is TaskState.READY and task.desired_state is TaskState.READY:
@@ -56,7 +55,7 @@ def reported_wait(task: Task, *, with_detail: bool = False) -> str:
     """Return the wait that the task's agent has reported; "" if there is none."""
     if is_pulling_ahead(task) and not task.status.err and task.status.reason is not None:
         return task.status.message
-    if task.state not in PHASES or (reason := task_reason(task.status)).code not in WAIT_CODES:
+    if task.state not in PHASES or (reason := known_reason(task.status.reason)).code not in WAIT_CODES:
         return ""
     return reason.args["what"] if reason.code == ReasonCode.WAITING_FOR_CHECK and not with_detail else str(reason)
 
@@ -68,25 +67,25 @@ def is_pulling_ahead(task: Task) -> bool:
 
 def waits_for_volume_operation(task: Task) -> bool:
     codes = (ReasonCode.VOLUME_OPERATION, ReasonCode.VOLUME_REPORTS)
-    return task.state is TaskState.PENDING and task_reason(task.status).code in codes
+    return task.state is TaskState.PENDING and known_reason(task.status.reason).code in codes
 
 
 def lost_volumes(task: Task) -> list[str]:
     if task.state is not TaskState.PREPARING or not task.is_live:
         return []
-    reason = task_reason(task.status)
+    reason = known_reason(task.status.reason)
     return reason.args["volumes"].split(",") if reason.code == ReasonCode.LOST_VOLUMES else []
 
 
 def check_output(task: Task) -> str:
     """Return the output of the health or readiness check that the task fails; "" if its agent has reported none."""
-    reason = task_reason(task.status)
+    reason = known_reason(task.status.reason)
     return reason.args["output"] if reason.code in _CHECK_CODES else ""
 
 
 def is_retrying(service: Service) -> bool:
     """Whether the service's update retries failed tasks (the failure action `retry`)."""
-    return update_reason(service.update_status).code == ReasonCode.UPDATE_RETRYING
+    return known_reason(service.update_status.reason).code == ReasonCode.UPDATE_RETRYING
 
 
 def blocked_reason(cause: str, *, down_member: str = "") -> StateReason:
@@ -99,14 +98,14 @@ def down_member(service: Service) -> str:
     """Return the member that must be repaired or started before the service's update can go on, or ""."""
     if not service.update_status.state.is_in_progress:
         return ""
-    return update_reason(service.update_status).args.get("down_member", "")
+    return known_reason(service.update_status.reason).args.get("down_member", "")
 
 
 def update_wait_reason(service: Service, tasks: Sequence[Task]) -> str:
     """Return what a rolling update is waiting for besides its new tasks, or ""."""
     if not service.update_status.state.is_in_progress:
         return ""
-    if update_reason(service.update_status).code in (ReasonCode.UPDATE_BLOCKED, ReasonCode.UPDATE_RETRYING):
+    if known_reason(service.update_status.reason).code in (ReasonCode.UPDATE_BLOCKED, ReasonCode.UPDATE_RETRYING):
         return service.update_status.message
     config = current_update_config(service)
     live = [task for task in tasks if task.is_live]
@@ -167,7 +166,7 @@ def stall_limit_seconds(status: TaskStatus, deadline_seconds: float, *, waited_s
     """Return how long a status may stay unchanged: the progress deadline, or longer for pulls and port waits."""
     if _is_held_for_ports(status):
         return max(deadline_seconds, PORT_STALL_SECONDS_MIN)
-    reason = task_reason(status)
+    reason = known_reason(status.reason)
     if unpacking_layer(reason):
         return max(deadline_seconds, UNPACK_SECONDS_MAX)
     if pulled_bytes(reason):

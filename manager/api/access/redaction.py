@@ -11,7 +11,6 @@ from typing import Final, TypeVar, cast
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.state_reasons import object_name_pattern
 from pyswarm.common.specs.masking import HIDDEN, masked_labels, masked_spec, masked_template
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.hidden_names import VOLUME_ERROR
@@ -47,6 +46,14 @@ _QUOTED_CODES: Final = (
 )
 """Reason codes whose messages name an owner and may be quoted inside other messages."""
 
+_OBJECT_NAMES: Final = re.compile(
+    r"\b(?:(?:by|of) (?:the following )?services?:?|in use by (?:networks?|tasks?|containers?)|belongs to stack"
+    r"|subnet of network|overlaps that of|service(?= [\w-]++ may still write)"
+    r"|not removed: it has (?:cluster )?volume)"
+    r" (?P<names>[\w-]++(?:(?:\.|, (?!which\b|and\b))[\w-]++)*)"
+)
+"""Finds the names of other objects in stored text that has no reason with an `owner`."""
+
 
 def redact(subject: Stored, role: UserRole, scope: Scope | None) -> Stored:
     """Return the object as a user who is not an admin may read it."""
@@ -64,7 +71,7 @@ def redact(subject: Stored, role: UserRole, scope: Scope | None) -> Stored:
 
 def mask(text: str, scope: Scope) -> str:
     """Hide the names that are outside the scope in a stored status message or an agent's error."""
-    return _mask_matches(text, scope, object_name_pattern())
+    return _mask_matches(text, scope, _OBJECT_NAMES)
 
 
 def mask_error(error: SwarmError, scope: Scope) -> None:

@@ -8,13 +8,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from msgspec import Struct
 
-from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.manager.api.explain.conditions import condition_changes
 from pyswarm.manager.core.tasks.replica_count import change_text
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Node, Scale, Service, Task, UpdateStatus
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.states import TaskState
 
 Commits = Sequence[tuple[int, tuple[Event, ...]]]
@@ -136,7 +135,7 @@ def _service_steps(version: int, new: Service, old: Service | None) -> Iterator[
 
 def update_step_text(status: UpdateStatus) -> tuple[str, str]:
     """Return an update's state in words, and its message unless that only repeats the state."""
-    if update_reason(status).code == ReasonCode.UPDATE_PHASE:
+    if known_reason(status.reason).code == ReasonCode.UPDATE_PHASE:
         return status.message, ""
     return f"update {enum_text(status.state)}", status.message
 

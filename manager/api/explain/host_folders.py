@@ -5,7 +5,6 @@ from itertools import islice
 
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.node_support.agent_features import HOST_FOLDERS
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.storage.host_folders import awaited_folder, folder_stack, host_path, protected_folders
 from pyswarm.common.specs.storage.failover import always_fails_over, failover_advice
 from pyswarm.manager.api.explain.host_paths import NODES_QUERIED_MAX
@@ -19,7 +18,7 @@ from pyswarm.manager.core.volumes.locations import VolumeLocations, locations_of
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.model.objects import HostFolder, Node, Service, Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.spec import ServiceSpec, mounts_of
 from pyswarm.proto.model.states import Availability, FolderState, MountType
 from pyswarm.proto.v1 import needs_pb2 as pb
@@ -168,7 +167,7 @@ def history_of(snapshot: Snapshot, spec: ServiceSpec) -> StackFolders:
 
 
 def _waits_for_node(task: Task) -> bool:
-    return task.is_live and not task.node_id and task_reason(task.status).code == ReasonCode.DATA_NODE
+    return task.is_live and not task.node_id and known_reason(task.status.reason).code == ReasonCode.DATA_NODE
 
 
 def _nodes_of(snapshot: Snapshot, spec: ServiceSpec) -> list[Node]:

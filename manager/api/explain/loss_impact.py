@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.storage.host_data import host_data_paths
 from pyswarm.manager.api.explain.contention import Contention
 from pyswarm.manager.api.explain.loss_scenario import LossScenario
@@ -25,7 +24,7 @@ from pyswarm.manager.core.tasks.run_guard import awaited_node
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.node_loss import Outcome, ServiceImpact
 from pyswarm.proto.model.objects import Node, Service, Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.spec import uses_host_network
 from pyswarm.proto.model.states import NodeState, RestartCondition, TaskState
 
@@ -193,7 +192,7 @@ class ImpactAssessor:
 
     def _remedies(self, task: Task, table: NodeTable) -> tuple[str, ...]:
         revision = self._end.revision_of(task)
-        if revision is None or task_reason(task.status).code != ReasonCode.NO_SUITABLE_NODE:
+        if revision is None or known_reason(task.status.reason).code != ReasonCode.NO_SUITABLE_NODE:
             return ()  # the feature that holds the task back knows the remedy
         if host_data_paths(revision.task_template):
             # Dropping a constraint could start it without its data.

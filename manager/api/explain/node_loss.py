@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from pyswarm.common.rules.network.floating_address import floating_reports
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.quorum import is_majority
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.specs.affinity import parse_affinity
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.common.specs.storage.failover import always_fails_over, failover_advice
@@ -37,7 +36,7 @@ from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.node_loss import NodeLoss, Outcome, QuorumImpact, ServiceImpact
 from pyswarm.proto.model.objects import Node, Service, Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.spec import NodeSpec
 from pyswarm.proto.model.states import Availability, NodeState, Role, TaskState
 
@@ -192,7 +191,7 @@ def _due_to_loss(impact: ServiceImpact, baseline: ServiceImpact, baseline_end: S
     """Return what to report of a service in transition, or None if it fares no better without the loss."""
     # The simulation does not finish a volume operation between healthy nodes, but the real wait for one ends.
     waiting = filter(is_unassigned, baseline_end.tasks_of_service(impact.service_id))
-    is_delayed = any(task_reason(task.status).code == ReasonCode.VOLUME_OPERATION for task in waiting)
+    is_delayed = any(known_reason(task.status.reason).code == ReasonCode.VOLUME_OPERATION for task in waiting)
     is_down_anyway = baseline.outcome == Outcome.STAYS_DOWN and not is_delayed
     if not is_down_anyway and (impact.outcome, impact.cause) != (baseline.outcome, baseline.cause):
         return impact
@@ -242,7 +241,7 @@ def _with_failover_remedy(scenario: LossScenario, impact: ServiceImpact) -> Serv
 
     waiting = list(filter(is_unassigned, scenario.after.tasks_of_service(service.id)))
     remedies = second_writer_remedies(scenario.after, waiting)
-    waits_for_data = any(task_reason(task.status).code == ReasonCode.DATA_NODE for task in waiting)
+    waits_for_data = any(known_reason(task.status.reason).code == ReasonCode.DATA_NODE for task in waiting)
     if waits_for_data and not has_cluster_mount(service.spec.task_template):
         remedies = (f"If that data is not needed, let it fail over without: {failover_advice(service.spec.name)}.",)
     return replace(impact, remedies=(*impact.remedies, *remedies))

@@ -6,7 +6,6 @@ explanation.py puts them in order, and adds the remedies.
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.task_waits import update_wait_reason, wait_reason
 from pyswarm.common.specs.storage.image_mounts import describe_written_files, without_seeds
@@ -30,7 +29,7 @@ from pyswarm.manager.core.volumes.left_copies import describe_left_copy, left_co
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import ServiceHealth
 from pyswarm.proto.model.objects import ClusterImage, Service, Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.spec import TaskSpec, images_of
 from pyswarm.proto.model.states import TaskState, UpdateState
 
@@ -77,7 +76,7 @@ def failure_facts(failed: Sequence[Task]) -> list[str]:
 
 
 def image_fallback_facts(tasks: Sequence[Task]) -> list[str]:
-    reasons = (task_reason(task.status) for task in tasks if task.is_live)
+    reasons = (known_reason(task.status.reason) for task in tasks if task.is_live)
     remarks = (reason.args["remark"] for reason in reasons if reason.code == ReasonCode.IMAGE_FALLBACK)
     return [f"{count} got their image by a fallback: {remark}" for remark, count in _most_common_reasons(remarks)]
 

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 
 from pyswarm.common.rules.node_names import node_name
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.tasks.task_waits import lost_volumes, waits_for_volume_operation
 from pyswarm.common.specs.storage.failover import failover_advice
 from pyswarm.common.specs.storage.volume_options import single_node_volumes
@@ -30,7 +29,7 @@ from pyswarm.manager.core.volumes.locations import VolumeLocations
 from pyswarm.manager.core.volumes.records import record_for
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Task
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
 
@@ -152,7 +151,7 @@ def _lost_writer_nodes(snapshot: Snapshot, task: Task) -> list[str]:
     if not task.is_live:
         return []
     if task.state is TaskState.PENDING:
-        reason = task_reason(task.status)
+        reason = known_reason(task.status.reason)
         return [reason.args["node"]] if reason.code == ReasonCode.WRITER_DOWN else []
 
     service = snapshot.service(task.service_id)

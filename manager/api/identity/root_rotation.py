@@ -50,13 +50,13 @@ class RootRotationsServicer(StoreServicer, root_rotation_pb2_grpc.RootRotationsS
         if spec is not None:
             validate_cluster_spec(spec)
         new_ca = _requested_ca(request, require_cluster(await self._read()).root_ca, now=now)
-        ticket_key_pem, unlock_key = key_to_pem(new_key()), self._entropy.bytes(UNLOCK_KEY_BYTES)
+        unlock_key = self._entropy.bytes(UNLOCK_KEY_BYTES)
 
         def decide(snapshot: Snapshot) -> Cluster:
             cluster = require_cluster(snapshot)
             if spec is not None:
                 cluster = updated_cluster(cluster, request.version, spec, fresh_key=unlock_key, now=now)
-            root_ca = rotation.start(snapshot, new_ca, ticket_key_pem=ticket_key_pem, force=request.force, now=now)
+            root_ca = rotation.start(snapshot, new_ca, force=request.force, now=now)
             return replace(cluster, root_ca=root_ca)
 
         # Decide once before the probe, so that nothing is signed for a refused request.

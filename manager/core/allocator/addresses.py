@@ -11,7 +11,6 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final
 
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.manager.core.allocator.hosts import address_to_int, hosts_of, int_to_address, no_address_reason
 from pyswarm.manager.core.allocator.network_usage import tasks_on
 from pyswarm.manager.store.kinds import KINDS_BY_NAME, addresses_held
@@ -19,7 +18,7 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.networks import BUILT_IN, NetworkReference
 from pyswarm.proto.model.objects import Network, Task
-from pyswarm.proto.model.reasons import ReasonCode, Why
+from pyswarm.proto.model.reasons import ReasonCode, Why, known_reason
 from pyswarm.proto.model.states import TaskState
 
 QUARANTINED_MAX: Final = 16_384
@@ -30,7 +29,7 @@ def full_network_name(task: Task) -> str:
     """Return the name of the full network that a task waits for; "" if there is none."""
     if task.state is not TaskState.PENDING:
         return ""
-    reason = task_reason(task.status)
+    reason = known_reason(task.status.reason)
     return reason.args["network"] if reason.code == ReasonCode.NO_ADDRESS else ""
 
 

@@ -27,11 +27,10 @@ from pyswarm.proto.model.states import RotationPhase
 _NAMES_MAX = 5
 
 
-def start(snapshot: Snapshot, new_ca: RootCA, *, ticket_key_pem: str, force: bool, now: float) -> RootCA:
+def start(snapshot: Snapshot, new_ca: RootCA, *, force: bool, now: float) -> RootCA:
     """Return the root CA at the start of a rotation to `new_ca`, which the caller has validated.
 
     If `new_ca` has the same certificate as the current or the next CA, only that CA's key or external CAs change.
-    `ticket_key_pem` is used if the cluster still signs image tickets with its root key.
 
     Raises:
         NotUpgradedYet: a node could not take part.
@@ -43,7 +42,6 @@ def start(snapshot: Snapshot, new_ca: RootCA, *, ticket_key_pem: str, force: boo
     skipped_ids = _down_workers(snapshot) if force else ()
     if rotation is None:
         _check_upgraded(snapshot, skipped_ids)
-    root_ca = replace(root_ca, ticket_key_pem=root_ca.ticket_key_pem or ticket_key_pem)
     if new_ca.certificate_pem == root_ca.certificate_pem:
         return replace(root_ca, key_pem=new_ca.key_pem, external_cas=new_ca.external_cas)
     if rotation is not None:

@@ -1,4 +1,4 @@
-"""Sign image tickets with the cluster's keys (common/pki/image_tickets.py)."""
+"""Sign image tickets with the cluster's ticket key (common/pki/image_tickets.py)."""
 
 from functools import lru_cache
 
@@ -12,12 +12,9 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 
 
 def sign_ticket(root: RootCA, digest: str, node_id: str, *, now: float) -> pb.Ticket:
-    return make_ticket(_ecdsa_key(root.key_pem), digest, node_id, now=now, ticket_key=_ecdsa_key(root.ticket_key_pem))
-
-
-def older_agents_verify_tickets(root: RootCA) -> bool:
-    """Whether tickets carry the root key's signature, which is the only one that older agents check."""
-    return _ecdsa_key(root.key_pem) is not None
+    key = _ecdsa_key(root.ticket_key_pem)
+    assert key is not None, "every cluster has a ticket key"
+    return make_ticket(key, digest, node_id, now=now)
 
 
 @lru_cache(maxsize=1)

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from pyswarm.common import previous_release
 from pyswarm.common.rules.storage.anonymous_volumes import volumes_to_name
 from pyswarm.common.rules.tasks.served_ports import LISTENERS_MAX
 from pyswarm.common.rules.tasks.servers import shows_server
@@ -145,6 +146,8 @@ def _storable_status(snapshot: Snapshot, task: Task, reported: TaskStatus) -> Ta
         status = replace(status, discarded_files=_bounded_files(status.discarded_files))
     if status.reason is not None:
         status = replace(status, reason=_bounded(status.reason))
+    elif status.err.startswith(previous_release.AGENTS_REPORT_POWER_LOSS_AS):
+        status = replace(status, reason=ReasonCode.CONTAINER_ERROR.of(cause=status.err))
 
     # A report without folders keeps those of an earlier one.
     folders = status.folders or task.status.folders

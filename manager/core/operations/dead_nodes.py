@@ -5,7 +5,6 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import STARTUP_SECONDS_MAX
-from pyswarm.common.rules.state_reasons import node_reason
 from pyswarm.manager.core.operations.nodes import remove_node, volume_operation_on
 from pyswarm.manager.core.tasks.node_reboots import is_awaited
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -15,7 +14,7 @@ from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import StorageKind
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.reasons import ReasonCode, Why, structured
+from pyswarm.proto.model.reasons import ReasonCode, Why, known_reason, structured
 from pyswarm.proto.model.states import Role
 
 NEVER_JOINED_SECONDS = 2 * STARTUP_SECONDS_MAX
@@ -40,7 +39,7 @@ def remove_if_dead(
     if _never_joined(node) and not is_voter and down_seconds >= NEVER_JOINED_SECONDS:
         return replace(remove_node(snapshot, node.id, force=False, now=now), why="it never finished joining")
     limit = cluster.spec.remove_down_nodes_after_seconds
-    reason = node_reason(node.status)
+    reason = known_reason(node.status.reason)
     was_removal_blocked = reason.code in (ReasonCode.NOT_REMOVED, ReasonCode.NOT_REMOVED_WITH_DATA)
     status = reason.args["status"] if was_removal_blocked else node.status.message
     why: Why = status

@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from functools import cached_property
 from typing import NamedTuple
 
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.tasks.health import assess
 from pyswarm.common.rules.tasks.served_ports import PORT_WAIT_SECONDS
 from pyswarm.common.rules.tasks.slot_health import PENDING_SECONDS, STARTING_SECONDS, SlotHealth, is_ready, stable_at
@@ -28,7 +27,7 @@ from pyswarm.manager.core.tasks.replica_count import desired_replicas
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.objects import Node, Service, Task, revision_id
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.states import TaskState, UpdateState
 
 _ROLLBACKS = (UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_COMPLETED)
@@ -228,7 +227,7 @@ def _member_in(snapshot: Snapshot, service: Service, slot: SlotHealth, monitor_s
         settle_seconds = max(monitor_seconds, PORT_WAIT_SECONDS if is_starting else 0.0)
         return _running_member(snapshot, service, task, settle_seconds, now)
 
-    reason = task_reason(slot.task.status)
+    reason = known_reason(slot.task.status.reason)
     return Member(
         service,
         slot.task.slot,

@@ -17,7 +17,6 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.state_reasons import update_reason
 from pyswarm.common.rules.storage.host_folders import has_created_folder
 from pyswarm.common.rules.storage.mount_claims import has_writable_mount
 from pyswarm.common.rules.tasks.slot_health import PAUSED_UPDATES
@@ -115,7 +114,7 @@ from pyswarm.manager.core.volumes.locations import is_pinned_to_data
 from pyswarm.manager.store.changes import Change, Create, Delete, NewId, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Prefetch, Scale, Service, Task, TaskStatus
-from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why, structured
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why, known_reason, structured
 from pyswarm.proto.model.routes import CONNECTION_DRAIN_SECONDS
 from pyswarm.proto.model.states import TaskState
 
@@ -775,7 +774,7 @@ class _Pass:
         if status.state.is_in_progress:
             if blocked is not None:
                 status = with_reason(status, blocked)
-            elif update_reason(status).code == ReasonCode.UPDATE_BLOCKED:
+            elif known_reason(status.reason).code == ReasonCode.UPDATE_BLOCKED:
                 status = with_reason(status, in_progress(status.state))
 
         ready = tuple(slot for slot in step.replace if slot.key not in waiting and slot.key not in member_waits)

@@ -12,7 +12,6 @@ from typing import Protocol
 
 from pyswarm.common.rules.node_support.agent_features import CLUSTER_VOLUMES, unmet_requirements
 from pyswarm.common.rules.node_support.platforms import admits_platform
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.specs.privileges import denial_reason, denied_privileges, task_privileges
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.manager.core.tasks.conditions import severity_of, worst_condition
@@ -23,7 +22,7 @@ from pyswarm.manager.core.tasks.rooms import host_ports, is_port_name
 from pyswarm.proto.model.conditions import Severity
 from pyswarm.proto.model.networks import PROXY_NETWORK_ID
 from pyswarm.proto.model.objects import Revision, TaskStatus
-from pyswarm.proto.model.reasons import ReasonCode, StateReason
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, known_reason
 from pyswarm.proto.model.resources import NO_RESOURCES, Resources
 from pyswarm.proto.model.spec import reservations_of
 from pyswarm.proto.model.states import Availability, NodeState
@@ -264,6 +263,6 @@ def has_same_reasons(first: TaskStatus, second: TaskStatus) -> bool:
 
 
 def _refusals_in(status: TaskStatus) -> frozenset[str]:
-    reason = task_reason(status)
+    reason = known_reason(status.reason)
     parts = reason.args["refusals"].split("; ") if reason.code == ReasonCode.NO_SUITABLE_NODE else ()
     return frozenset([_NODE_COUNT.sub("", part) for part in parts])

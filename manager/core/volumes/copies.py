@@ -4,11 +4,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.state_reasons import copy_origin
 from pyswarm.manager.core.tasks.names import name_of_node
 from pyswarm.manager.store.changes import Change, Delete, Update
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why, structured
+from pyswarm.proto.model.reasons import ReasonCode, StateReason, Why, known_reason, structured
 from pyswarm.proto.model.volumes import (
     BackupPolicy,
     CopyState,
@@ -36,11 +35,11 @@ def replacement_reason(kind: OperationKind, destination_name: str) -> StateReaso
 
 def is_replaced_data(copy: VolumeCopy) -> bool:
     """Whether the copy held the volume's live data until its `created_at`. Other copies have an unknown age."""
-    return copy_origin(copy).code in _REPLACED_BY.values()
+    return known_reason(copy.origin).code in _REPLACED_BY.values()
 
 
 def was_left_by_move(copy: VolumeCopy) -> bool:
-    return copy_origin(copy).code == ReasonCode.MOVED
+    return known_reason(copy.origin).code == ReasonCode.MOVED
 
 
 def with_copies(volume: ManagedVolume, *copies: VolumeCopy) -> ManagedVolume:

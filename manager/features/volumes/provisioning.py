@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from pyswarm.common.rules.node_support.agent_features import CLUSTER_VOLUMES
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.manager.core.isolation import Isolate, no_isolation
 from pyswarm.manager.core.volumes.cluster_state import cluster_of, current_operation, is_new, with_cluster
 from pyswarm.manager.core.volumes.cluster_users import (
@@ -27,7 +26,7 @@ from pyswarm.manager.features.volumes.cluster_nodes import NO_SIZES, ClusterNode
 from pyswarm.manager.store.changes import Change, Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.states import NodeState, TaskState
 from pyswarm.proto.model.volumes import ManagedVolume, OperationKind, VolumeOperation
 
@@ -131,7 +130,7 @@ def _is_waiting(user: VolumeUser) -> bool:
     """Whether a task waits for its volumes. One that fits on no node is left to the scheduler, which is cheaper."""
     current = (task for task in user.tasks if task.spec_version == user.spec_version)
     pending = (task for task in current if task.state is TaskState.PENDING)
-    return any(task_reason(task.status).code != ReasonCode.NO_SUITABLE_NODE for task in pending)
+    return any(known_reason(task.status.reason).code != ReasonCode.NO_SUITABLE_NODE for task in pending)
 
 
 def _node_for(

@@ -1,7 +1,7 @@
 """Give a reason code to each state that an earlier release has stored with only a message (pure).
 
 The patterns are the sentences of those releases, so they do not follow the catalogue in proto/model/reasons.py. They
-capture only the arguments in use.
+capture only the arguments that code reads. The others stay blank, since users are shown the stored message.
 """
 
 import re
@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task
-from pyswarm.proto.model.reasons import ReasonCode, StateReason
+from pyswarm.proto.model.reasons import NUMBER_ARGUMENTS, ReasonCode, StateReason
 from pyswarm.proto.model.volumes import ManagedVolume
 
 _Patterns = Mapping[ReasonCode, re.Pattern[str]]
@@ -62,7 +62,8 @@ def _with_copy_codes(volume: ManagedVolume) -> ManagedVolume:
 def _parse(text: str, patterns: _Patterns) -> StateReason | None:
     for code, pattern in patterns.items() if text else ():
         if match := pattern.match(text):
-            return StateReason(code.value, match.groupdict())
+            unused = {name: "0" if name in NUMBER_ARGUMENTS else "" for name in code.parameters}
+            return StateReason(code.value, unused | match.groupdict())
     return None
 
 

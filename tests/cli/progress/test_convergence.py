@@ -21,6 +21,7 @@ from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.progress.watch import Watch
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.proto.model.objects import ContainerStatus, Hold, JobStatus, Prefetch, Service, Task, UpdateStatus
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import GlobalJob, ReplicatedJob, RestartPolicy
 from pyswarm.proto.model.states import JobState, RestartCondition, TaskState, UpdateState
 
@@ -84,12 +85,13 @@ def test_waiting_fails_when_a_dependency_can_never_start() -> None:
 
 
 def test_spec_violations_are_reported_when_no_task_was_replaced() -> None:
-    message = "no task had to be replaced; 1 task runs more than the limit of 1 per node allows; `…` places them anew"
-    status = UpdateStatus(UpdateState.COMPLETED, started_at=5.0, completed_at=5.0, message=message)
+    violations = "1 task runs more than the limit of 1 per node allows; `…` places them anew"
+    reason = ReasonCode.TASKS_VIOLATE_SPEC.of(violations=violations)
+    status = UpdateStatus(UpdateState.COMPLETED, started_at=5.0, completed_at=5.0, message=str(reason), reason=reason)
     web = replace(a_service("web", replicas=2), update_status=status)
     verdict = evaluate_at(web, *running(1, 2), now=10)
     assert verdict.progress.outcome is Convergence.CONVERGED
-    assert verdict.progress.note == f"Service web converged; {message.partition('; ')[2]}"
+    assert verdict.progress.note == f"Service web converged; {violations}"
 
 
 def test_a_task_failure_restarts_the_monitor_period() -> None:

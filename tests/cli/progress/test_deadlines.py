@@ -15,6 +15,7 @@ from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.tasks import task_rows
 from pyswarm.common.validation.specs import validate_service_spec
+from pyswarm.manager.migrations.format_7.reason_codes import with_task_codes
 from pyswarm.proto.model.objects import Hold, Prefetch, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import ContainerSpec, Dependency, ReplicatedJob, RestartPolicy, UpdateConfig
 from pyswarm.proto.model.states import FailureAction, PrefetchState, StableSlots, TaskState, UpdateState
@@ -41,8 +42,9 @@ class Follower:
 
 
 def task(state: TaskState, message: str = "", *, id: str = "t1", node: str = "n1", **of_task: Any) -> Task:
+    """Its reason code follows from its message or error."""
     made = a_task(id, node=node, state=state, **of_task)
-    return replace(made, status=replace(made.status, message=message))
+    return with_task_codes(replace(made, status=replace(made.status, message=message)))
 
 
 def pulling(megabytes: int, **of_task: Any) -> Task:

@@ -10,7 +10,6 @@ from functools import partial
 from pathlib import Path
 
 from lib.images.oci_images import MadeImage, oci_layout
-from lib.pki.certificates import CertificateMaker
 
 from pyswarm.agent_runtime.image.exchange_service import ExchangeService
 from pyswarm.agent_runtime.image.registry.settings import RegistrySettings
@@ -21,6 +20,8 @@ from pyswarm.common.node_config.parse import read_text
 from pyswarm.common.pki.image_tickets import make_ticket
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rpc.server import serve_unix
+from pyswarm.manager.core.ca.root import key_to_pem, new_key
+from pyswarm.manager.core.ca.tickets import public_ticket_key
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import layers_pb2 as pb
@@ -30,6 +31,8 @@ from pyswarm.worker.image_peers.pull_status import PullStatus
 from pyswarm.worker.peer_listener import PeerListener
 
 CLUSTER = "cluster-1"
+TICKET_KEY = new_key()
+PUBLIC_TICKET_KEY = public_ticket_key(key_to_pem(TICKET_KEY))
 
 
 @dataclass
@@ -45,7 +48,9 @@ class LayerNode:
             yield oci_layout((name, image))
 
         await self.store.load(chunks())
-        self.part.assigned.take({image.digest: pb.AssignedImage(id=image.digest, may_be_asked_for=True)})
+        self.part.assigned.take(
+            {image.digest: pb.AssignedImage(id=image.digest, may_be_asked_for=True, ticket_key=PUBLIC_TICKET_KEY)}
+        )
 
     async def fetch(self, assignment: pb.AssignedImage, status: PullStatus | None = None) -> str:
         """Do as for a task; return the remark."""
@@ -55,7 +60,6 @@ class LayerNode:
 
 
 def assigned(
-    maker: CertificateMaker,
     node_id: str,
     reference: str,
     sources: Sequence[pb.ImageSource],
@@ -64,9 +68,15 @@ def assigned(
 ) -> pb.AssignedImage:
     """Return the leader's assignment for a node that has yet to fetch an image."""
     digest = reference.partition("@")[2]
-    ticket = make_ticket(maker.key, digest, node_id, now=SYSTEM_CLOCK.now())
+    ticket = make_ticket(TICKET_KEY, digest, node_id, now=SYSTEM_CLOCK.now())
     return pb.AssignedImage(
-        id=digest, reference=reference, may_be_asked_for=True, ticket=ticket, sources=sources, is_of_cluster=of_cluster
+        id=digest,
+        reference=reference,
+        may_be_asked_for=True,
+        ticket=ticket,
+        ticket_key=PUBLIC_TICKET_KEY,
+        sources=sources,
+        is_of_cluster=of_cluster,
     )
 
 

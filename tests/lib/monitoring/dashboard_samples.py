@@ -24,6 +24,7 @@ from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.networks import NetworkReference, NetworkSpec, Subnet
 from pyswarm.proto.model.node_loss import NodeLoss, NodeLossReport, ServiceImpact
 from pyswarm.proto.model.objects import Node, Revision, Service, Task, TaskStatus
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.resources import Platform, ResourceRequirements, Resources
 from pyswarm.proto.model.states import Availability, JobState, NodeState, Reachability, Role, TaskState, UpdateState
 from pyswarm.proto.v1 import alerts_pb2, control_pb2, layers_pb2, raft_pb2, usage_pb2
@@ -202,7 +203,8 @@ def broken_cluster() -> SampleCluster:
     api = replace(by_name["shop_api"], update_status=objects.UpdateStatus(UpdateState.UPDATING, NOW - 70))
     services[services.index(by_name["shop_api"])] = api
     crash = objects.ContainerStatus("c0ffee", exit_code=137, oom_killed=True)
-    pulling = TaskStatus(TaskState.PREPARING, NOW - 9, "preparing: pulling shop/api:2.4.1: 120 of 260 MB")
+    pull = ReasonCode.PULLING.of(image="shop/api:2.4.1", current=120, total=260, unit="MB", source="")
+    pulling = TaskStatus(TaskState.PREPARING, NOW - 9, f"preparing: {pull}", reason=pull)
     tasks, restarts = [], {}
     for task in _running_tasks(services, nodes):
         replacement = replace(task, id=_id(f"new {task.id}"), attempt=1, why="its node went down")

@@ -28,6 +28,7 @@ class ClusterCA:
         self.root = RootCA(
             certificate_pem=pem,
             key_pem=key_to_pem(key),
+            ticket_key_pem=key_to_pem(new_key()),
             digest=root_digest(pem),
             join_tokens=make_join_tokens(pem, worker_secret=b"w" * 16, manager_secret=b"m" * 16),
         )

@@ -20,7 +20,7 @@ def _nodes(size: int) -> list[Node]:
 
 def _rotating(size: int, *, force: bool, have_reported: bool = False) -> tuple[RootCA, Snapshot]:
     cluster, nodes = an_upgraded_cluster(), _nodes(size)
-    root_ca = rotation.start(Snapshot.of(cluster, *nodes), ClusterCA().root, ticket_key_pem="", force=force, now=NOW)
+    root_ca = rotation.start(Snapshot.of(cluster, *nodes), ClusterCA().root, force=force, now=NOW)
     nodes = [having_reported(node, root_ca) for node in nodes] if have_reported else nodes
     return root_ca, Snapshot.of(replace(cluster, root_ca=root_ca), *nodes)
 
@@ -28,7 +28,7 @@ def _rotating(size: int, *, force: bool, have_reported: bool = False) -> tuple[R
 @shape(rotation.start, "forced, with every other node down")
 def _(size: int) -> Work:
     snapshot = Snapshot.of(an_upgraded_cluster(), *_nodes(size))
-    return partial(rotation.start, snapshot, ClusterCA().root, ticket_key_pem="", force=True, now=NOW)
+    return partial(rotation.start, snapshot, ClusterCA().root, force=True, now=NOW)
 
 
 @shape(rotation.advance, "every other node is skipped, and the rest have reported")

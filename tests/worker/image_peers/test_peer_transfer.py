@@ -85,7 +85,7 @@ def stalled_layers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def fetch(reader: LayerNode, registry: FaultyRegistry, *sources: LayerNode, of_cluster: bool = False) -> str:
     reference = f"{registry.reference}@{IMAGE.digest}"
-    assignment = assigned(MAKER, reader.name, reference, [each.as_source for each in sources], of_cluster=of_cluster)
+    assignment = assigned(reader.name, reference, [each.as_source for each in sources], of_cluster=of_cluster)
     remark = await reader.fetch(assignment)
     assert ((await reader.store.resolve(reference)).layers[1] / "top").read_bytes() == b"top"
     return remark
@@ -96,7 +96,7 @@ def layers_sent(registry: FaultyRegistry) -> int:
 
 
 def source_for(reader: LayerNode, peer: pb.ImageSource, ticket_of: str = "") -> Source:
-    ticket = assigned(MAKER, ticket_of or reader.name, f"x@{IMAGE.digest}", ()).ticket
+    ticket = assigned(ticket_of or reader.name, f"x@{IMAGE.digest}", ()).ticket
     return Source(peer, reader.paths.certificates, lambda: pb.ImageRequest(digest=IMAGE.digest, ticket=ticket))
 
 
@@ -118,7 +118,7 @@ async def test_a_source_that_is_already_serving_is_waited_for_until_it_begins(
     source = source_for(b, a.as_source)
     with pytest.raises(NotFound):
         await source.documents(seconds=TIMEOUT_SECONDS)
-    a.part.assigned.take({IMAGE.digest: assigned(MAKER, "a", f"{registry.reference}@{IMAGE.digest}", ())})
+    a.part.assigned.take({IMAGE.digest: assigned("a", f"{registry.reference}@{IMAGE.digest}", ())})
     with pytest.raises(Unreachable, match="in time"):
         await source.documents(seconds=0.2)
     await source.close()
@@ -189,7 +189,7 @@ async def test_an_image_referenced_by_its_index_is_served_to_peers(
     a, b, c = await node("a"), await node("b"), await node("c")
     reference = f"{registry.reference}@{digest_of(index)}"
     for reader, sources in ((a, []), (b, [a.as_source]), (c, [b.as_source])):
-        assert await reader.fetch(assigned(MAKER, reader.name, reference, sources)) == ""
+        assert await reader.fetch(assigned(reader.name, reference, sources)) == ""
         await reader.load("other:1", make_image(layer_tar(entry("other", b""))))
         await reader.store.remove("other:1", force=True, in_use=lambda _: False)  # the index is no garbage
     assert (await c.store.resolve(reference)).digest == IMAGE.digest
@@ -229,7 +229,7 @@ async def test_a_cluster_image_is_waited_for_without_asking_its_registry(node: N
 async def test_a_cluster_image_that_was_pulled_falls_back_to_its_registry_which_is_not_asked_in_a_loop(
     node: Nodes, registry: FaultyRegistry
 ) -> None:
-    assignment = assigned(MAKER, "a", f"{registry.reference}@{IMAGE.digest}", (), of_cluster=True)
+    assignment = assigned("a", f"{registry.reference}@{IMAGE.digest}", (), of_cluster=True)
     assignment.may_be_pulled = True
     assert await (await node("a")).fetch(assignment) == ""
     assert layers_sent(registry) == len(IMAGE.layers)
@@ -407,5 +407,5 @@ async def test_a_transfer_from_a_node_reports_its_bytes_and_its_source(node: Nod
     holder, reader = await node("holder", has_it=True), await node("reader")
     reference = f"{registry.reference}@{IMAGE.digest}"
     status = PullStatus(reference)
-    await reader.fetch(assigned(MAKER, reader.name, reference, [holder.as_source]), status)
+    await reader.fetch(assigned(reader.name, reference, [holder.as_source]), status)
     assert re.fullmatch(rf"pulling {registry.reference}: (2\d\d) of \1 kB from holder", str(status.reason()))

@@ -46,6 +46,6 @@ async def test_a_reader_of_a_retired_root_is_cut_off_and_continues_with_its_new_
     ):
         await holder.load("own/app:1", IMAGE)
         reference = f"127.0.0.1:{free_port()}/app@{IMAGE.digest}"
-        assert await reader.fetch(assigned(new, "b", reference, [holder.as_source], of_cluster=True)) == ""
+        assert await reader.fetch(assigned("b", reference, [holder.as_source], of_cluster=True)) == ""
         assert ((await reader.store.resolve(reference)).layers[0] / "file").exists()
     assert any("has retired" in str(vars(record)) for record in caplog.records)

@@ -85,7 +85,7 @@ async def fetch(
     reader: LayerNode, registry: FaultyRegistry, *sources: LayerNode, status: PullStatus | None = None
 ) -> None:
     reference = f"{registry.reference}@{registry.image.digest}"
-    assignment = assigned(MAKER, reader.name, reference, [each.as_source for each in sources])
+    assignment = assigned(reader.name, reference, [each.as_source for each in sources])
     assert await reader.fetch(assignment, status) == ""
     assert (await reader.store.resolve(reference)).id == registry.image.id
 

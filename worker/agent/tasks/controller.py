@@ -324,7 +324,8 @@ class TaskController:
             case Step.LOST:
                 await self._record_end(TaskState.FAILED, "failed", "the container is gone")
             case Step.REBOOTED:
-                await self._record_end(TaskState.FAILED, "failed", "the machine went down after the task was prepared")
+                cause = "the machine went down after the task was prepared"
+                await self._record_end(TaskState.FAILED, "failed", ReasonCode.CONTAINER_ERROR.of(cause=cause))
             case Step.RELEASE:
                 await self._resources.release_after_exit()
             case _:

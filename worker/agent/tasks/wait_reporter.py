@@ -8,10 +8,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.tasks.task_waits import PHASES, pulled_bytes, report_interval_seconds
 from pyswarm.proto.model.objects import TaskStatus
-from pyswarm.proto.model.reasons import StateReason, Why, as_wait
+from pyswarm.proto.model.reasons import StateReason, Why, as_wait, known_reason
 
 FIRST_REPORT_SECONDS: Final = 1.0
 TASKS_AT_FULL_RATE: Final = 8
@@ -79,5 +78,5 @@ class WaitReporter:
 def _is_worth_reporting(reason: StateReason, status: TaskStatus, peak_bytes: int) -> bool:
     """An error stays until a retry gets further than any attempt before it: retrying alone is not progress."""
     if not status.err:
-        return reason != task_reason(status)
+        return reason != known_reason(status.reason)
     return pulled_bytes(reason) > peak_bytes

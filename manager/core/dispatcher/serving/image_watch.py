@@ -11,8 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from pyswarm.common.clock import Clock
-from pyswarm.common.rules.node_support.agent_features import ROOT_ROTATION
-from pyswarm.manager.core.ca.tickets import older_agents_verify_tickets, public_ticket_key, sign_ticket
+from pyswarm.manager.core.ca.tickets import public_ticket_key, sign_ticket
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask, Dependency
 from pyswarm.manager.core.dispatcher.image_needs import ImageNeed, NodeImageState, image_needs, is_digest
 from pyswarm.manager.core.dispatcher.image_sources import SOURCES_MAX, SourceTree
@@ -95,8 +94,7 @@ class ImageWatch:
         node = self._store.view.node(node_id)
         is_reachable = node is not None and bool(node.status.addr) and 0 < port < 1 << 16
         architecture = node.description.platform.architecture if node is not None else ""
-        is_source = is_reachable and _verifies_tickets(self._store.view, node_id)
-        self._sessions[node_id] = session = ImageSession(node_id, port if is_source else 0, architecture)
+        self._sessions[node_id] = session = ImageSession(node_id, port if is_reachable else 0, architecture)
         self.legacy_nodes.discard(node_id)
         self.recheck_holders()
         return session
@@ -226,14 +224,6 @@ class ImageWatch:
                 await self._writer.write_batch(plan.changes)
                 log_decision(plan, subject="image holders")
             await asyncio.sleep(HOLDERS_INTERVAL_SECONDS)
-
-
-def _verifies_tickets(snapshot: Snapshot, node_id: str) -> bool:
-    """An older agent verifies only the root key's signature, which tickets lack with an RSA or external CA."""
-    cluster, node = snapshot.cluster, snapshot.node(node_id)
-    if cluster is None or not cluster.root_ca.ticket_key_pem or older_agents_verify_tickets(cluster.root_ca):
-        return True
-    return node is not None and ROOT_ROTATION in node.description.features
 
 
 def _sent_fields(need: ImageNeed, is_served: bool) -> tuple[object, ...]:

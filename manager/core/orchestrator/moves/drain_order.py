@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property
 from typing import Final
 
-from pyswarm.common.rules.state_reasons import task_reason
 from pyswarm.common.rules.storage.host_data import written_folders
 from pyswarm.common.rules.storage.host_folders import has_created_folder
 from pyswarm.common.rules.tasks.restart_tracker import is_periodic, tracker_of
@@ -32,7 +31,7 @@ from pyswarm.manager.core.tasks.placement import accepts_new_tasks, is_drained, 
 from pyswarm.manager.core.volumes.locations import is_pinned_to_data
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, revision_id
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.states import TaskState
 
 RECHECK_SECONDS: Final = 1.0
@@ -211,7 +210,8 @@ class DrainOrder:
     def _started_at(self, task: Task) -> float:
         """Return when a task counts as started: infinity if that is not known yet, 0 if nothing is to be awaited."""
         if task.state is TaskState.PENDING and task.status.err:
-            is_temporary = waits_for_volume_operation(task) or task_reason(task.status).code == ReasonCode.WRITER
+            waits_for_writer = known_reason(task.status.reason).code == ReasonCode.WRITER
+            is_temporary = waits_for_volume_operation(task) or waits_for_writer
             return math.inf if is_temporary else 0.0
 
         if task.state is TaskState.RUNNING and not task.status.is_checked:

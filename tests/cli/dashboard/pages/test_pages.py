@@ -33,6 +33,7 @@ from pyswarm.cli.dashboard.records import (
     WhyQuery,
 )
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
+from pyswarm.manager.migrations.format_7.reason_codes import with_task_codes
 from pyswarm.proto.model.objects import STACK_LABEL, TaskStatus
 from pyswarm.proto.model.spec import EndpointSpec
 from pyswarm.proto.model.states import TaskState
@@ -299,7 +300,7 @@ def test_a_command_in_the_status_of_a_task_is_shown_as_code(field: str) -> None:
     ],
 )
 def test_the_output_of_a_failing_check_has_its_own_card(status: TaskStatus, summary: str) -> None:
-    task = replace(BROKEN.tasks[0], status=status)
+    task = with_task_codes(replace(BROKEN.tasks[0], status=status))
     page = show(replace(BROKEN, tasks=(task, *BROKEN.tasks[1:])), f"/tasks/{task.id}")
     assert "Output of the last failed check db: refused" in page.text
     assert (page.text.count("db: refused"), summary in page.texts) == (1, True)

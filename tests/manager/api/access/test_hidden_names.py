@@ -41,7 +41,7 @@ SUBNETS = (Subnet("10.77.0.0/24"),)
 @pytest.fixture(autouse=True)
 def without_phrases(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make the fallback find nothing, as if every sentence had been reworded."""
-    monkeypatch.setattr(redaction, "object_name_pattern", lambda: re.compile("(?P<names>(?!))"))
+    monkeypatch.setattr(redaction, "_OBJECT_NAMES", re.compile("(?P<names>(?!))"))
 
 
 def routed(name: str):

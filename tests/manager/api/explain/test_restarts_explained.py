@@ -12,6 +12,7 @@ from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.migrations.format_7.task_history import with_earlier_attempts
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, UpdateStatus
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import ReplicatedJob, RestartPolicy, UpdateConfig
 from pyswarm.proto.model.states import Availability, RestartCondition, TaskState, UpdateState
 
@@ -100,7 +101,8 @@ def test_a_slot_that_a_paused_update_would_fill_is_explained():
 
 def test_a_pull_is_shown_for_the_task_its_service_and_its_node():
     task = a_task("t1", node="n1", state=TaskState.PREPARING)
-    task = replace(task, status=replace(task.status, message="preparing: pulling web:1: 120 of 260 MB"))
+    pull = ReasonCode.PULLING.of(image="web:1", current=120, total=260, unit="MB", source="")
+    task = replace(task, status=replace(task.status, message=f"preparing: {pull}", reason=pull))
     snapshot = snapshot_of(a_service("web"), a_node("n1"), task)
     assert (
         explain(snapshot, "web.1", []).state == "preparing on n1 (desired state: running): pulling web:1: 120 of 260 MB"

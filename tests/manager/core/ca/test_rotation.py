@@ -54,7 +54,7 @@ class World:
         self.cluster = replace(self.cluster, root_ca=root_ca)
 
     def start(self, new_ca: RootCA | None = None, *, force: bool = False) -> None:
-        self.store(rotation.start(self.snapshot, new_ca or self.new, ticket_key_pem="TICKET", force=force, now=9.0))
+        self.store(rotation.start(self.snapshot, new_ca or self.new, force=force, now=9.0))
 
     def report(self, *ids: str) -> None:
         for id in ids or self.nodes:
@@ -94,7 +94,7 @@ def test_the_phases_trust_and_sign_with_the_documented_roots() -> None:
         assert (world.root_ca.certificate_pem, world.root_ca.key_pem) == (signer.certificate_pem, signer.key_pem)
     assert old.key_pem.encode() not in msgspec.msgpack.encode(world.cluster)
     world.run_until(None)
-    assert (world.root_ca.bundle_pem, world.root_ca.ticket_key_pem) == (new.certificate_pem, "TICKET")
+    assert (world.root_ca.bundle_pem, world.root_ca.ticket_key_pem) == (new.certificate_pem, world.old.ticket_key_pem)
     assert not world.advance()
 
 
@@ -201,7 +201,7 @@ def test_a_certificate_for_the_current_key_is_refused() -> None:
 def test_the_current_certificate_changes_only_how_it_signs() -> None:
     world = World()
     world.start(RootCA(world.old.certificate_pem, external_cas=SERVERS))
-    assert world.root_ca == replace(world.old, key_pem="", external_cas=SERVERS, ticket_key_pem="TICKET")
+    assert world.root_ca == replace(world.old, key_pem="", external_cas=SERVERS)
 
 
 @pytest.mark.parametrize("phase", PHASES)
@@ -219,7 +219,7 @@ def test_an_abort_restores_the_old_root_but_not_a_rotated_token() -> None:
     world = in_phase(TRUST)
     world.store(rotate_join_token(world.root_ca, Role.WORKER, b"x" * 16))
     restored = rotation.abort(world.root_ca, force=False)
-    assert restored == replace(rotate_join_token(world.old, Role.WORKER, b"x" * 16), ticket_key_pem="TICKET")
+    assert restored == rotate_join_token(world.old, Role.WORKER, b"x" * 16)
     with pytest.raises(FailedPrecondition, match="no root rotation is in progress"):
         rotation.abort(restored, force=True)
 

@@ -1,4 +1,4 @@
-"""Image tickets are valid with every kind of CA, through a rotation, and on the last release's nodes."""
+"""Image tickets are valid with every kind of CA, and through a rotation."""
 
 from typing import Any
 
@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.pki.image_tickets import check_ticket
 from pyswarm.manager.core.ca.root import key_to_pem, new_key
-from pyswarm.manager.core.ca.tickets import older_agents_verify_tickets, public_ticket_key, sign_ticket
+from pyswarm.manager.core.ca.tickets import public_ticket_key, sign_ticket
 from pyswarm.proto.errors import PermissionDenied
 from pyswarm.proto.model.objects import RootCA
 
@@ -24,7 +24,6 @@ def test_the_ticket_key_signs_where_the_root_cannot(key_pem: str) -> None:
     root = replace(ROOT, certificate_pem=RSA_CA.certificate_pem, key_pem=key_pem)
     ticket, bundle = sign_ticket(root, **RIGHT), root.bundle_pem.encode()
     check_ticket(ticket, bundle, ticket_key=PUBLIC, **RIGHT)
-    assert not older_agents_verify_tickets(root)
     for other in (b"", public_ticket_key(key_to_pem(new_key()))):
         with pytest.raises(PermissionDenied, match="not from this cluster"):
             check_ticket(ticket, bundle, ticket_key=other, **RIGHT)
@@ -33,13 +32,9 @@ def test_the_ticket_key_signs_where_the_root_cannot(key_pem: str) -> None:
         check_ticket(ticket, bundle, ticket_key=PUBLIC, **RIGHT)
 
 
-def test_a_node_without_the_ticket_key_verifies_the_roots_signature() -> None:
-    assert older_agents_verify_tickets(ROOT)
-    check_ticket(sign_ticket(ROOT, **RIGHT), CA.certificate_pem.encode(), **RIGHT)
-
-
-def test_a_ticket_from_before_the_cluster_had_a_ticket_key_is_valid_while_its_root_is_trusted() -> None:
-    ticket = sign_ticket(replace(ROOT, ticket_key_pem=""), **RIGHT)
+def test_a_ticket_that_the_previous_release_signed_with_the_root_is_valid_while_that_is_trusted() -> None:
+    ticket = sign_ticket(replace(ROOT, ticket_key_pem=CA.key_pem), **RIGHT)
+    ticket.signature, ticket.ticket_key_signature = ticket.ticket_key_signature, b""
     check_ticket(ticket, (RSA_CA.certificate_pem + CA.certificate_pem).encode(), ticket_key=PUBLIC, **RIGHT)
     with pytest.raises(PermissionDenied, match="not from this cluster"):
         check_ticket(ticket, RSA_CA.certificate_pem.encode(), ticket_key=PUBLIC, **RIGHT)

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
 from hypothesis import given
 from hypothesis import strategies as st
 from lib.specs.builders import FakeClock, a_cluster, a_node, a_revision, a_service, a_service_spec, a_task
@@ -25,8 +24,7 @@ from pyswarm.proto.v1 import layers_pb2 as pb
 
 DIGEST, FORMER = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 WEB = a_service(image=f"web:1@{DIGEST}")
-CLUSTER = replace(a_cluster(), root_ca=RootCA(key_pem=key_to_pem(ec.generate_private_key(ec.SECP256R1()))))
-EXTERNAL = replace(CLUSTER, root_ca=RootCA(ticket_key_pem=key_to_pem(new_key())))
+CLUSTER = replace(a_cluster(), root_ca=RootCA(ticket_key_pem=key_to_pem(new_key())))
 
 
 def test_the_first_node_pulls_from_the_registry_and_no_node_serves_more_than_two() -> None:
@@ -127,21 +125,12 @@ def test_a_holder_is_sent_its_sources_and_a_rollback_image_is_retained() -> None
     assert {each.id: each.why for each in sent_to_a} == {DIGEST: "task", FORMER: "rollback"}
 
 
-def test_a_source_gets_the_ticket_key_once_the_cluster_has_one() -> None:
+def test_a_source_gets_the_ticket_key_once() -> None:
     leader, runs = Leader("a", "b"), a_task(service=WEB, node="a")
-    assert [each.ticket_key for each in leader.sent_to("a", runs)] == [b""]
-    leader.cluster = EXTERNAL
     assert [each.ticket_key for each in leader.sent_to("a", runs)] == [
-        public_ticket_key(EXTERNAL.root_ca.ticket_key_pem)
+        public_ticket_key(CLUSTER.root_ca.ticket_key_pem)
     ]
     assert leader.sent_to("a", runs) == []
-
-
-def test_without_a_root_key_an_older_agent_is_no_source() -> None:
-    leader = Leader("a", "b", cluster=EXTERNAL)
-    leader.sent_to("a", a_task(service=WEB, node="a"))
-    (assignment,) = leader.sent_to("b", a_task(service=WEB, node="b", state=TaskState.ASSIGNED))
-    assert (list(assignment.sources), assignment.ticket.signature) == ([], b"")
 
 
 @pytest.mark.parametrize(

@@ -7,10 +7,11 @@ from msgspec.structs import replace
 
 from pyswarm.common.rules.tasks.health import assess
 from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL, with_inferred
+from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.operations.renewals import recreated
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.health import HealthReason, HealthState
-from pyswarm.proto.model.objects import PROJECT_LABEL, ContainerStatus, Listeners
+from pyswarm.proto.model.objects import PROJECT_LABEL, ContainerStatus, Listeners, TaskStatus
 from pyswarm.proto.model.spec import ReplicatedJob, RestartPolicy, UpdateConfig
 from pyswarm.proto.model.states import JobState, RestartCondition, TaskState, UpdateOrder, UpdateState
 
@@ -87,7 +88,12 @@ def test_a_program_that_is_lost_with_its_node_is_replaced(loss):
         world.kill(world.running("app")[0].node_id)
         world.run_for(1)
     else:
-        exit_with_1(world, "the machine went down while it was running")
+        (task,), container = world.running("app"), ContainerStatus(exit_code=1)
+        status = TaskStatus(
+            TaskState.FAILED, err="the machine went down while it was running", container_status=container
+        )
+        world.apply(fold(world.snapshot, [Report(task.node_id, task.id, status)], now=world.clock.now()).changes)
+        world.run_for(120)
     assert len(world.running("app")) == 1
 
 

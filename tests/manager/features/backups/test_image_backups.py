@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import zstandard
 from lib.images.oci_images import digest_of, entry, layer_tar, make_image
-from lib.images.peer_nodes import layer_node
+from lib.images.peer_nodes import TICKET_KEY, layer_node
 from lib.pki.certificates import CertificateMaker
 from lib.specs.builders import a_cluster, a_node, a_service, a_service_spec
 from lib.util.ports import free_port
@@ -161,7 +161,7 @@ async def test_images_from_a_peer_share_their_layers_in_the_target_and_expire(
         await holder.load("own/new:1", new)
 
         def locate(image: ClusterImage) -> pb.AssignedImage:
-            ticket = make_ticket(maker.key, image.digest, "leader", now=SYSTEM_CLOCK.now())
+            ticket = make_ticket(TICKET_KEY, image.digest, "leader", now=SYSTEM_CLOCK.now())
             return pb.AssignedImage(ticket=ticket, sources=[holder.as_source])
 
         saver = ImageSaver(NodePaths(folder / "leader"), "leader", locate)

@@ -138,8 +138,10 @@ def test_a_volume_that_a_task_waits_for_is_lost_and_starting_empty_comes_last():
     world = written_on_n1()
     record_backup(world)
     (task,) = world.running("db")
-    message = f"preparing: {ReasonCode.LOST_VOLUMES.of(volumes='pg', node='n1', service='db')}"
-    world.apply([Update(replace(task, status=TaskStatus(TaskState.PREPARING, message=message)))])
+    wait = ReasonCode.LOST_VOLUMES.of(volumes="pg", node="n1", service="db")
+    world.apply(
+        [Update(replace(task, status=TaskStatus(TaskState.PREPARING, message=f"preparing: {wait}", reason=wait)))]
+    )
     assert problems(world)["pg"].kind == "lost"
     for advice in (problems(world)["pg"].remedy, why(world)):
         assert advice.split("`")[1::2] == ["pyswarm volume restore pg", "pyswarm volume create pg"]

@@ -9,8 +9,7 @@ from lib.fakes.companion_node import companion_node, init, task_with
 from lib.sim.virtual_time import on_a_virtual_clock
 from msgspec.structs import replace
 
-from pyswarm.common.rules.state_reasons import task_reason
-from pyswarm.proto.model.reasons import ReasonCode
+from pyswarm.proto.model.reasons import ReasonCode, known_reason
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition, TaskState
 from pyswarm.worker.agent.tasks import record
@@ -59,7 +58,7 @@ async def test_a_failure_that_is_first_seen_after_a_reboot_is_not_blamed_on_the_
             monkeypatch.setattr(record, "machine_identity", lambda: "the next boot")
         await node.start_agent()
         await elapse(1)
-        assert (node.status().err, task_reason(node.status()).code) == ("task: non-zero exit (143)", code)
+        assert (node.status().err, known_reason(node.status().reason).code) == ("task: non-zero exit (143)", code)
 
 
 @pytest.mark.parametrize("companions", [(), (init("a"),)])
