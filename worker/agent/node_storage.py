@@ -42,8 +42,6 @@ async def answer_storage_query(runtime: Any, query: bytes) -> bytes:
     if operation.HasField("folder"):
         status = await volume_jobs_pb2_grpc.VolumeDataStub(runtime).QueryFolder(operation.folder)
         return pb.NodeStorageAnswer(folder=status).SerializeToString()
-    if operation.HasField("adopt"):
-        return pb.NodeStorageAnswer(adopted=await stub.AdoptVolume(operation.adopt)).SerializeToString()
     if operation.measure_prefixes:
         return (await _measure(stub, tuple(operation.measure_prefixes))).SerializeToString()
     if operation.inventory:

@@ -4,14 +4,11 @@ import asyncio
 from collections.abc import Collection, Sequence
 from typing import Any, Final, NamedTuple
 
-from msgspec.structs import asdict
-
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
 from pyswarm.cli.client.storage.node_storage import QUERY_TIMEOUT_SECONDS
 from pyswarm.cli.transport.stubs import service_stub
 from pyswarm.common import previous_release
 from pyswarm.proto.errors import NoLeader, SwarmError, Unreachable
-from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2
 
@@ -107,12 +104,6 @@ async def image_volumes_on_nodes(client: ControlClient, image: str, services: Se
     request = pb.GetImageVolumesRequest(reference=image, services=services)
     response = await _stub(client).GetImageVolumes(request, timeout=CALL_TIMEOUT_SECONDS)
     return list(response.volumes.paths) if response.HasField("volumes") else None
-
-
-async def adopt_volume(client: ControlClient, service_id: str, volume: ReplicaVolume) -> bool:
-    """Give an anonymous volume of each replica a name, and return whether any has one. Raises SwarmError."""
-    request = pb.AdoptStackVolumeRequest(service=service_id, **asdict(volume))
-    return bool((await _stub(client).AdoptStackVolume(request, timeout=QUERY_TIMEOUT_SECONDS)).is_adopted)
 
 
 def _stub(client: ControlClient) -> Any:

@@ -16,7 +16,6 @@ from pyswarm.cli.projects.volumes.image_volumes import (
     add_image_volumes,
     container_origins,
     look_up_volumes,
-    newly_named_volumes,
     replica_volumes,
     unknown_volumes_error,
 )
@@ -29,7 +28,6 @@ from pyswarm.common.values.image_reference import is_pinned_from
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import SwarmError
-from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of
 from pyswarm.proto.v1 import runtime_pb2
@@ -118,19 +116,6 @@ class ProjectImages:
         images = {image for spec in specs for image in self._origins.images(spec)} - self._declared.keys()
         failures = {image: error for image, error in self._failures.items() if image in images}
         return unknown_volumes_error(failures) if failures else None
-
-    def newly_named_volumes(self, spec: ServiceSpec, deployed: ServiceSpec) -> list[ReplicaVolume]:
-        return [] if spec.name in self._generations.renewed else newly_named_volumes(spec, deployed, self._origins)
-
-    def carry_over_notes(self, specs: Sequence[ServiceSpec]) -> list[str]:
-        deployed = {row.spec.name: row.spec for row in self._rows}
-        return [
-            f"service {spec.name} gets a named volume at {volume.target}. If it has an anonymous one there, it first "
-            "restarts to carry that data over"
-            for spec in specs
-            if spec.name in deployed
-            for volume in self.newly_named_volumes(spec, deployed[spec.name])
-        ]
 
     def services_with_new_images(self, specs: Sequence[ServiceSpec]) -> set[str]:
         """Return the services that get an image which they do not run yet, and which the project does not build."""

@@ -319,7 +319,6 @@ class _DeployPlanner:
 
         if not self._options.one_off:
             warnings += selection.labels.warnings(selection.selected - self._replaced_services(summary))
-            warnings += self._images.carry_over_notes(services)
             warnings += self._orphan_warnings()
 
         warnings += await unmet_fixed_addresses(self._client, specs, stack, self._deployed.rows)

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.first_merges import Folders, expect_first_merges, first_merges, undoing_first_merges
 from pyswarm.cli.commands.following import continues_in_background
-from pyswarm.cli.commands.projects.adoption import carry_over
 from pyswarm.cli.commands.projects.conflicts import prepare_merges
 from pyswarm.cli.commands.projects.failure_report import echo_last_output, service_states_text
 from pyswarm.cli.commands.projects.plan import DeployedStack, ProjectPlan, UpOptions, read_stack, starting_specs
@@ -130,10 +129,6 @@ class Rollout:
                 return None
             raise self._concurrent_change()
 
-        has_updated_service = await self._carry_over(deploy, deployed)
-        if has_updated_service:
-            return None
-
         await prepare_folders(self._client, self._plan)
         return deploy, deployed
 
@@ -174,16 +169,6 @@ class Rollout:
 
         await run_together(partial(build, has_files=False), partial(build, has_files=True))
         return references
-
-    async def _carry_over(self, deploy: StackDeploy, deployed: DeployedStack) -> bool:
-        """Return whether a service was updated, to keep what it has in anonymous volumes."""
-        planned = {spec.name: spec for spec in deploy.services}
-        is_updated = False
-        for service in (service for service in deployed.services if service.spec.name in planned):
-            volumes = self._plan.images.newly_named_volumes(planned[service.spec.name], service.spec)
-            wait = deployed.states[service.spec.name].is_working
-            is_updated |= await carry_over(self._client, service, volumes, wait=wait, quiet=self._options.quiet)
-        return is_updated
 
     def _stages(self, deploy: StackDeploy, deployed: DeployedStack) -> list[StackDeploy]:
         changed = {service.name for service in self._plan.summary.services if service.action != "unchanged"}

@@ -1,7 +1,8 @@
 """Give the `VOLUME`s of a project's images names, so that they outlive their tasks as they do under Compose.
 
 Each becomes an exclusive `local` volume of one replica, which the scheduler, moves and backups treat like any other.
-A service whose images declare none gets no mount, and so stays free to move and to update start-first.
+A service whose images declare none gets no mount, and so stays free to move and to update start-first. The
+managers name the `VOLUME`s that are not foreseen here, also those of running tasks (orchestrator/named_volumes.py).
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -9,6 +10,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.client.storage.node_storage import CONCURRENT_QUERIES
@@ -21,9 +23,9 @@ from pyswarm.common.clients.stored_logins import StoredLogins
 from pyswarm.common.concurrency.dedicated_task import run_together
 from pyswarm.common.printable import escape_message
 from pyswarm.common.rules.node_support.windows import is_windows_path
+from pyswarm.common.rules.storage.persistence import IMAGE_VOLUMES_LABEL
 from pyswarm.common.specs.storage.image_volumes import uncovered_targets
 from pyswarm.common.specs.storage.replica_volumes import (
-    can_name,
     first_generation,
     replica_volume_name,
     with_replica_volume,
@@ -133,6 +135,11 @@ def add_image_volumes(
     spec: ServiceSpec, declared: DeclaredPaths, deployed: ServiceSpec | None, origins: Origins
 ) -> ServiceSpec:
     """Return the spec with its images' volumes (pure). If an image is unknown, its container keeps those it has."""
+    if not spec.mode.is_job and any(origin.service in origins.opted_out for origin, _ in origins.containers(spec)):
+        spec = replace(spec, labels={**spec.labels, IMAGE_VOLUMES_LABEL: "false"})
+    elif deployed is not None and IMAGE_VOLUMES_LABEL in deployed.labels:
+        declared = {}  # a new mount would replace the tasks that have the files
+
     for name, (origin, container) in zip(container_names(spec.task_template), origins.containers(spec), strict=True):
         if origin.service in origins.opted_out:
             continue
@@ -147,20 +154,6 @@ def add_image_volumes(
         ):
             spec = with_replica_volume(spec, ReplicaVolume(name, target, _volume_name(spec, origin, target)))
     return spec
-
-
-def newly_named_volumes(spec: ServiceSpec, deployed: ServiceSpec, origins: Origins) -> list[ReplicaVolume]:
-    """Return the volumes of `spec` whose data the deployed tasks may have in anonymous volumes (pure)."""
-    former = (origin for origin, _ in origins.containers(deployed))
-    names = dict(zip(former, container_names(deployed.task_template), strict=True))
-    volumes = (
-        ReplicaVolume(names[origin], mount.target, mount.source)
-        for origin, container in origins.containers(spec)
-        if origin in names and not deployed.mode.is_job
-        for mount in container.mounts
-        if first_generation(mount.source) == _volume_name(spec, origin, mount.target)
-    )
-    return [volume for volume in volumes if can_name(deployed.task_template, volume)]
 
 
 def image_volume_rows(spec: ServiceSpec, origins: Origins) -> Iterator[MountRow]:

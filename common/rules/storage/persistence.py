@@ -20,6 +20,8 @@ from pyswarm.proto.model.states import Persistence, UpdateOrder
 
 PERSISTENT_LABEL: Final = "com.pyswarm.persistent"
 PERSISTENT_VALUES: Final = {"true": Persistence.PERSISTENT, "false": Persistence.DISPOSABLE}
+IMAGE_VOLUMES_LABEL: Final = "com.pyswarm.compose.keep-image-volumes"
+"""It is "false" on a project's service that has `x-keep-image-volumes: false`."""
 
 _LABEL_CHARACTERS_MAX: Final = 63
 _HOSTNAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?", re.IGNORECASE)
@@ -76,15 +78,18 @@ def requested_persistence(spec: ServiceSpec) -> Persistence:
 
 
 def keeps_anonymous_volumes(spec: ServiceSpec) -> bool:
-    """Whether the managers have a service's anonymous volumes named. A project's spec arrives with those names.
+    """Whether the managers have a service's anonymous volumes named.
 
     Several replicas that are interchangeable keep none, and so stay free to move.
     """
-    if spec.mode.is_job or PROJECT_LABEL in spec.labels:
+    if spec.mode.is_job or discards_anonymous_volumes(spec):
         return False
-    if persistence := requested_persistence(spec):
-        return persistence is Persistence.PERSISTENT
-    return spec.mode.is_per_node or bool(spec.stable_slots) or spec.replicas_max in (0, 1)
+    return is_persistent(spec) or spec.mode.is_per_node or bool(spec.stable_slots) or spec.replicas_max in (0, 1)
+
+
+def discards_anonymous_volumes(spec: ServiceSpec) -> bool:
+    """Whether the user has opted out."""
+    return requested_persistence(spec) is Persistence.DISPOSABLE or spec.labels.get(IMAGE_VOLUMES_LABEL) == "false"
 
 
 def keeps_identity(spec: ServiceSpec) -> bool:

@@ -116,16 +116,21 @@ def with_added_volumes(task: TaskSpec, volumes: Iterable[ReplicaVolume]) -> Task
 
     The mounts have one order, whenever each was added, so that an unchanged spec compares equal.
     """
-    added = [
-        ReplicaVolume(name, mount.target, mount.source)
-        for name, container in named_containers(task).items()
-        for mount in filter(_origin, container.mounts)
-    ]
+    added = added_volumes(task)
     task = without_added_volumes(task)
     for volume in sorted((*added, *volumes), key=lambda volume: (volume.container, posixpath.normpath(volume.target))):
         if can_name(task, volume):
             task = _with_mount(task, volume.container, _added_mount(task, volume))
     return task
+
+
+def added_volumes(task: TaskSpec) -> list[ReplicaVolume]:
+    """Return the mounts that the managers have added."""
+    return [
+        ReplicaVolume(name, mount.target, mount.source)
+        for name, container in named_containers(task).items()
+        for mount in filter(_origin, container.mounts)
+    ]
 
 
 def without_added_volumes(task: TaskSpec) -> TaskSpec:

@@ -4,7 +4,7 @@
 alike. A change is refused unless a rule below allows its kind of object and its kind of change.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache, cached_property, partial
 from typing import Final
 
@@ -129,8 +129,6 @@ class PlanCheck:
                 pass
             case DataLocation() as before, None if self._owns_copy(before):
                 pass
-            case (DataLocation() | None) as before, DataLocation() as after if self._adopts_volume(before, after):
-                pass
             case (ManagedVolume() | None) as before, ManagedVolume() as after if self._edits_copies(before, after):
                 pass
             case None, VolumeOperation() as after if self._restores_folder(after):
@@ -241,24 +239,14 @@ class PlanCheck:
     def _forgets_own_volume(self, old: ManagedVolume, new: Object | None) -> bool:
         """Whether a change only drops the record of a removed `local` volume that the caller's stacks own."""
         is_forgotten = new == only_copies(old) if old.copies else new is None
-        return old.cluster is None and is_forgotten and self._owns([old.name], ())
+        return old.cluster is None and is_forgotten and self._owns_volume(old.name)
 
-    def _adopts_volume(self, old: DataLocation | None, new: DataLocation) -> bool:
-        """Whether a change only gives slots of the caller's services a volume, as when they adopt an anonymous one."""
-        before = old or replace(new, tasks=(), slots=())
-        added = new.slots[len(before.slots) :]
-        only_adds = replace(before, slots=before.slots + added) == new
-        return bool(added) and only_adds and self._owns_copy(new, [use.service_name for use in added])
-
-    def _owns_copy(self, location: DataLocation, service_names: Collection[str] = ()) -> bool:
+    def _owns_copy(self, location: DataLocation) -> bool:
         is_volume = location.storage.kind in (StorageKind.VOLUME, StorageKind.SHARED_VOLUME)
-        return is_volume and self._owns([location.storage.name], service_names)
+        return is_volume and self._owns_volume(location.storage.name)
 
-    def _owns(self, volumes: Collection[str], service_names: Collection[str]) -> bool:
-        scope, services = self._rights.scope, map(self._snapshot.service_by_name, service_names)
-        owns_services = all(service is not None and (scope is None or scope.owns(service)) for service in services)
-        owns_volumes = scope is None or all(scope.has_volume(self._snapshot, name) for name in volumes)
-        return bool(volumes) and owns_services and owns_volumes
+    def _owns_volume(self, name: str) -> bool:
+        return self._rights.scope is None or self._rights.scope.has_volume(self._snapshot, name)
 
     def _edits_copies(self, old: ManagedVolume | None, new: ManagedVolume) -> bool:
         """Whether a change concerns only the retained copies of one of the caller's project folders."""

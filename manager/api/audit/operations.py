@@ -29,7 +29,6 @@ ENGINE_PREFIX: Final = "docker."
 """The prefix of actions from Docker's API."""
 
 _ACTIONS: Final[Mapping[str, str]] = {
-    "AdoptStackVolume": "volume.adopt",
     "ApplyStack": "stack.deploy",
     "Backup": "cluster.backup",
     "CancelVolumeOperation": "volume.cancel",

@@ -5,9 +5,11 @@ volumes/kept_options.py refuses to remove the options of a mounted volume, which
 
 import posixpath
 
+from msgspec.structs import replace
+
 from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
 from pyswarm.common.rules.storage.mount_claims import writes_data
-from pyswarm.common.rules.storage.persistence import requested_persistence
+from pyswarm.common.rules.storage.persistence import IMAGE_VOLUMES_LABEL, keeps_anonymous_volumes, requested_persistence
 from pyswarm.common.specs.storage.replica_volumes import first_generation
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, is_named_volume
 from pyswarm.manager.core.tasks.task_data import name_in_slot
@@ -27,6 +29,7 @@ def check_storage_changes(snapshot: Snapshot, service: Service | None, spec: Ser
     """Raise FailedPrecondition. `service` is the one that `spec` updates, if there is one."""
     if service is not None:
         _check_keeps_project_folders(service, spec)
+        _check_end_of_opt_out(snapshot, service, spec)
         _check_keeps_anonymous_data(snapshot, service, spec)
     if STACK_LABEL in spec.labels:
         _check_earlier_options(snapshot, service, spec)
@@ -62,6 +65,19 @@ def _check_keeps_project_folders(service: Service, spec: ServiceSpec) -> None:
             f"{name_list(folders)}, which this deploy does not mount",
             remedy="Deploy the project with `pyswarm up`, or mount that volume with `external: true`. "
             "To start without the data, remove the service first.",
+        )
+
+
+def _check_end_of_opt_out(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> None:
+    """The nodes name the volumes of the running tasks only after this write, when a successor could start empty."""
+    if IMAGE_VOLUMES_LABEL not in service.spec.labels or not keeps_anonymous_volumes(spec):
+        return
+
+    old, new = (replace(each.task_template.container_spec, secrets=(), configs=()) for each in (service.spec, spec))
+    if old != new and any(task.is_live for task in snapshot.tasks_of_service(service.id)):
+        raise FailedPrecondition(
+            f"service {spec.name} would get new tasks before the VOLUMEs of its present ones are kept",
+            remedy="First deploy the removal of `x-keep-image-volumes: false` alone, which restarts nothing.",
         )
 
 

@@ -8,8 +8,10 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.storage.persistence import keeps_anonymous_volumes, requested_persistence
+from pyswarm.common.rules.storage.persistence import discards_anonymous_volumes, keeps_anonymous_volumes
+from pyswarm.common.rules.tasks.slot_history import attempts_by_slot
 from pyswarm.common.specs.storage.replica_volumes import (
+    added_volumes,
     can_name,
     replica_volumes_of,
     with_added_volumes,
@@ -23,18 +25,21 @@ from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import UseState
 from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import PROJECT_LABEL, Service, Task
-from pyswarm.proto.model.spec import ServiceSpec
-from pyswarm.proto.model.states import Persistence
+from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, map_containers
+from pyswarm.proto.model.states import TaskState
 
 
 def with_named_volumes(snapshot: Snapshot, spec: ServiceSpec) -> ServiceSpec:
     """Return a client's spec with the volumes that the service has, or that a removed one of its name has left."""
-    if spec.mode.is_job or PROJECT_LABEL in spec.labels:
+    if spec.mode.is_job:
         return spec
-    if requested_persistence(spec) is Persistence.DISPOSABLE:
+    if discards_anonymous_volumes(spec):
         return replace(spec, task_template=without_added_volumes(spec.task_template))
 
     stored = snapshot.service_by_name(spec.name)
+    if PROJECT_LABEL in spec.labels:
+        return spec if stored is None else _with_volumes_of_project(spec, stored.spec)
+
     volumes = [] if stored is None else list(replica_volumes_of(stored.spec))
     if keeps_anonymous_volumes(spec):
         volumes += _recorded_volumes(snapshot, spec)
@@ -70,16 +75,28 @@ def add_mounts(snapshot: Snapshot, service: Service, volumes: Sequence[ReplicaVo
 
 
 def ask_for_names(snapshot: Snapshot, service: Service) -> Plan:
-    """Have the volumes of running tasks named, after an upgrade or once a single replica is left."""
-    tasks = [task for task in _tasks(snapshot, service) if task.is_live and not task.keeps_volumes]
-    changes = tuple(Update(replace(task, keeps_volumes=True)) for task in tasks)
+    """Have the volumes of existing tasks named, after an upgrade or once a single replica is left."""
+    changes = tuple(Update(replace(task, keeps_volumes=True)) for task in _unasked_tasks(snapshot, service))
     return Plan(changes, why="its replicas keep their anonymous volumes" if changes else "")
 
 
 def awaits_names(snapshot: Snapshot, service: Service) -> bool:
     """Whether one of the two functions above has something to write."""
+    has_reports = any(_has_unknown_volumes(snapshot, task) for task in _tasks(snapshot, service))
+    return has_reports or bool(_unasked_tasks(snapshot, service))
+
+
+def _unasked_tasks(snapshot: Snapshot, service: Service) -> list[Task]:
+    """In a slot without a live task, the last one that has run has the files."""
     tasks = _tasks(snapshot, service)
-    return any((task.is_live and not task.keeps_volumes) or _has_unknown_volumes(snapshot, task) for task in tasks)
+    if all(task.keeps_volumes for task in tasks):
+        return []
+
+    with_files: list[Task] = []
+    for attempts in attempts_by_slot(service, tasks):
+        ended = [task for task in attempts if task.status.running_at and task.desired_state < TaskState.REMOVE]
+        with_files += [task for task in attempts if task.is_live] or ended[-1:]
+    return [task for task in with_files if not task.keeps_volumes]
 
 
 def _tasks(snapshot: Snapshot, service: Service) -> Sequence[Task]:
@@ -97,6 +114,20 @@ def _recorded_volumes(snapshot: Snapshot, spec: ServiceSpec) -> list[ReplicaVolu
     own = [use for use in uses if use.service_name == spec.name and use.state is not UseState.LEFT]
     own.sort(key=lambda use: use.was_unmounted)
     return [use.replica_volume for use in own if use.replica_volume and bool(use.slot) != spec.mode.is_per_node]
+
+
+def _with_volumes_of_project(spec: ServiceSpec, stored: ServiceSpec) -> ServiceSpec:
+    """`up` sends the mounts that it can foresee, and may drop them. Those that the managers have added stay."""
+    added = added_volumes(stored.task_template)
+    sources = {volume.source for volume in added}
+
+    def without_foreseen(container: ContainerSpec) -> ContainerSpec:
+        return replace(container, mounts=tuple(mount for mount in container.mounts if mount.source not in sources))
+
+    if not added:
+        return spec
+    task = map_containers(without_added_volumes(spec.task_template), without_foreseen)
+    return replace(spec, task_template=with_added_volumes(task, added))
 
 
 def _with_volumes(spec: ServiceSpec, volumes: Sequence[ReplicaVolume]) -> ServiceSpec:

@@ -20,7 +20,7 @@ from pyswarm.manager.core.volumes.locations import (
 )
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, Presence, Storage, UseState
-from pyswarm.proto.model.objects import Inventory, Node, Revision, Service, Task
+from pyswarm.proto.model.objects import PROJECT_LABEL, Inventory, Node, Revision, Service, Task
 
 
 def unreported_nodes(snapshot: Snapshot) -> Sequence[Node]:
@@ -54,7 +54,8 @@ def awaited_nodes(locations: VolumeLocations, task: Task, revision: Revision) ->
     volumes = local_volumes(revision.task_template, revision.service_name, task.slot)
     # Only a node knows whether the image has a `VOLUME`, so that is open until a task has started.
     has_started = earlier_of(task).version_in_use > 0
-    may_have_anonymous_volumes = task.keeps_volumes and not volumes and not has_started
+    is_image_known = has_started or PROJECT_LABEL in service.spec.labels  # `up` has looked
+    may_have_anonymous_volumes = task.keeps_volumes and not volumes and not is_image_known
     if may_have_anonymous_volumes or not all(_has_known_data(locations, task, revision, name) for name in volumes):
         return unreported_nodes(snapshot)
     return _nodes_with(snapshot, Inventory.EXPECTED) if volumes or task.keeps_files else ()

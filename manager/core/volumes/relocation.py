@@ -1,13 +1,12 @@
 """Change the `DataLocation` records when a volume is moved, restored, adopted or removed (pure)."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
-from pyswarm.manager.core.tasks.task_data import data_node_id, name_in_slot
+from pyswarm.manager.core.tasks.task_data import data_node_id
 from pyswarm.manager.core.volumes.location_draft import LocationDraft
 from pyswarm.manager.store.changes import Change, Delete
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.data_locations import DataLocation, DataUse, Storage, UseState
-from pyswarm.proto.model.objects import Node, Service
 
 
 def relocate_volume(
@@ -31,18 +30,6 @@ def relocate_volume(
     storage = sources[0].storage if sources else Storage(name)
     draft.at(storage, destination_id, destination_name).put_slot(DataUse(), UseState.CURRENT)
     draft.mark_outlived(storage)
-    return draft.changes()
-
-
-def adopt_volume(
-    snapshot: Snapshot, service: Service, source: str, slots: Sequence[tuple[int, Node]]
-) -> tuple[Change, ...]:
-    """Return the writes that give each slot the volume `source` on its node, before any task mounts it."""
-    draft, name = LocationDraft(snapshot), service.spec.name
-    for slot, node in slots:
-        copy = draft.at(Storage(name_in_slot(source, name, slot)), node.id)
-        if (name, slot) not in copy.slots:
-            copy.put_slot(DataUse(name, slot, service.id), UseState.CURRENT)
     return draft.changes()
 
 

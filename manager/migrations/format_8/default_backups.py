@@ -5,7 +5,7 @@ from pyswarm.common.specs.storage.backup_labels import gets_default_backups
 from pyswarm.common.specs.storage.cluster_volumes import has_backup_options
 from pyswarm.manager.core.volumes.cluster_users import named_mounts
 from pyswarm.manager.store.snapshot import Snapshot
-from pyswarm.proto.model.objects import Service
+from pyswarm.proto.model.objects import PROJECT_LABEL, Service
 from pyswarm.proto.model.volumes import ManagedVolume
 
 
@@ -13,7 +13,7 @@ def gains_backups(snapshot: Snapshot, service: Service) -> bool:
     """A target that is created after the upgrade covers every service at once."""
     if not snapshot.count("target"):
         return False
-    if keeps_anonymous_volumes(service.spec):
+    if keeps_anonymous_volumes(service.spec) and PROJECT_LABEL not in service.spec.labels:
         return True  # the upgrade names them later, if it has any
 
     names = (name for name, mount in named_mounts(snapshot, service) if gets_default_backups(service.spec, mount))

@@ -1,11 +1,11 @@
-"""`up` never deploys on unknown `VOLUME`s, and carries over what a service has in anonymous ones."""
+"""`up` never deploys on unknown `VOLUME`s, and a project keeps those that it has not foreseen."""
 
 import json
 
 import pytest
 from lib.images.debian_image import push_to_lab
 from lib.labs.cluster import Cluster, by_host
-from lib.projects.project_lab import Developer
+from lib.projects.project_lab import BUSYBOX, Developer
 from lib.runtime.own_node import busybox_image
 
 pytestmark = pytest.mark.long
@@ -18,11 +18,14 @@ class Database:
     def __init__(self, developer: Developer) -> None:
         self.name = f"{developer.name}_db"
         self._developer = developer
-        self._image = push_to_lab(developer.cluster.lab, busybox_image(Volumes={"/data": {}}), "database:1")
+        self.image = push_to_lab(developer.cluster.lab, busybox_image(Volumes={"/data": {}}), "database:1")
 
     def define(self, **keys: object) -> None:
-        service = {"image": self._image, "command": ["sh", "-c", DATABASE], "restart": "always"} | keys
+        service = {"image": self.image, "command": ["sh", "-c", DATABASE], "restart": "always"} | keys
         self._developer.write({"compose.yaml": json.dumps({"services": {"db": service}})})
+
+    def is_named(self) -> bool:
+        return "its volume at /data" in self._developer.run("why", self.name).stdout
 
     def run(self, script: str, index: int = 1) -> list[str]:
         execute = ("compose", "--name", self._developer.name, "exec", "-T", f"--index={index}")
@@ -48,27 +51,37 @@ def test_each_replica_keeps_its_data_also_if_the_deploy_is_undone(cluster: Clust
         database.run(f"echo row{index} >> /data/log", index)
 
     database.define(deploy={"replicas": 2}, command=["false"])
+    assert "x-keep-image-volumes" in developer.fails("up")
+    database.define(deploy={"replicas": 2})
+    developer.ok("up")
+    cluster.until(database.is_named, "the volumes' names")
+
+    database.define(deploy={"replicas": 2}, command=["false"])
     assert "previous version" in developer.fails("up")
     for index in (1, 2):
         assert database.run("cat /data/log", index)[:4] == ["start", f"row{index}", "stop", "start"]
 
 
-def test_an_unchanged_up_restarts_once_and_never_chooses_between_two_copies(developer: Developer) -> None:
+def test_a_running_task_keeps_its_volume_without_a_restart(cluster: Cluster, developer: Developer) -> None:
     database = Database(developer)
     database.define(**OPT_OUT)
     developer.ok("up")
     database.define()
-    assert "carry that data over" in developer.run("up", "--dry-run").stderr
     developer.ok("up")
-    assert database.run("cat /data/log") == ["start", "stop", "start"]
+    cluster.until(database.is_named, "the volume's name")
+    assert "is unchanged" in developer.ok("up")
+    assert database.run("cat /data/log") == ["start"]
 
     deploy = developer.run("stack", "deploy", "--detach=false", "-c", "compose.yaml", developer.name)
     assert (deploy.returncode, "has mounted" in deploy.stderr) == (0, False)
     developer.ok("up")
     assert database.run("cat /data/log")[:4] == ["start", "stop", "start", "stop"]
 
-    database.define(**OPT_OUT)
-    developer.ok("up", "-y")
-    database.define()
-    assert "already has other files" in developer.fails("up")
-    assert database.run("cat /data/log") == ["start"]
+
+def test_the_volume_of_an_image_from_service_update_is_kept(developer: Developer) -> None:
+    database = Database(developer)
+    database.define(image=BUSYBOX, command=["sh", "-c", f"mkdir -p /data; {DATABASE}"])
+    developer.ok("up")
+    developer.ok("service", "update", "--image", database.image, database.name)
+    developer.ok("service", "update", "--env-add", "A=1", database.name)
+    assert database.run("cat /data/log") == ["start", "stop", "start"]

@@ -14,27 +14,22 @@ from msgspec.structs import replace
 from pyswarm.common.log import get_logger
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
-from pyswarm.common.specs.storage.replica_volumes import with_replica_volume
-from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.common.values.image_reference import parse_reference
-from pyswarm.manager.api.access.checks import authorize, check_may_write_volume, check_request, check_stack_request
+from pyswarm.manager.api.access.checks import authorize, check_may_write_volume, check_stack_request
 from pyswarm.manager.api.access.images import is_foreign
 from pyswarm.manager.api.audit.operations import name_of_node, shorten
 from pyswarm.manager.api.audit.recorder import Recorder
 from pyswarm.manager.api.caller import caller_rights, in_callers_thread
-from pyswarm.manager.api.selection import one_service
 from pyswarm.manager.api.servicer import StoreAccess, StoreServicer
 from pyswarm.manager.core.operations.cluster_images import images_named, is_up
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.features.volumes.local import stack_volumes as rules
-from pyswarm.manager.features.volumes.local.adoption import Adoption, plan_adoptions, record_adoptions
 from pyswarm.manager.features.volumes.local.folder_copies import new_folder_copy, record_copy, unconfirmed_copy
 from pyswarm.manager.features.volumes.local.stack_volumes import stack_volumes
 from pyswarm.manager.features.volumes.preemption import end_default_backups, with_plan
-from pyswarm.manager.store.changes import Plan, Update
+from pyswarm.manager.store.changes import Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError
-from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.model.spec import images_of
 from pyswarm.proto.model.volumes import VolumeCopy
@@ -197,29 +192,6 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
                     raise
             await asyncio.sleep(delay_seconds)
             delay_seconds = min(2 * delay_seconds, 1.0)
-
-    async def AdoptStackVolume(
-        self, request: pb.AdoptStackVolumeRequest, context: Any
-    ) -> runtime_pb2.AdoptVolumeResponse:
-        snapshot, rights = await self._read(), caller_rights()
-        service = one_service(snapshot, request.service, rights.can_see)
-        volume = ReplicaVolume(request.container, request.target, request.source)
-        validate_service_spec(spec := with_replica_volume(service.spec, volume))
-        check_request(rights, snapshot, [spec])
-        authorize(rights, snapshot, [Update(replace(service, spec=spec))])
-        adopted: list[Adoption] = []
-        for adoption in plan_adoptions(snapshot, service, volume):
-            await self._recorder.record("volume.adopt", shorten(f"{node_name(adoption.node)}/{adoption.request.name}"))
-            answer = await self._ask(adoption.node.id, pb.NodeStorageQuery(adopt=adoption.request))
-            if not answer.HasField("adopted"):
-                raise FailedPrecondition(
-                    f"the agent of node {node_name(adoption.node)} is too old", remedy="Upgrade the node."
-                )
-            if answer.adopted.is_adopted:
-                adopted.append(adoption)
-        if adopted:
-            await self._write(lambda current: record_adoptions(current, service, volume, adopted))
-        return runtime_pb2.AdoptVolumeResponse(is_adopted=bool(adopted))
 
     async def _ask(self, node_id: str, query: pb.NodeStorageQuery) -> pb.NodeStorageAnswer:
         return pb.NodeStorageAnswer.FromString(await self._query_node(node_id, query.SerializeToString()))

@@ -140,7 +140,7 @@ CASES = {
     "another revision": (SCOPED, [Update(WEB), Create(a_revision(WEB, spec_version=9, version=0))], False),
     "a removed copy": (SCOPED, [Delete("location", COPY.id)], True),
     "another stack's removed copy": (SCOPED, [Delete("location", FOREIGN_COPY.id)], False),
-    "an adopted copy": (SCOPED, [Update(replace(COPY, slots=OWN_SLOT))], True),
+    "an adopted copy": (SCOPED, [Update(replace(COPY, slots=OWN_SLOT))], False),
     "another stack's adopted copy": (SCOPED, [Update(replace(FOREIGN_COPY, slots=OWN_SLOT))], False),
     "a copy for another stack's slot": (SCOPED, [Update(replace(COPY, slots=(DataUse("blog_web", 1),)))], False),
     "a copy on another node": (SCOPED, [Update(replace(COPY, node_id="n9", slots=OWN_SLOT))], False),

@@ -167,7 +167,6 @@ NEED_VOLUMES = {
     "Volumes.RestoreVolume",
     "Volumes.DiscardVolumeCopy",
     "Volumes.GetVolumeOperation",
-    "StackVolumes.AdoptStackVolume",
     "StackVolumes.ListStackVolumes",
     "StackVolumes.RemoveStackVolume",
     "StackVolumes.QueryFolder",

@@ -3,18 +3,15 @@
 import pytest
 from lib.specs.builders import a_service_spec
 from lib.worlds.world import World
-from msgspec.structs import replace
 
 from pyswarm.cli.projects.steps import outdated_steps
 from pyswarm.cli.records import TaskList
 from pyswarm.manager.core.health.assessor import Assessor
 from pyswarm.manager.core.operations.cluster_images import needed_images
-from pyswarm.manager.features.volumes.local.adoption import plan_adoptions
 from pyswarm.manager.store.changes import Create
-from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import ClusterImage
 from pyswarm.proto.model.spec import ContainerSpec, Dependency, Mount, RestartPolicy
-from pyswarm.proto.model.states import MountType, RestartCondition, StartCondition, TaskState
+from pyswarm.proto.model.states import MountType, RestartCondition, StartCondition
 
 
 @pytest.fixture(params=[0, 1, 5, -1])
@@ -28,37 +25,6 @@ def update(world, spec):
     world.clock.advance(100)
     world.update(spec)
     world.settle()
-
-
-# -- anonymous volumes
-
-
-def adopted_task_ids(world):
-    adoptions = plan_adoptions(world.snapshot, world.service("web"), ReplicaVolume("main", "/data", "data"))
-    return [adoption.request.task_id for adoption in adoptions]
-
-
-def test_the_volume_of_the_running_task_is_adopted_and_not_that_of_a_failed_replacement(world):
-    world.create(a_service_spec())
-    world.settle()
-    (running,) = world.running("web")
-    for attempt, state, running_at in ((1, TaskState.FAILED, world.clock.now()), (2, TaskState.REJECTED, 0.0)):
-        status = replace(running.status, state=state, running_at=running_at)
-        ended = replace(running, id=f"t{attempt}", version=0, attempt=attempt, status=status)
-        world.apply([Create(replace(ended, desired_state=TaskState.SHUTDOWN))])
-    world.settle()
-
-    assert adopted_task_ids(world) == [running.id]
-
-
-def test_the_volume_of_a_task_that_has_ended_for_good_is_adopted(world):
-    world.create(a_service_spec(restart=RestartPolicy(RestartCondition.NONE)))
-    world.settle()
-    (task,) = world.running("web")
-    world.fail(task)
-    world.settle()
-
-    assert adopted_task_ids(world) == [task.id]
 
 
 # -- one-time steps

@@ -4,17 +4,17 @@ import pytest
 from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, mounting
 from msgspec.structs import replace
 
-from pyswarm.common.rules.storage.persistence import PERSISTENT_LABEL
-from pyswarm.common.specs.storage.replica_volumes import without_added_volumes
+from pyswarm.common.rules.storage.persistence import IMAGE_VOLUMES_LABEL, PERSISTENT_LABEL
+from pyswarm.common.specs.storage.replica_volumes import with_replica_volume, without_added_volumes
 from pyswarm.engine.docker_json.docker_form import docker_spec
 from pyswarm.manager.core.dispatcher.reports import Report, fold
-from pyswarm.manager.core.operations.services import update_service
+from pyswarm.manager.core.operations.services import stop_or_start_service, update_service
 from pyswarm.manager.core.operations.stacks import apply_stack
 from pyswarm.manager.core.tasks.task_data import local_volumes
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.keeps import ReplicaVolume
-from pyswarm.proto.model.objects import STACK_LABEL
+from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL
 from pyswarm.proto.model.spec import Mount, ReplicatedJob, mounts_of
 from pyswarm.proto.model.states import Availability, MountType, StableSlots, TaskState
 
@@ -230,3 +230,46 @@ def test_a_volume_that_has_been_filled_may_take_its_place(world: VolumeWorld) ->
 
     world.run(mounting(replace(LOCAL, target=DATA)))
     assert [volume for _, volume in data_of(world)] == [LOCAL.source]
+
+
+def test_an_upgrade_adopts_the_volume_of_a_stopped_service_from_its_last_task(world: VolumeWorld) -> None:
+    world.apply([Update(replace(world.snapshot.cluster, format=7))])
+    world.run(mounting())
+    world.run(mounting(image="db:2"))
+    (last,) = world.running("db")
+    world.apply(stop_or_start_service(world.snapshot, last.service_id, is_stopped=True).changes)
+    world.settle()
+
+    world.migrate()
+    world.settle()
+    assert [task.id for task in world.tasks("db") if task.keeps_volumes] == [last.id]
+
+
+PROJECT = {STACK_LABEL: "shop", PROJECT_LABEL: "shop"}
+OPTED_OUT = {**PROJECT, IMAGE_VOLUMES_LABEL: "false"}
+
+
+def test_a_project_keeps_the_volume_of_an_image_that_up_has_not_seen(world: VolumeWorld) -> None:
+    world.run(mounting(image="plain:1", labels=PROJECT, replicas=2))
+    world.run(mounting(labels=PROJECT, replicas=2))
+    data, tasks = data_of(world), world.running("db")
+    assert len(data) == 2
+
+    (volume,) = world.service("db").keeps.named_volumes
+    world.run(with_replica_volume(mounting(labels=PROJECT, replicas=2), volume))  # as the next `up` sends it
+    assert world.running("db") == tasks
+    world.run(mounting(image="db:2", labels=PROJECT, replicas=2))
+    assert data_of(world) == data
+
+
+def test_a_project_that_stops_opting_out_keeps_what_its_task_has(world: VolumeWorld) -> None:
+    world.run(mounting(labels=OPTED_OUT))
+    (task,) = world.running("db")
+    assert not data_of(world)
+    with pytest.raises(FailedPrecondition, match="x-keep-image-volumes"):
+        world.update(mounting(image="db:2", labels=PROJECT))
+
+    world.run(mounting(labels=PROJECT))
+    assert ([each.id for each in world.running("db")], len(data_of(world))) == ([task.id], 1)
+    world.run(mounting(labels=OPTED_OUT))
+    assert not data_of(world)

@@ -77,7 +77,7 @@ ContainerSpec: user_namespace
 ContainerStatus: container_id
 CronSchedule: expression time_zone
 CronStatus: message
-DataLocation: node_id node_name
+DataLocation: node_id node_name disk_id
 DataPath: address routed public_key lacks local_address
 DataUse: service_name service_id task_id
 Dependency: service
@@ -94,7 +94,7 @@ GenericResource: kind name
 HealthConfig: test headers
 Hold: why remedy
 Hook: command dir env user
-HostFolder: path node_id node_name
+HostFolder: path node_id node_name disk_id
 HostCertificate: issuer error remedy settings_digest order_error
 Incident: rule subject_kind subject_id subject_name stack summary command effect_rules notified_at resolution_due
 Invitation: secret_digest
