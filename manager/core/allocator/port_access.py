@@ -67,15 +67,16 @@ def spec_to_return_to(service: Service, spec: ServiceSpec) -> ServiceSpec:
     return with_public_targets(service.spec, confirmed)
 
 
-def with_confirmed_ports(service: Service, restored: ServiceSpec) -> ServiceSpec:
-    """Give a spec from a stack's history the label that `spec_to_return_to` has added to the service's own."""
-    if service.previous_spec is None:
-        return restored
+def with_confirmed_ports(service: Service, restored: ServiceSpec, *, is_undo: bool) -> ServiceSpec:
+    """Give a spec from a stack's history the label that `spec_to_return_to` has added to the service's own.
+
+    A service that has rolled back a failed deploy by itself runs that spec already, and has no previous one.
+    """
+    earlier = service.previous_spec or (service.spec if is_undo else restored)
+    always_public = labelled_targets(earlier, Access.PUBLIC) & labelled_targets(service.spec, Access.PUBLIC)
+
     rules = PortRules(restored)
     unstated = {target_of(port) for port in restored.endpoint_spec.ports if rules.stated(port) is None}
-    always_public = labelled_targets(service.previous_spec, Access.PUBLIC) & labelled_targets(
-        service.spec, Access.PUBLIC
-    )
     return with_public_targets(restored, unstated & always_public)
 
 

@@ -221,7 +221,7 @@ def rollback_stack(
 def _restored(snapshot: Snapshot, spec: ServiceSpec, *, undo: bool) -> ServiceSpec:
     """Undoing an update that has not completed restores what ran, since the scope's rules may be why it failed."""
     if (service := snapshot.service_by_name(spec.name)) is not None:
-        spec = with_current_count(snapshot, service, spec)
+        spec = with_confirmed_ports(service, with_current_count(snapshot, service, spec), is_undo=undo)
         if undo and service.update_status.state is not UpdateState.COMPLETED:
             return spec
     return with_defaults(snapshot, spec, is_rollback=True)
@@ -415,8 +415,6 @@ def _service_step(
         spec = renewals.recreated(spec) if recreates else renewals.restarted(spec)
     if keeps_proxy:
         spec = with_proxy_network_kept(existing, spec)
-    if not is_deploy:
-        spec = with_confirmed_ports(existing, spec)
     closes_ports = is_deploy and bool(closable_ports(view, existing))
     if is_deploy and (existing.is_stopped or existing.deferred_defaults):
         existing = replace(started(existing), deferred_defaults=())

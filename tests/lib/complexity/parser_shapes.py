@@ -50,6 +50,7 @@ from pyswarm.common.specs import (
     variable_expansion,
 )
 from pyswarm.common.specs.devices import device_text, generic_resources
+from pyswarm.common.specs.port_access import parse_port_list
 from pyswarm.common.specs.storage import mount_text
 from pyswarm.common.specs.storage.storage_options import parse_layer_limit
 from pyswarm.common.template import actions, engine, expression, payload_template, placeholders
@@ -367,6 +368,8 @@ PARSERS: Final[Mapping[str, Parser]] = {
     "engine/docker_json/image_progress.py:platform_from_query": platform_from_query,
     "engine/docker_json/registry_auth.py:login_of": login_of,
     "common/values/ports.py:port_range": lambda text: ports.port_range(text, text),
+    "common/specs/port_access.py:parse_port_list": parse_port_list,
+    "common/values/ports.py:parse_bound_port": ports.parse_bound_port,
     "common/values/ports.py:parse_short_port": ports.parse_short_port,
     "common/values/ports.py:check_protocol": ports.check_protocol,
     "common/values/route_options.py:parse_redirect": route_options.parse_redirect,

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from lib.managers.access_api import OPERATOR, AccessApi, in_stack, stack_request
+from lib.managers.features import start_rollback
 from lib.specs.builders import a_node, a_task, with_overlay
 from msgspec.structs import replace
 
@@ -167,6 +168,15 @@ async def test_a_rollback_does_not_close_a_port_that_has_always_been_public(whol
     else:
         await api.roll_back("shop_db")
     assert (api.service("shop_db").spec.task_template.container_spec.image, access(api)) == ("db:1", ["public"])
+
+
+async def test_neither_does_the_undo_of_a_deploy_whose_update_has_rolled_itself_back() -> None:
+    api = await upgraded_cluster()
+    await api.deploy("shop", db(image="db:2", public="5432"), is_undoable=True)
+    step = start_rollback(api.store.view, api.service("shop_db"), now=0, why="it failed")
+    await api.writer.write((Update(step.service), *step.extra))
+    await api.control.RollbackStack(pb.RollbackStackRequest(name="shop", undo=True), None)
+    assert access(api) == ["public"]
 
 
 @pytest.mark.parametrize(
