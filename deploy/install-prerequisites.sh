@@ -87,7 +87,7 @@ long_tests=(
   systemd             # systemctl, for tests of units
   ufw                 # another firewall beside the node's rules, in namespaces only
   user-mode-linux     # a kernel with cgroup v2
-  wireguard-tools     # shows the tunnels of encrypted networks
+  wireguard-tools     # shows the encrypted tunnels between nodes
 )
 # Only tests/e2e/projects needs these. It copies them into the images of its example projects.
 projects=(

@@ -2,7 +2,8 @@
 
 It never imports `manager` or `agent_runtime`. Its layers, each of which imports only those below it:
 
-    main.py, member.py, node.py, remains.py     start the daemons and compose their parts
+    main.py, member.py, node.py, join.py, remains.py
+                                                start the daemons and compose their parts
     docker/, standalone/                        a node on Docker Engine; containers that belong to no service
     conditions/, cluster_member.py              the node's conditions; what every kind of member runs
     agent/                                      runs the assigned tasks

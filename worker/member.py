@@ -105,6 +105,7 @@ class NativeMember:
         declared = declared_node_of(settings, paths.root)
         self._declared = declared._replace(engine_labels={**dict(node.labels), **declared.engine_labels})
         self._data_path = data_path
+        self._has_new_keys = network.key_rotation.has_new_keys
         self._runtime, self._runtime_version = runtime, RuntimeVersion()
         self._is_description_stale = asyncio.Event()
         self._role = NodeRole(
@@ -211,7 +212,8 @@ class NativeMember:
                 group.create_task(self._monitor.run(), name="conditions")
                 group.create_task(self._usage.run(), name="usage")
                 group.create_task(self._follow_local_address(), name="local-address")
-                group.create_task(self._follow_runtime_features(), name="runtime-features")
+                group.create_task(self._follow_description(), name="description")
+                group.create_task(self._announce_new_keys(), name="wireguard-keys")
                 group.create_task(self._reboots.run(self._member.send_description), name="reboots")
                 exits = report_exits(self._journal, self._reporter, self._paths.containers, self._monitor.conditions)
                 group.create_task(exits, name="report-exits")
@@ -245,14 +247,20 @@ class NativeMember:
         async for _ in address_changes(self._node, self._data_path):
             self._check_data_path()
 
+    async def _announce_new_keys(self) -> None:
+        while True:
+            await self._has_new_keys.wait()
+            self._has_new_keys.clear()
+            self._is_description_stale.set()
+
     async def _read_runtime_version(self, *, wait_for_ready: bool | None = None) -> None:
         old, new = self._runtime_version, await self._runtime.version(wait_for_ready=wait_for_ready)
         self._runtime_version = new
         if (old.features, old.lacks) != (new.features, new.lacks):
             self._is_description_stale.set()
 
-    async def _follow_runtime_features(self) -> None:
-        """Describe the node again if its runtime has started late, or was replaced."""
+    async def _follow_description(self) -> None:
+        """Describe the node again if its runtime has started late or was replaced, or if it has new keys."""
         while True:
             await self._is_description_stale.wait()
             await self._member.connected()

@@ -65,6 +65,8 @@ class ControlClient:
         rotate_unlock_key: bool = False,
         floating_address: str | None = None,
         default_user_namespace: str | None = None,
+        encrypts_data_path: bool | None = None,
+        rotate_data_path_keys: bool = False,
     ) -> None:
         """Write `spec`, unless the cluster object changed since `cluster` was read (OutOfSequence)."""
         request = pb.UpdateClusterRequest(
@@ -73,6 +75,8 @@ class ControlClient:
             rotate_unlock_key=rotate_unlock_key,
             floating_address=floating_address,
             default_user_namespace=default_user_namespace,
+            encrypts_data_path=encrypts_data_path,
+            rotate_data_path_keys=rotate_data_path_keys,
         )
         await self._stub.UpdateCluster(request, timeout=CALL_TIMEOUT_SECONDS)
 

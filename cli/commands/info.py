@@ -87,6 +87,8 @@ async def _query_manager(settings: Settings) -> dict[str, Any]:
             details |= {"FloatingAddress": address, "FloatingAddressHolders": floating_holders(address, nodes)}
             if (problem := floating_problem(address, nodes)) is not None:
                 warnings.append(f"{problem.message}. {problem.remedy}")
+        if cluster is not None:
+            details["DataPathEncryption"] = not cluster.is_data_path_plain
         if cluster is not None and cluster.default_user_namespace:
             details["DefaultUsernsMode"] = cluster.default_user_namespace
         if cluster is not None and cluster.root_ca.external_cas:

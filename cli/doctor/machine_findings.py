@@ -24,7 +24,7 @@ FEATURES: dict[str, tuple[Level, str]] = {
     "bridge": ("error", "containers have no network"),
     "nf_tables": ("error", "containers have no network"),
     "vxlan": ("warning", "this node cannot join overlay networks"),
-    "wireguard": ("warning", "this node cannot join encrypted networks"),
+    "wireguard": ("warning", "this node cannot encrypt its traffic to other nodes"),
 }
 """The severity and the consequence of each missing feature."""
 

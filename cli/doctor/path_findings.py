@@ -8,15 +8,12 @@ from typing import NamedTuple
 
 from pyswarm.cli.doctor.facts import Finding, MovedManager, PathFacts
 from pyswarm.common.rules.network.path_checks import caller_seen_by
+from pyswarm.common.rules.network.path_encryption import is_public_path
 from pyswarm.common.values.hosts import is_dns_name, without_port
 from pyswarm.common.values.network_address import is_public, is_public_ipv4
 from pyswarm.proto.v1.path_checks_pb2 import CheckPathsResponse, PathEnd, PeerObservation
 
 _USE_VPN = "connect the nodes with a VPN (docs/guides/several-sites.md)"
-_ENCRYPT_WITHOUT_VPN = """Without one:
-  networks: create them with `--opt encrypted`, or `driver_opts: {encrypted: ""}` in a stack file
-  routes: serve HTTPS, and run `pyswarm proxy update --encrypted` on a manager
-  published ports: use TLS or `mode=host`, because the routing mesh is never encrypted"""
 _CHECK_AGAIN = "`pyswarm doctor` repeats this check."
 
 
@@ -180,7 +177,7 @@ def _overloading_finding(end: PathEnd, address: str) -> Finding:
 def _port_findings(directions: Sequence[_Direction], response: CheckPathsResponse) -> Iterator[Finding]:
     """Yield the rules that are missing for these directions, which all have the same target."""
     data_path_port = response.data_path_port
-    udp_uses = {data_path_port: "overlay networks and published ports", data_path_port + 1: "encrypted networks"}
+    udp_uses = {data_path_port: "plain tunnels between nodes", data_path_port + 1: "encrypted tunnels between nodes"}
     sources: dict[tuple[str, int, str], list[str]] = {}
     for source, target, sent, received in directions:
         tcp_uses = dict.fromkeys(target.api_ports, "the managers' API") | {target.raft_port: "Raft"}
@@ -229,26 +226,25 @@ def _tcp_source(source: PathEnd, target: PathEnd) -> str:
 
 def _encryption_findings(response: CheckPathsResponse) -> Iterator[Finding]:
     own = response.own
-    if peers := [
-        peer for peer in response.peers if is_public(peer.data_address) or is_public(peer.caller_data_address)
-    ]:
-        if response.has_unencrypted_traffic:
-            message = f"containers' traffic to and from {_names(peers)} crosses public addresses unencrypted"
-        else:
-            message = (
-                "the cluster has no unencrypted overlay network, `http` route or service port in the routing mesh; "
-                f"if you add one, its traffic to and from {_names(peers)} would cross public addresses unencrypted"
-            )
-        if lacking := [end for end in (own, *peers) if not end.can_encrypt]:
-            alternative = f"Encrypted networks need the kernel's WireGuard, which is missing on {_names(lacking)}."
-        else:
-            alternative = _ENCRYPT_WITHOUT_VPN
-        yield Finding(
-            "encryption",
-            "warning" if response.has_unencrypted_traffic else "note",
-            message,
-            f"To encrypt all of it, {_USE_VPN}. {alternative}",
+    if not response.encrypts_paths:
+        if public := [peer for peer in response.peers if _is_public(peer)]:
+            message = f"containers' traffic to and from {_names(public)} crosses public addresses unencrypted"
+            remedy = "Run `pyswarm update --data-path-encryption` on a manager, once all managers are upgraded."
+            yield Finding("encryption", "warning" if response.has_unencrypted_traffic else "note", message, remedy)
+        return
+
+    plain = [peer for peer in response.peers if own.plain_reason or peer.plain_reason]
+    if plain:
+        unable = own if own.plain_reason else plain[0]
+        message = (
+            f"containers' traffic to and from {_names(plain)} cannot be encrypted: "
+            f"on {unable.name}, {unable.plain_reason}"
         )
+        yield Finding("encryption", "warning" if any(map(_is_public, plain)) else "note", message, unable.plain_remedy)
+
+
+def _is_public(peer: PathEnd) -> bool:
+    return is_public_path(peer.data_address, peer.caller_data_address)
 
 
 def _cidr(address: str) -> str:

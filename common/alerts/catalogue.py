@@ -573,6 +573,16 @@ _RULES: Final = (
         resolution="Service {name} no longer lacks any default of this version.",
     ),
     AlertRule(
+        "PyswarmPathUnencrypted",
+        "warning",
+        "",
+        "",
+        "Containers' traffic between node {node} and other nodes is still not encrypted.",
+        "pyswarm node ls",
+        hold_seconds=60,  # a node that is being upgraded encrypts a moment later
+        resolution="Node {name} no longer has an unencrypted path.",
+    ),
+    AlertRule(
         "PyswarmQuotaExceeded",
         "warning",
         "",

@@ -72,7 +72,7 @@ def _trial_findings(machine: Machine, trials: Trials) -> Iterator[Finding]:
         message = f"without the routing mesh, this node's published ports reach only its own tasks: {network.mesh}"
         yield Finding("kernel", "warning", message, NEWER_KERNEL_REMEDY)
     if network.wireguard and not network.overlay:
-        yield Finding("kernel", "note", f"this node cannot join encrypted networks: {network.wireguard}")
+        yield Finding("kernel", "note", f"this node cannot encrypt its traffic to other nodes: {network.wireguard}")
     if obstacle := trials.user_namespace_obstacle:
         yield Finding("kernel", "note", f"this node cannot run containers in user namespaces: {obstacle}")
 

@@ -13,9 +13,12 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.rpc.identity import current_caller
 from pyswarm.common.rules.network.nat import tunnel_destination
 from pyswarm.common.rules.network.path_checks import caller_seen_by
+from pyswarm.common.rules.network.path_encryption import why_unable
+from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.node_support.agent_features import PATH_CHECKS
 from pyswarm.manager.core.dispatcher.networks.data_paths import printable_line
 from pyswarm.manager.core.dispatcher.serving.identity_guard import source_of
+from pyswarm.manager.core.tasks.encrypted_paths import encrypts_paths
 from pyswarm.manager.core.tasks.managed_objects import is_managed
 from pyswarm.manager.core.tasks.names import node_reference
 from pyswarm.manager.store.snapshot import Snapshot
@@ -69,6 +72,7 @@ class PathChecksServicer(path_checks_pb2_grpc.PathChecksServicer):
             peers=(_peer_end(peer, caller=node) for peer in peers),
             data_path_port=snapshot.cluster.spec.data_path_port or DEFAULT_DATA_PATH_PORT,
             has_unencrypted_traffic=_has_unencrypted_traffic(snapshot),
+            encrypts_paths=encrypts_paths(snapshot),
         )
         for end in (response.own, *response.peers):
             end.name = node_reference(snapshot, end.node_id)
@@ -140,12 +144,14 @@ def _peer_end(peer: Node, *, caller: Node) -> pb.PathEnd:
 
 def _end_of(node: Node) -> pb.PathEnd:
     data_address, manager = _data_address(node), node.manager_status
+    cause = why_unable(node.description, node_name(node))
     return pb.PathEnd(
         node_id=node.id,
         address=node.status.addr or data_address,
         data_address=data_address,
         local_address=_data_path(node).local_address,
-        can_encrypt=bool(_data_path(node).public_key),
+        plain_reason="" if cause is None else cause.reason,
+        plain_remedy="" if cause is None else cause.remedy,
         api_ports=() if manager is None else manager.ports[:2],
         raft_port=0 if manager is None else manager.raft_port or RAFT_PORT,
     )

@@ -49,12 +49,21 @@ SINCE: Final[Mapping[str, int]] = {
     "HostFolder.disk_id": 8,
     "DataLocation.disk_id": 8,
     "TaskStatus.named_volumes": 8,
+    "Cluster.is_data_path_plain": 8,
+    "Cluster.key_generation": 8,
+    "Cluster.plain_until": 8,
+    "DataPath.can_encrypt": 8,
+    "DataPath.next_key": 8,
+    "DataPath.rotated_key": 8,
+    "NetworkTrouble.keeps_path_plain": 8,
 }
 """What the previous format lacks: kinds of object (kinds.py), changes, fields ("TaskSpec.gpus") and enum values
 ("Role.WITNESS"). The fields of a service's spec declare their format in proto/model.
 """
 
 _DESCRIPTIONS: Final[Mapping[str, str]] = {
+    "Cluster.is_data_path_plain": "--data-path-encryption",
+    "Cluster.key_generation": "--rotate-data-path-keys",
     "TaskSpec.restarts": "restarting a service, unlike `service update --force`,",
 }
 """User-facing descriptions of the names in SINCE that no more specific check rejects first."""

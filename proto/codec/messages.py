@@ -45,6 +45,8 @@ NOT_SENT: Final[Mapping[str, frozenset[str]]] = {
             "blacklist",
             "unlock_key",
             "older_certificates_until",
+            "plain_until",
+            "key_generation",
             "format",
             "logins",
             "restored_at",

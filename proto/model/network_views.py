@@ -10,17 +10,25 @@ SLOT_WILDCARD = "*"
 
 
 class LocalNodeInfo(Struct, frozen=True, omit_defaults=True, gc=False):
-    """The receiving node's role. If `is_entry` is set, it accepts ingress connections for tasks on other nodes."""
+    """The receiving node's role. If `is_entry` is set, it accepts ingress connections for tasks on other nodes.
+
+    `encrypts` is the cluster's setting. `plain_until` is that of `Cluster`, or 0 if this node has joined later. The
+    node rotates its WireGuard key when `key_generation` rises.
+    """
 
     number: int = 0
     port: int = 0
     is_entry: bool = False
+    encrypts: bool = False
+    plain_until: float = 0.0
+    key_generation: int = 0
 
 
 class Peer(Struct, frozen=True, omit_defaults=True, gc=False):
     """A node that exchanges packets with this one, identified by number. The list may include the receiver.
 
-    `is_down` is set only in the mesh, where a lost node stays a peer. `local_address` is that of `DataPath`.
+    `is_down` is set only in the mesh, where a lost node stays a peer. `public_key` is the key of its paths.
+    `local_address`, `can_encrypt` and `next_key` are those of `DataPath`.
     """
 
     number: int = 0
@@ -30,6 +38,9 @@ class Peer(Struct, frozen=True, omit_defaults=True, gc=False):
     public_key: str = ""
     is_down: bool = False
     local_address: str = ""
+    can_encrypt: bool = False
+    joined_at: float = 0.0
+    next_key: str = ""
 
 
 class NetworkSettings(Struct, frozen=True, omit_defaults=True, gc=False):

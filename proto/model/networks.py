@@ -68,7 +68,7 @@ class NetworkSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def is_encrypted(self) -> bool:
-        """The option enables encryption whatever its value, as in Docker."""
+        """Whether the network never uses a plain path. The option's value is ignored, as in Docker."""
         return ENCRYPTED_OPTION in self.options
 
 
@@ -119,8 +119,12 @@ class Identity(Struct, frozen=True, omit_defaults=True, gc=False):
 class DataPath(Struct, frozen=True, omit_defaults=True, gc=False):
     """The address to which other nodes send this node's container traffic, and what its network stack supports.
 
-    `mtu` is that of the link with `address`. `routed` are IPv4 networks that the machine has routes to. `public_key` is
-    WireGuard's, in base64; a node without one cannot encrypt. If `has_overlay` is false, `lacks` says what is missing.
+    `mtu` is that of the link with `address`. `routed` are IPv4 networks that the machine has routes to. If
+    `has_overlay` is false, `lacks` says what is missing.
+
+    The keys are WireGuard's public ones, in base64. A node without WireGuard has none. `public_key` is permanent, and
+    serves the paths to other nodes until there is a `rotated_key`. `next_key` is set during a rotation. `can_encrypt`
+    means that the node can send all its traffic through WireGuard, and not only that of encrypted networks.
 
     `local_address` is set only behind 1:1 NAT: it is the interface's, `address` is the router's, and `mtu` is capped.
     """
@@ -133,6 +137,9 @@ class DataPath(Struct, frozen=True, omit_defaults=True, gc=False):
     has_mesh: bool = False
     lacks: str = ""
     local_address: str = ""
+    can_encrypt: bool = False
+    rotated_key: str = ""
+    next_key: str = ""
 
 
 class NetworkTrouble(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -142,6 +149,8 @@ class NetworkTrouble(Struct, frozen=True, omit_defaults=True, gc=False):
     remedy: str = ""
     silent_peers: tuple[int, ...] = ()
     """Only in reports: the numbers of the nodes whose death would explain the problem as well as a firewall."""
+    keeps_path_plain: bool = False
+    """Whether the problem keeps a path from changing over to WireGuard."""
 
 
 class FloatingAssignment(Struct, frozen=True, omit_defaults=True, gc=False):

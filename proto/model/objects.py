@@ -675,6 +675,12 @@ class Cluster(Struct, frozen=True, omit_defaults=True, gc=False, tag="cluster"):
     """From a restore until an admin sets the address again, only nodes that have reported on it take part."""
     default_user_namespace: str = ""
     """AUTO if services get a user namespace unless they opt out. Not in `spec`, like `floating_address`."""
+    is_data_path_plain: bool = False
+    """Whether the encryption of the paths between nodes is turned off. Not in `spec`, like `floating_address`."""
+    plain_until: float = 0.0
+    """The paths between the nodes that had joined by then were plain. Each stays so until WireGuard works on it."""
+    key_generation: int = 0
+    """How often the nodes were asked to rotate the WireGuard keys of their paths."""
     has_data_locations: bool = False
     """For manager/migrations: the `DataLocation` records are complete."""
     is_migrating: bool = False

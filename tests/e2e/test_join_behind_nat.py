@@ -11,6 +11,7 @@ pytestmark = pytest.mark.thorough
 def test_a_forgotten_address_a_security_group_and_a_shared_router_are_told_apart() -> None:
     with sites_lab(["m1"], ["w1", "w2"], overloaded=["w2"], equal_addresses=False) as sites:
         sites.do("m1", "init", "--advertise-addr", sites.public("m1"))
+        sites.do("m1", "update", "--data-path-encryption=false")  # this kernel may have no WireGuard
         token = sites.pyswarm("join-token", "-q", "worker", on="m1").strip()
 
         def join(name: str) -> str:
@@ -31,7 +32,7 @@ def test_a_forgotten_address_a_security_group_and_a_shared_router_are_told_apart
             warnings = join("w1")
         assert f"firewall of w1, allow: inbound UDP 4789 from {sites.public('m1')}/32" in warnings
         assert f"firewall of m1, allow: inbound TCP 7947 from {sites.public('w1')}/32" in warnings
-        assert "would cross public addresses unencrypted" in warnings
+        assert "crosses public addresses unencrypted" in warnings
 
         follow_remedy("w2")
         sites.until(lambda: bool(re.search("translates ports|NAT is shared", join("w2"))), "the NAT to be recognized")

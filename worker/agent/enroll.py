@@ -1,9 +1,6 @@
 """Enroll this machine as a node: download the root CA, verify it against the token's digest, and get a key signed.
 
-    echo '{"token": "SWMTKN-1-…", "remote": "10.0.0.1:2377"}' | python -m pyswarm.worker.agent.enroll --root ROOT
-
-pyswarmd runs it for `pyswarm join` (docs/contributing/internal-interfaces.md). It writes only `certificates.new/`, and
-only on success; it prints one JSON object with the node's ids and role, or the error with its remedy.
+It writes only `certificates.new/`, and only on success. worker/join.py and worker/docker/one_shot.py run it.
 """
 
 import asyncio
@@ -15,9 +12,7 @@ from typing import Any, Final, TypeVar
 from cryptography import x509
 
 from pyswarm.common.backoff import Backoff
-from pyswarm.common.clock import SYSTEM_CLOCK, Clock
-from pyswarm.common.concurrency.timeouts import repair_timeouts
-from pyswarm.common.daemon import one_shot
+from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.certificate_files import write_certificates
 from pyswarm.common.pki.csr import check_issued, make_csr
@@ -237,17 +232,3 @@ async def download_bundle(address: str, presented: bytes) -> str:
     """
     async with open_channel(address, pinned_root_credentials(presented)) as channel:
         return await request_roots(channel, timeout_seconds=CONNECT_SECONDS)
-
-
-def main() -> None:
-    """Entry point: JSON options on standard input, JSON result on standard output."""
-    repair_timeouts()
-    one_shot.run(
-        lambda paths, options: asyncio.run(enroll(paths, options, SYSTEM_CLOCK)),
-        description="obtain this machine's certificate with a join token",
-        creates_node=True,
-    )
-
-
-if __name__ == "__main__":
-    main()

@@ -9,6 +9,8 @@ import socket
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.values.resolv_conf import DnsDefaults
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
@@ -21,6 +23,7 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.kernel import dumps, namespaces
 from pyswarm.worker.kernel.socket_tables import has_connection, has_listener, is_idle, listeners_of, read_listeners
 from pyswarm.worker.network.datapath.guard import Guard
+from pyswarm.worker.network.datapath.key_rotation import KeyRotation
 from pyswarm.worker.network.datapath.prober import DataPathProber
 from pyswarm.worker.network.dns.controller import DnsController
 from pyswarm.worker.network.firewall.ruleset_monitor import repair_on_table_deletion
@@ -34,8 +37,9 @@ from pyswarm.worker.network.model.container_links import (
 )
 from pyswarm.worker.network.model.nat import with_bound_address, with_tunnel_destinations
 from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel
-from pyswarm.worker.network.model.updates import NetworkUpdate
+from pyswarm.worker.network.model.updates import Changeover, NetworkUpdate
 from pyswarm.worker.network.model.views import Views
+from pyswarm.worker.network.node.changeover_file import read_changeover, store_changeover
 from pyswarm.worker.network.node.connected import ManualConnections
 from pyswarm.worker.network.node.host_network import AttachOptions, NodeNetwork, Ports
 from pyswarm.worker.network.node.hostname_ports import redirect_ports_to
@@ -76,13 +80,18 @@ class Networks:
         self._dns = DnsController(paths, DnsDefaults(settings.dns, settings.dns_search))
         self._guard = Guard(data_path)
         self._prober = DataPathProber(
-            paths, data_path, on_reached=self.host.set_reached, on_unreachable=self._set_unreachable
+            paths,
+            data_path,
+            on_reached=self.host.set_reached,
+            on_unreachable=self._set_unreachable,
+            on_changeover=self._change_over,
         )
+        self.key_rotation = KeyRotation(paths, data_path, self._prober, apply_key=self._apply_key)
         self._file = ViewFile(paths.network_views_file)
         self._requests: dict[str, NetworkRequest] = {}
         self._connected = ManualConnections(self.host, self._overlay, self._dns, self._requests)
         # The guard must know a peer before its packets are accepted, and DNS must not return an unreachable address.
-        followers = (self._guard, self._overlay, self.host, self._dns, self._connected, self._prober)
+        followers = (self._guard, self._overlay, self.host, self._dns, self._connected, self._prober, self.key_rotation)
         self._view_sync = ViewSync(self._file if is_in_cluster else None, followers)
         self.standalone = StandaloneSandboxes(paths, self.host, self._overlay, self._dns, self._view_sync)
         self.is_usable = is_usable or asyncio.Event()
@@ -101,7 +110,7 @@ class Networks:
             {request.id: ports for request, ports in expected.items()}, sandboxes, stored_views=self._file.read()
         )
         await self.host.set_reached(frozenset())
-        await self._view_sync.start(self.standalone.local_networks())
+        await self._view_sync.start(replace(self.standalone.local_networks(), changeover=read_changeover(self._paths)))
         await self.standalone.repair()
         self.is_usable.set()
 
@@ -110,7 +119,7 @@ class Networks:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._view_sync.run(), name="follow-views")
             group.create_task(repair_on_table_deletion(self.host.resync, self._guard.resync), name="monitor-ruleset")
-            for part in (self._guard, self._overlay, self.host, self._dns, self._prober):
+            for part in (self._guard, self._overlay, self.host, self._dns, self._prober, self.key_rotation):
                 group.create_task(part.run(), name=f"run-{type(part).__name__}")
             group.create_task(relay_service_ports(self.host, self.standalone.proxy), name="relay-service-ports")
             await self.standalone.proxy.run()
@@ -150,7 +159,7 @@ class Networks:
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
         parts = (self._view_sync, self.host, self.standalone, self._prober)
-        return tuple(problem for part in parts for problem in part.problems())
+        return (*(problem for part in parts for problem in part.problems()), *self.key_rotation.problems)
 
     def conditions(self) -> tuple[NodeCondition, ...]:
         """Return NetworkUnavailable while a part of the network cannot be set up or restored, or no peer answers.
@@ -354,6 +363,14 @@ class Networks:
         in_mesh = frozenset(path for path in unreachable if path.tunnel is Tunnel.MESH)
         self._view_sync.set_unreachable(unreachable - in_mesh)
         await self.host.set_unreachable(frozenset(path.number for path in in_mesh))
+
+    async def _change_over(self, changeover: Changeover) -> None:
+        await asyncio.to_thread(store_changeover, self._paths, changeover)
+        self._view_sync.take(NetworkUpdate(changeover=changeover))
+        await self._view_sync.wait_until_applied()
+
+    async def _apply_key(self) -> None:
+        await self._view_sync.resync()
 
     def _check_not_allocated(self, ports: Ports) -> None:
         requested = {(split_bound_protocol(protocol)[0], number) for protocol, number, _ in ports}

@@ -39,7 +39,7 @@ REJOIN_SECONDS = 15.0
 NOT_IN_CLUSTER = 'This node is not part of a cluster. Use "pyswarm init" or "pyswarm join" to make it one.'
 ROLLED_BACK = "All changes were rolled back."
 
-_ENROLL = "pyswarm.worker.agent.enroll"
+_ENROLL = "pyswarm.worker.join"
 
 
 class Membership:

@@ -40,6 +40,15 @@ from pyswarm.proto.model.spec import spec_fields
     "--cert-expiry", type=DURATION, default=None, help="Validity period for node certificates issued from now on"
 )
 @click.option(
+    "--data-path-encryption",
+    type=bool,
+    is_flag=False,
+    flag_value="true",
+    default=None,
+    metavar="[true|false]",
+    help="Whether containers' traffic between nodes goes through WireGuard; turn it off on a trusted network or a VPN",
+)
+@click.option(
     "--default-addr-pool",
     multiple=True,
     metavar="CIDR",
@@ -73,6 +82,7 @@ from pyswarm.proto.model.spec import spec_fields
 @click.option(
     "--remove-down-nodes-after", type=DURATION, help="Remove workers that have been down for this long (0: never)"
 )
+@click.option("--rotate-data-path-keys", is_flag=True, help="Have every node replace its WireGuard key")
 @click.option("--task-history-limit", type=int, default=None, help="Task history retention limit for each slot")
 @click.option(
     "--worker-reads",
@@ -90,6 +100,7 @@ def update(
     context: click.Context,
     autolock: bool | None,
     cert_expiry: float | None,
+    data_path_encryption: bool | None,
     default_addr_pool: Sequence[str],
     default_addr_pool_mask_length: int | None,
     default_userns: str | None,
@@ -99,6 +110,7 @@ def update(
     mesh_nodes: Sequence[str],
     name: str | None,
     remove_down_nodes_after: float | None,
+    rotate_data_path_keys: bool,
     task_history_limit: int | None,
     worker_reads: bool | None,
 ) -> None:
@@ -114,20 +126,24 @@ def update(
         "hidden_from_workers": None if worker_reads is None else not worker_reads,
     }
     changes = {field: value for field, value in options.items() if value is not None}
-    if not changes and not external_ca and name is None and floating_address is None and not default_userns:
+    changes_spec = bool(changes or external_ca) or name is not None
+    changes_encryption = data_path_encryption is not None or rotate_data_path_keys
+    if not (changes_spec or changes_encryption or default_userns) and floating_address is None:
         click.echo(context.get_help())
         return
     if floating_address:
         parse_floating_address(floating_address)
     if name and not (is_object_name(name) and len(name) <= NAME_CHARACTERS_MAX):
         raise InvalidArgument(f"invalid cluster name {name!r}", remedy=NAME_REMEDY)
-    if changes or external_ca or name is not None:
+    if changes_spec:
         key = run(_update(settings, changes, external_ca, name))
         click.echo("Swarm updated.")
         if default_addr_pool or default_addr_pool_mask_length:
             click.echo("This applies to new networks. Existing ones keep their subnets.")
         if key is not None:
             click.echo(f"\n{how_to_unlock(key)}")
+    if changes_encryption:
+        run(_update_encryption(settings, is_on=data_path_encryption, rotates_keys=rotate_data_path_keys))
     if default_userns:
         run(_update_default_userns(settings, AUTO if default_userns == AUTO else ""))
     if floating_address is not None:
@@ -140,6 +156,20 @@ def _constraints(texts: Sequence[str]) -> tuple[str, ...]:
     for text in constraints:
         parse_constraint(text)
     return constraints
+
+
+async def _update_encryption(settings: Settings, *, is_on: bool | None, rotates_keys: bool) -> None:
+    async with connect(settings) as client:
+        cluster = await client.cluster(with_tokens=False)
+        await client.update_cluster(cluster, cluster.spec, encrypts_data_path=is_on, rotate_data_path_keys=rotates_keys)
+    if is_on:
+        click.echo(
+            "Each path between two nodes is encrypted once a probe has passed. `pyswarm node ls` shows problems."
+        )
+    elif is_on is not None:
+        click.echo("Traffic between nodes is no longer encrypted, except on networks with `--opt encrypted`.")
+    if rotates_keys:
+        click.echo("The nodes replace their keys one after the other. `pyswarm node inspect --pretty` shows each key.")
 
 
 async def _update_default_userns(settings: Settings, value: str) -> None:

@@ -12,6 +12,7 @@ from pyswarm.cli.dashboard.pages.urls import Request, node_url
 from pyswarm.cli.dashboard.pages.usage import gauge_bar, gauge_legend, latest, node_gauges, usage_failure
 from pyswarm.cli.dashboard.records import ClusterView, Query, RaftQuery, SinglePointsQuery, Usage, UsageQuery
 from pyswarm.cli.view.cluster.node_loss import NO_SINGLE_POINT, loss_summary, unchecked_text
+from pyswarm.cli.view.cluster.nodes import plain_label
 from pyswarm.cli.view.cluster.raft import HELD, RAFT_COLUMNS, quorum_text, why_no_quorum
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.proto.model.objects import Node
@@ -104,11 +105,12 @@ def _is_selected(view: ClusterView, node: Node, request: Request) -> bool:
 def _row(view: ClusterView, node: Node, usage: Usage) -> h.Node:
     tasks = view.tasks_of_node(node.id)
     status, gauges = node_status(node, tasks), node_gauges(node, tasks, usage)
+    plain = plain_label(node) if len(view.nodes) > 1 else ""
     cells: list[h.Node] = [
         [h.a(href=node_url(node.id))[node_name(node)], ui.shortcut("w", node_url(node.id, "why"))],
         [ui.badge(status), h.p(".detail")[ui.with_code(status.detail)] if status.detail else None],
         node_role(node),
-        node.status.addr,
+        [node.status.addr, h.p(".detail")[f"Unencrypted: {plain}"] if plain else None],
         f"{tasks.running:,}",
         *(gauge_bar(gauge, gauges.missing_reason) for gauge in (gauges.cpu, gauges.memory, gauges.disk)),
     ]

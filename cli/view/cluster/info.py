@@ -138,6 +138,7 @@ def info_text(info: Mapping[str, Any]) -> str:
         "Data Path Port": str(info.get("DataPathPort", "")),
         "Mesh Nodes": ", ".join(info.get("MeshNodes", ())),
         "Floating Address": _floating_address(info),
+        "Path Encryption": {True: "on", False: "off", None: ""}[info.get("DataPathEncryption")],
         "Default Userns": str(info.get("DefaultUsernsMode", "")),
         "External CAs": ", ".join(info.get("ExternalCAs", ())),
         "Leader": _leader(info),

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from pyswarm.cli.view.pretty import Field, render_fields
 from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.common.docker_api.times import rfc3339_micros
+from pyswarm.common.rules.network.path_encryption import why_plain
 from pyswarm.common.rules.silent_nodes import silent_node_warnings
 from pyswarm.common.specs.devices.generic_resources import as_text
 from pyswarm.common.values.units import format_bytes, format_nano_cpus
@@ -25,7 +26,7 @@ _WARNINGS_SHOWN = 10
 
 
 def node_columns(nodes: Sequence[Node]) -> tuple[Column, ...]:
-    """Return Docker's columns, plus PLATFORM if the platforms differ, and CONDITIONS and REBOOT where they apply."""
+    """Return Docker's columns, plus PLATFORM if the platforms differ, and the others where they apply."""
     columns: tuple[Column, ...] = NODE_COLUMNS
     if len({node_platform(node) for node in nodes} - {""}) > 1:
         columns += (column("PLATFORM", "Platform"),)
@@ -33,7 +34,15 @@ def node_columns(nodes: Sequence[Node]) -> tuple[Column, ...]:
         columns += (column("CONDITIONS", "Conditions"),)
     if any(node.description.reboot_reason for node in nodes):
         columns += (column("REBOOT", "Reboot"),)
+    if len(nodes) > 1 and any(map(plain_label, nodes)):
+        columns += (column("UNENCRYPTED", "Unencrypted"),)
     return columns
+
+
+def plain_label(node: Node) -> str:
+    """Return in a few words why traffic between this node and others cannot be encrypted; "" if it can."""
+    cause = why_plain(node, node.description.hostname)
+    return "" if cause is None else cause.label
 
 
 def node_platform(node: Node) -> str:
@@ -56,6 +65,7 @@ def node_row(node: Node, *, self_id: str) -> Row:
         "TLSStatus": "Ready",
         "Conditions": ",".join(condition.type for condition in node.status.conditions),
         "Reboot": "Required" if node.description.reboot_reason else "",
+        "Unencrypted": plain_label(node),
     }
 
 
@@ -172,4 +182,6 @@ def _data_path(path: DataPath | None) -> dict[str, str]:
         "Overlay Networks": "Yes" if path.has_overlay else f"No: {path.lacks}".removesuffix(": "),
         "Routing Mesh": "Yes" if path.has_mesh else "No",
         "Encryption": "Yes" if path.public_key else "No",
+        "Public Key": path.rotated_key or path.public_key,
+        "Next Public Key": path.next_key,
     }

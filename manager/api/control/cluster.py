@@ -12,6 +12,7 @@ from pyswarm.manager.api.caller import caller_rights
 from pyswarm.manager.api.servicer import StoreServicer
 from pyswarm.manager.core.ca.tokens import rotate_join_token
 from pyswarm.manager.core.operations.cluster import check_floating_address, update_cluster
+from pyswarm.manager.core.operations.path_encryption import with_encryption, with_key_rotation
 from pyswarm.manager.store.changes import Plan, Update
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message, to_message
@@ -52,6 +53,10 @@ class ClusterMethods(StoreServicer):
                 raise needs_root(USER_NAMESPACE)
             if request.HasField("default_user_namespace"):
                 cluster = replace(cluster, default_user_namespace=request.default_user_namespace)
+            if request.HasField("encrypts_data_path"):
+                cluster = with_encryption(cluster, is_on=request.encrypts_data_path, now=self._clock.now())
+            if request.rotate_data_path_keys:
+                cluster = with_key_rotation(snapshot, cluster)
             return update_cluster(
                 cluster,
                 request.version,

@@ -16,6 +16,7 @@ from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
 from pyswarm.common.pki.identity import NodeIdentity
 from pyswarm.common.rpc.identity import Caller, current_caller
+from pyswarm.common.values.hosts import is_dns_name, without_port
 from pyswarm.manager.core.ca.issue import check_clock, check_valid_for_client
 from pyswarm.manager.core.ca.lifetimes import record_certificate_until
 from pyswarm.manager.core.ca.profile import docker_api_profile, node_profile
@@ -30,10 +31,13 @@ from pyswarm.manager.core.ca.root import BACKDATE_SECONDS, certificate_to_pem
 from pyswarm.manager.core.ca.signer import Signer
 from pyswarm.manager.core.ca.tokens import role_of_token
 from pyswarm.manager.core.dispatcher.serving.descriptions import description_in
+from pyswarm.manager.core.dispatcher.serving.identity_guard import source_of
+from pyswarm.manager.core.operations.path_encryption import check_may_join
 from pyswarm.manager.store.changes import Create, Expect, Plan
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
+from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -43,7 +47,7 @@ from pyswarm.proto.errors import (
     PermissionDenied,
     Unavailable,
 )
-from pyswarm.proto.model.objects import Cluster, Node, NodeStatus
+from pyswarm.proto.model.objects import Cluster, Node, NodeDescription, NodeStatus
 from pyswarm.proto.model.spec import NodeSpec
 from pyswarm.proto.model.states import Availability, NodeState, Role
 from pyswarm.proto.v1 import ca_pb2 as pb
@@ -143,6 +147,7 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
                 "this is a manager token, and a node that uses Docker Engine can only be a worker",
                 remedy="Use the token that `pyswarm join-token worker` prints on a manager.",
             )
+        _check_path_encryption(self._store.view, request)
         node_id = self._entropy.new_id()
         certificate = await self._certify_node(request.csr_pem, node_id, Role.WORKER)
         check_valid_for_client(certificate, request.client_time + self._clock.now() - now, now=self._clock.now())
@@ -273,6 +278,16 @@ class CAStatusServicer(ca_pb2_grpc.CAStatusServicer):
                     ]
                 )
             return self._latest
+
+
+def _check_path_encryption(snapshot: Snapshot, request: pb.IssueNodeCertificateRequest) -> None:
+    description = from_message(request.description, NodeDescription)
+    path = description.data_path
+    claimed = (path.address if path is not None else "", without_port(request.addr))
+    # Other nodes forward to a node with Docker Engine at the source of its connections.
+    addresses = (*(() if description.runtime else claimed), source_of(current_caller()))
+    address = next((each for each in addresses if each and not is_dns_name(each)), "")
+    check_may_join(snapshot, description, address=address)
 
 
 def _availability(number: int) -> Availability:

@@ -32,6 +32,7 @@ from pyswarm.manager.features.alerts.predicates.findings import (
 )
 from pyswarm.manager.features.alerts.predicates.kept_files import kept_file_alerts
 from pyswarm.manager.features.alerts.predicates.left_data import left_data_alerts
+from pyswarm.manager.features.alerts.predicates.plain_paths import plain_path_alerts
 from pyswarm.manager.features.alerts.predicates.routes import proxies_to_ask, request_counters, route_alerts
 from pyswarm.manager.features.alerts.predicates.services import full_layer_alerts, service_alerts
 from pyswarm.manager.features.alerts.predicates.stuck import overdue_run_alerts, restarting_container_alerts
@@ -75,6 +76,7 @@ SNAPSHOT_RULES: Final[tuple[tuple[str, tuple[str, ...], Callable[[Snapshot, floa
     ("the quotas", _rules("Quota"), disk_quota_alerts),
     ("the deferred defaults", _rules("DefaultsPending"), deferred_default_alerts),
     ("the data that was left behind", _rules("DataLeftBehind"), left_data_alerts),
+    ("the paths between nodes", _rules("PathUnencrypted"), plain_path_alerts),
 )
 """Further sources, their rules, and predicates that need only the store and the time. They run on the event loop."""
 

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from pyswarm.manager.migrations.format_8.plain_paths import record_plain_paths
 from pyswarm.manager.migrations.format_8.restart_counters import separate_restarts
 from pyswarm.manager.migrations.format_8.services import defer_defaults, store_keeps
 
@@ -9,4 +10,5 @@ STEPS: Final = (
     store_keeps,
     separate_restarts,
     defer_defaults,
+    record_plain_paths,
 )

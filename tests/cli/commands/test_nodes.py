@@ -55,6 +55,7 @@ def test_ls_in_json_is_one_object_a_line_with_dockers_keys(pyswarm: Any, nodes: 
         "TLSStatus": "Ready",
         "Conditions": "",
         "Reboot": "",
+        "Unencrypted": "",
         "Platform": "linux/amd64",
     }
     assert [row["Self"] for row in rows] == [True, False, False]

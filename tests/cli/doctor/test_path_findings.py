@@ -15,9 +15,16 @@ def end(name: str, address: str, **sources: str) -> pb.PathEnd:
     return pb.PathEnd(node_id=name, name=name, address=address, data_address=address, report=pb.PathReport(peers=peers))
 
 
-def findings(own: pb.PathEnd, *peers: pb.PathEnd, seen: str = "", has_traffic: bool = False) -> list[Finding]:
+def findings(
+    own: pb.PathEnd, *peers: pb.PathEnd, seen: str = "", has_traffic: bool = False, encrypts: bool = False
+) -> list[Finding]:
     response = pb.CheckPathsResponse(
-        own=own, peers=peers, data_path_port=4789, caller_address=seen, has_unencrypted_traffic=has_traffic
+        own=own,
+        peers=peers,
+        data_path_port=4789,
+        caller_address=seen,
+        has_unencrypted_traffic=has_traffic,
+        encrypts_paths=encrypts,
     )
     return list(path_findings(PathFacts(response, frozenset({"10.0.0.5"}))))
 
@@ -66,11 +73,16 @@ def test_only_public_addresses_need_encryption(prefix: str, has_traffic: bool, l
     assert [finding.level for finding in findings(own, peer, has_traffic=has_traffic)] == ["ok", *levels]
 
 
-@pytest.mark.parametrize("can_encrypt", [True, False])
-def test_encrypted_networks_are_advised_only_if_both_ends_have_wireguard(can_encrypt: bool) -> None:
-    own, peer = end("w1", PUBLIC, m1=OTHER_PUBLIC), end("m1", OTHER_PUBLIC, w1=PUBLIC)
-    own.can_encrypt, peer.can_encrypt = True, can_encrypt
-    assert ("--opt encrypted" in findings(own, peer)[-1].remedy) == can_encrypt
+@pytest.mark.parametrize(
+    ("prefix", "reason", "levels"),
+    [("192.88.99.", "", []), ("192.88.99.", "no WireGuard", ["warning"]), ("10.0.0.", "no WireGuard", ["note"])],
+)
+def test_a_cluster_that_encrypts_names_the_node_that_cannot(prefix: str, reason: str, levels: list[str]) -> None:
+    own, peer = end("w1", f"{prefix}1", m1=f"{prefix}2"), end("m1", f"{prefix}2", w1=f"{prefix}1")
+    peer.plain_reason, peer.plain_remedy = reason, "Load it."
+    _, *others = findings(own, peer, has_traffic=True, encrypts=True)
+    assert [finding.level for finding in others] == levels
+    assert all(("on m1, no WireGuard" in each.message, each.remedy) == (True, "Load it.") for each in others)
 
 
 def test_both_ends_are_named_if_both_forgot_their_public_address() -> None:

@@ -95,7 +95,7 @@ def test_the_file_is_checked_before_a_restart(paths: NodePaths):
 @pytest.mark.long
 @pytest.mark.parametrize(
     "one_shot",
-    ["manager.member.bootstrap", "manager.member.restore", "worker.agent.enroll"],
+    ["manager.member.bootstrap", "manager.member.restore", "worker.join"],
     ids=["init", "restore", "join"],
 )
 def test_no_node_is_created_with_an_invalid_file(paths: NodePaths, one_shot: str):

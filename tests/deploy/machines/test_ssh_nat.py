@@ -8,6 +8,8 @@ import pytest
 from lib.cloud.ssh_machines import SshMachines, ssh_machines, thin_tarball
 from lib.labs.site_router import Instance
 
+from pyswarm.worker.network.node.kernel_probe import missing_support
+
 pytestmark = [pytest.mark.kernel, pytest.mark.long, pytest.mark.timeout(600)]
 
 A = Instance("a", "10.0.1.10", "192.88.99.11", is_overloaded=False)
@@ -48,6 +50,9 @@ def test_clones_at_two_sites_form_a_cluster_and_keep_their_nodes_under_new_desti
 ):
     for name in "ac":
         machines[name].shell("hostname debian; echo '127.0.1.1 debian' >> /etc/hosts")
+    if missing_support().wireguard:
+        assert "would cross public addresses unencrypted" in machines.deploy(*up, "--manager=a", "--worker=c", status=1)
+        machines["a"].check("pyswarm", "update", "--data-path-encryption=false")
     print(machines.deploy(*up, "--manager=a", "--worker=c"))
     node_ids = machines["a"].check("pyswarm", "node", "ls", "--quiet")
     output = machines.deploy(*up, f"--manager={A.public}", f"--worker={C.public}")

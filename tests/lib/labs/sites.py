@@ -26,6 +26,7 @@ from lib.network.mesh_machines import set_sysctl
 from pyswarm.deploy.lab.lab import API_PORT, Lab
 from pyswarm.deploy.lab.switch import Lease
 from pyswarm.deploy.lab.topology import LabPlan
+from pyswarm.worker.network.node.kernel_probe import missing_support
 
 
 @contextmanager
@@ -169,6 +170,9 @@ class Sites(Site):
         """Form a cluster in which each host advertises `address_of(name)`, such as `public` or `dns_name`."""
         first, *others = self.lab.hosts
         self.do(first, "init", "--advertise-addr", address_of(first))
+        is_earlier_release = "PYTHONPATH" in self.lab.host(first).extra_environment
+        if missing_support().wireguard and not is_earlier_release:
+            self.do(first, "update", "--data-path-encryption=false")  # or else no node could join
         for name in others:
             role = "manager" if self.lab.host(name).plan.is_manager else "worker"
             token, manager = self.pyswarm("join-token", "-q", role, on=first).strip(), f"{address_of(first)}:{API_PORT}"

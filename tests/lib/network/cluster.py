@@ -17,8 +17,10 @@ import pytest
 from lib.network.overlay_nodes import PORT, Box, Switch
 
 from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
+from pyswarm.manager.core.dispatcher.networks.views import peer_of
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, NetworkViewUpdate, Peer
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.proto.model.objects import Node, NodeDescription
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.datapath import guard, prober
@@ -62,7 +64,10 @@ class ClusterNode:
     @property
     def peer(self) -> Peer:
         number, path = self._number, self.data_path
-        return Peer(number, f"n{number}", path.address, path.mtu, path.public_key, local_address=path.local_address)
+        return (
+            peer_of(Node("", number=number, created_at=1.0, description=NodeDescription(f"n{number}", data_path=path)))
+            or Peer()
+        )
 
     def call(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the node's event loop."""
@@ -131,10 +136,10 @@ class NetworkCluster:
         self._switch.join(host.path, "uplink", number, {f"10.9.0.{number}": 24, f"fd09::{number}": 64})
         return host
 
-    def announce(self, network: NetworkViewUpdate, mesh: MeshViewUpdate) -> None:
-        """Send every node the same network and routing mesh, as the managers would. The nodes must be running."""
-        for node in self.nodes:
-            place = LocalNodeInfo(node.peer.number, PORT, is_entry=True)
+    def announce(self, network: NetworkViewUpdate, mesh: MeshViewUpdate, *, only: int = 0, **role: Any) -> None:
+        """Send every node, or `only` one, a network and the mesh, as the managers would. They must be running."""
+        for node in [self.nodes[only - 1]] if only else self.nodes:
+            place = LocalNodeInfo(node.peer.number, PORT, is_entry=True, **role)
             node.call(node.take(NetworkUpdate(place=place, networks=(network,), mesh=(mesh,))))
 
     @contextmanager

@@ -98,9 +98,7 @@ def expected_views(snapshot: Snapshot, node_id: str) -> Views:
     ids = {on.network_id for _, revision in own for on in revision.task_template.networks}
     ids |= {attachment.network_id for attachment in snapshot.found_by(Attachment, "node", node_id)}
     networks = tuple(full_network_update(snapshot, network) for network in snapshot.all(Network) if network.id in ids)
-    update = NetworkUpdate(
-        True, data_path_role_of(node, cluster_spec(snapshot)), networks, _expected_mesh(snapshot, node)
-    )
+    update = NetworkUpdate(True, data_path_role_of(node, snapshot), networks, _expected_mesh(snapshot, node))
     return apply_updates(Views(), [update])[0]
 
 

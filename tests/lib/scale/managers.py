@@ -87,7 +87,7 @@ class Managers:
         """Start a further manager with a manager's join token."""
         first, number = self.all[0], len(self.all) + 1
         address, paths = f"{self._network}.{number}", NodePaths(self._directory / str(number))
-        made = _one_shot("pyswarm.worker.agent.enroll", paths, {"token": token, "remote": first.api, "addr": address})
+        made = _one_shot("pyswarm.worker.join", paths, {"token": token, "remote": first.api, "addr": address})
         paths.certificates.with_name("certificates.new").rename(paths.certificates)
         self._start(address, paths, made, {"mode": "join", "remote": first.api})
 

@@ -296,7 +296,7 @@ def test_an_invalid_address_is_refused(text: str):
 
 
 def _one_shot(root: Path, options: str) -> tuple[int, dict[str, Any]]:
-    command = [sys.executable, "-m", "pyswarm.worker.agent.enroll", "--root", str(root)]
+    command = [sys.executable, "-m", "pyswarm.worker.join", "--root", str(root)]
     done = subprocess.run(command, input=options, capture_output=True, text=True, check=False)
     return done.returncode, json.loads(done.stdout)
 

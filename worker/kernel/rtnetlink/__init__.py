@@ -25,6 +25,7 @@ from pyswarm.worker.kernel.rtnetlink.links import (
     route_loopback_addresses,
     set_hardware_address,
     set_link,
+    unbind_vxlan,
 )
 from pyswarm.worker.kernel.rtnetlink.neighbours import (
     FdbEntry,
@@ -99,4 +100,5 @@ __all__ = [
     "route_loopback_addresses",
     "set_hardware_address",
     "set_link",
+    "unbind_vxlan",
 ]

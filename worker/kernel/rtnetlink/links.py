@@ -97,12 +97,18 @@ def new_vxlan(name: str, address: str, vxlan: Vxlan, *, namespace: int | None = 
     """Create a VXLAN device that is down. Its UDP socket will be in the namespace of the request."""
     data = (
         wire.number(_VXLAN_ID, vxlan.vni),
-        wire.address(_VXLAN_LOCAL6 if ":" in vxlan.local else _VXLAN_LOCAL, vxlan.local),
+        wire.address(_VXLAN_LOCAL6 if ":" in vxlan.local else _VXLAN_LOCAL, vxlan.local or "0.0.0.0"),
         attribute(_VXLAN_LEARNING, bytes([vxlan.learns])),
         attribute(_VXLAN_PORT, struct.pack("!H", vxlan.port)),
     )
     info = nested(_INFO, text(_INFO_KIND, "vxlan"), nested(_INFO_DATA, *data))
     return _NEWLINK, NEW, _link(name) + wire.hardware(_ADDRESS, address) + _in_namespace(namespace) + info
+
+
+def unbind_vxlan(name: str) -> Request:
+    """Let the route choose the source address of a VXLAN device's IPv4 packets."""
+    data = nested(_INFO_DATA, wire.address(_VXLAN_LOCAL, "0.0.0.0"))
+    return _NEWLINK, 0, _link(name) + nested(_INFO, text(_INFO_KIND, "vxlan"), data)
 
 
 def new_link(name: str, kind: str, *, namespace: int | None = None) -> Request:

@@ -1,12 +1,15 @@
 """Turn probe results into problem messages with remedies (pure). Peers with the same fault share a message."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
+from pyswarm.common.rules.network.path_encryption import PUBLIC_PATH_REMEDY
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import MTU_OPTION, NetworkTrouble
 from pyswarm.worker.network.datapath.rounds import Target, Verdict
-from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel
+from pyswarm.worker.network.model.peer_paths import PathState, PeerPath, Tunnel
 
 _NAMES_MAX = 3
 
@@ -24,24 +27,46 @@ class Fault(NamedTuple):
 
 def problems_of(faults: Iterable[Fault], *, own: Peer, port: int, address_remedy: str = "") -> list[NetworkTrouble]:
     """Return the problems between the node `own` and its peers; `port` is the data path port."""
-    groups: dict[tuple[int, str], list[Fault]] = {}
+    groups: dict[tuple[int, str, bool], list[Fault]] = {}
     for fault in faults:
-        udp_port = port + (fault.tunnel is Tunnel.ENCRYPTED)
+        udp_port = port + (fault.tunnel is Tunnel.ENCRYPTED or fault.target.state.sends_encrypted)
+        is_trial = fault.tunnel is Tunnel.ENCRYPTED and fault.target.state is PathState.TRIAL
         is_other_family = (":" in fault.target.peer.address) != (":" in own.address)
-        groups.setdefault((udp_port, "" if is_other_family else fault.verdict.name), []).append(fault)
-    return [
-        _problem(group, own, udp_port, address_remedy) if verdict else _other_family(group, own)
-        for (udp_port, verdict), group in sorted(groups.items())
-    ]
+        groups.setdefault((udp_port, "" if is_other_family else fault.verdict.name, is_trial), []).append(fault)
+
+    problems = []
+    for (udp_port, verdict, is_trial), group in sorted(groups.items()):
+        problem = _problem(group, own, udp_port, address_remedy) if verdict else _other_family(group, own)
+        problems.append(_as_failed_trial(problem, group[0].verdict, udp_port) if is_trial and verdict else problem)
+    return problems
+
+
+def closed_path_problems(peers: Collection[Peer], *, own: Peer) -> list[NetworkTrouble]:
+    """Return the problem of the paths to `peers`, which carry nothing: they can be neither plain nor encrypted."""
+    if not peers:
+        return []
+    names, _ = _names_of(peers)
+    lacking = names if own.can_encrypt else own.hostname
+    message = (
+        f"{own.hostname} exchanges no container traffic with {names}: "
+        f"it would cross public addresses unencrypted, because {lacking} cannot encrypt it"
+    )
+    return [NetworkTrouble(message, PUBLIC_PATH_REMEDY)]
 
 
 def isolation_problems(
-    probed: Collection[PeerPath], silent: Collection[PeerPath], *, port: int, address_remedy: str = ""
+    probed: Collection[PeerPath],
+    silent: Collection[PeerPath],
+    *,
+    port: int,
+    address_remedy: str = "",
+    encrypted_peers: Container[int] = (),
 ) -> list[NetworkTrouble]:
     """Return a problem for each UDP port on which this node has several peers and reaches none of them."""
+    encrypted = {path for path in probed if path.tunnel is Tunnel.ENCRYPTED or path.number in encrypted_peers}
     problems = []
     for is_encrypted in (False, True):
-        paths = [path for path in probed if (path.tunnel is Tunnel.ENCRYPTED) == is_encrypted]
+        paths = [path for path in probed if (path in encrypted) == is_encrypted]
         peer_count, udp_port = len({path.number for path in paths}), port + is_encrypted
         if peer_count >= _PEERS_FOR_ISOLATION and all(path in silent for path in paths):
             # No count: the message is stored in Raft, and should not change whenever a peer comes or goes.
@@ -109,6 +134,18 @@ def _problem(faults: Sequence[Fault], own: Peer, port: int, address_remedy: str)
             )
 
 
+def _as_failed_trial(problem: NetworkTrouble, verdict: Verdict, port: int) -> NetworkTrouble:
+    remedy = problem.remedy
+    if verdict in (Verdict.PEER_SILENT, Verdict.NO_ANSWERS):
+        remedy = (
+            f"Open udp {port} between the nodes: in the cloud's firewall, and in theirs (`ufw allow {port}/udp`). "
+            "The path then changes over to WireGuard by itself."
+        )
+    return replace(
+        problem, remedy=f"Their traffic stays unencrypted until WireGuard works. {remedy}", keeps_path_plain=True
+    )
+
+
 def _no_packets_remedy(port: int, address_remedy: str) -> str:
     if address_remedy:
         return f"{address_remedy} If the addresses are right, open udp {port} between the nodes."
@@ -129,8 +166,11 @@ def _other_family(faults: Sequence[Fault], own: Peer) -> NetworkTrouble:
 
 
 def _names(faults: Iterable[Fault]) -> tuple[str, bool]:
+    return _names_of({fault.target.peer for fault in faults})
+
+
+def _names_of(peers: Iterable[Peer]) -> tuple[str, bool]:
     """Return the peers' names as a phrase for a message, and whether there is only one."""
-    peers = {fault.target.peer for fault in faults}
     names = sorted(peer.hostname or peer.address for peer in peers)
     if len(names) > _NAMES_MAX + 1:
         names[_NAMES_MAX:] = [f"{len(names) - _NAMES_MAX} more nodes"]

@@ -18,7 +18,8 @@ from pyswarm.worker.kernel import dumps
 from pyswarm.worker.kernel.nft_monitor import MonitoredPacketFilter
 from pyswarm.worker.kernel.scripts import removal
 from pyswarm.worker.network.datapath import guard_rules
-from pyswarm.worker.network.datapath.guard_rules import TABLE, Address, Ports
+from pyswarm.worker.network.datapath.guard_rules import TABLE, Ports, Sender
+from pyswarm.worker.network.model.peer_paths import PathStates
 from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.repair.periodic_repair import RepairFailures, log_restored, repair_periodically
 
@@ -35,7 +36,7 @@ class Guard:
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="guard")
         self._ports: Ports | None = None
         """The ports that the table should guard; None if there should be no table."""
-        self._peers: Counter[Address] = Counter()
+        self._peers: Counter[Sender] = Counter()
         """Two peers briefly share an address when a machine rejoins, or takes over another's address."""
         self._checked_generation = 0
         """The generation of the host's ruleset that is known to contain the table."""
@@ -76,7 +77,7 @@ class Guard:
         return MonitoredPacketFilter()
 
     def _converge(self, views: Views) -> None:
-        self._peers = _addresses(views.peers.values())
+        self._peers = self._senders(views, views.peers.values())
         self._ports = self._desired_ports(views) if self._peers else None
         self._reconcile()
 
@@ -85,16 +86,14 @@ class Guard:
             if views.peers:
                 self._converge(views)
             return
-        new_addresses, old_addresses = (
-            _addresses(delta.new for delta in changes.peers),
-            _addresses(delta.old for delta in changes.peers),
-        )
-        added = [address for address in new_addresses if address not in self._peers]
-        self._peers.update(new_addresses)
-        self._peers.subtract(old_addresses)
-        removed = [address for address in old_addresses if self._peers[address] <= 0]
-        for address in removed:
-            del self._peers[address]
+        new_senders = self._senders(views, (delta.new for delta in changes.peers))
+        old_senders = self._senders(views, (delta.old for delta in changes.peers))
+        added = [sender for sender in new_senders if sender not in self._peers]
+        self._peers.update(new_senders)
+        self._peers.subtract(old_senders)
+        removed = [sender for sender in old_senders if self._peers[sender] <= 0]
+        for sender in removed:
+            del self._peers[sender]
         scripts = [*guard_rules.elements("add", added), *guard_rules.elements("delete", removed)]
         if changes.place or any(net.settings.old != net.settings.new for net in changes.networks):
             old_ports, self._ports = self._ports, self._desired_ports(views)
@@ -105,8 +104,17 @@ class Guard:
         except Internal:
             self._reconcile()  # another program has removed the table since the last resync
 
+    def _senders(self, views: Views, peers: Iterable[Peer | None]) -> Counter[Sender]:
+        states = PathStates(views, self._data_path)
+        return Counter(
+            Sender(address, states.of(peer).accepts_plain)
+            for peer in peers
+            if peer is not None and (address := guard_rules.address_of(peer.address)) is not None
+        )
+
     def _desired_ports(self, views: Views) -> Ports:
-        is_encrypted = any(view.settings.is_encrypted for view in views.networks.values())
+        has_encrypted_network = any(view.settings.is_encrypted for view in views.networks.values())
+        is_encrypted = has_encrypted_network or PathStates(views, self._data_path).uses_wireguard
         address = guard_rules.address_of(self._data_path.address)
         return Ports(views.place.port, is_encrypted, address, sets_source=not in_user_namespace())
 
@@ -130,12 +138,12 @@ class Guard:
             scripts = [removal(TABLE)] if exists else []
         else:
             listing = self._filter.run(f"list table {TABLE}") if exists else ""
-            existing = guard_rules.addresses_in(listing)
+            existing = guard_rules.senders_in(listing)
             keeps_rules = not rewrites_rules and guard_rules.has_rules(listing, self._ports)
             scripts = [
                 *([] if keeps_rules else [guard_rules.table(self._ports)]),
-                *guard_rules.elements("add", (address for address in self._peers if address not in existing)),
-                *guard_rules.elements("delete", (address for address in existing if address not in self._peers)),
+                *guard_rules.elements("add", (sender for sender in self._peers if sender not in existing)),
+                *guard_rules.elements("delete", (sender for sender in existing if sender not in self._peers)),
             ]
         for script in scripts:
             self._filter.run(script)
@@ -147,8 +155,3 @@ class Guard:
 
     async def _run(self, work: Callable[[], None]) -> None:
         await asyncio.get_running_loop().run_in_executor(self._thread, work)
-
-
-def _addresses(peers: Iterable[Peer | None]) -> Counter[Address]:
-    addresses = (guard_rules.address_of(peer.address) for peer in peers if peer is not None)
-    return Counter(address for address in addresses if address is not None)

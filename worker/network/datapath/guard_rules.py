@@ -10,6 +10,7 @@ import re
 from collections.abc import Collection, Iterable
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from itertools import islice
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -32,8 +33,20 @@ assert (OVERLAY_VNI + 1, OVERLAY_VNI + 2) == (MESH_VNI, ENCRYPTED_VNI), "the VNI
 
 _LOCAL_LINKS = ("lo", BRIDGE, "docker0", "docker_gwbridge", "podman0")
 _FAMILIES = (("ip", "peers4"), ("ip6", "peers6"))
+_ENCRYPTED_FAMILIES = (("ip", "encrypted4"), ("ip6", "encrypted6"))
 _BATCH_SIZE = 500
 """The number of elements per script, limited because libnftables needs 16 MiB to parse 10,000 at once."""
+
+
+class Sender(NamedTuple):
+    """A peer's address. Without `may_be_plain`, it is admitted only to WireGuard's port."""
+
+    address: Address
+    may_be_plain: bool = True
+
+    @property
+    def set_name(self) -> str:
+        return (_FAMILIES if self.may_be_plain else _ENCRYPTED_FAMILIES)[self.address.version == 6][1]
 
 
 class Ports(Struct, frozen=True):
@@ -58,11 +71,9 @@ def address_of(text: str) -> Address | None:
 
 def table(ports: Ports) -> str:
     """Return a script that creates the table, or replaces its rules and keeps its elements."""
-    lines = [
-        f"add table {TABLE}",
-        f"add set {TABLE} peers4 {{ type ipv4_addr; }}",
-        f"add set {TABLE} peers6 {{ type ipv6_addr; }}",
-    ]
+    lines = [f"add table {TABLE}"]
+    for _, name in (*_FAMILIES, *_ENCRYPTED_FAMILIES):
+        lines.append(f"add set {TABLE} {name} {{ type ipv{name[-1]}_addr; }}")
     for chain, (hook, rules) in _chains(ports).items():
         lines.append(f"add chain {TABLE} {chain}" + (f" {{ type filter hook {hook}; policy accept; }}" if hook else ""))
         lines.append(f"flush chain {TABLE} {chain}")
@@ -70,13 +81,13 @@ def table(ports: Ports) -> str:
     return "\n".join(lines) + "\n"
 
 
-def elements(verb: str, addresses: Iterable[Address]) -> Iterable[str]:
+def elements(verb: str, senders: Iterable[Sender]) -> Iterable[str]:
     """Yield the scripts that `add` or `delete` these peers' addresses."""
-    remaining = iter(addresses)
+    remaining = iter(senders)
     while batch := list(islice(remaining, _BATCH_SIZE)):
         yield "".join(
-            scripts.elements(verb, TABLE, f"peers{version}", (str(ip) for ip in batch if ip.version == version))
-            for version in (4, 6)
+            scripts.elements(verb, TABLE, name, (str(sender.address) for sender in batch if sender.set_name == name))
+            for _, name in (*_FAMILIES, *_ENCRYPTED_FAMILIES)
         )
 
 
@@ -86,10 +97,14 @@ def has_rules(listing: str, ports: Ports) -> bool:
     return sorted(re.findall(r'comment "([^"]*)"', listing)) == sorted(expected) and "dormant" not in listing
 
 
-def addresses_in(listing: str) -> Collection[Address]:
+def senders_in(listing: str) -> Collection[Sender]:
     """Return the peers' addresses in nft's listing of the table."""
-    blocks = re.findall(r"elements = \{([^}]*)\}", listing)
-    return {ip_address(address.strip()) for block in blocks for address in block.split(",")}
+    blocks = re.findall(r"set (\w+) \{[^{}]*elements = \{([^}]*)\}", listing)
+    return {
+        Sender(ip_address(address.strip()), may_be_plain=name.startswith("peers"))
+        for name, block in blocks
+        for address in block.split(",")
+    }
 
 
 def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
@@ -101,6 +116,10 @@ def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
         (f"iifname {{ {links} }} drop", "containers and this machine are no peers"),
         ("fib daddr type != local accept", "only passes through"),
         *((f"{family} saddr @{name} notrack accept", f"from {name}") for family, name in _FAMILIES),
+        *(
+            (f"udp dport {port + 1} {family} saddr @{name} notrack accept", f"from {name}")
+            for family, name in _ENCRYPTED_FAMILIES
+        ),
         ("drop", "from a stranger"),
     ]
     # A fragment too short to show its VNI does not match the first rule, and is checked.
@@ -121,14 +140,15 @@ def _chains(ports: Ports) -> dict[str, tuple[str, list[tuple[str, str]]]]:
         *((f"{our_vxlan} {family} daddr @{name} notrack accept", f"to {name}") for family, name in _FAMILIES),
     ]
     if ports.is_encrypted:
-        # The datagrams of path_test.py come from nodes that are not peers yet. WireGuard has no such message type.
+        # The datagrams of path_check.py come from nodes that are not peers yet. WireGuard has no such message type.
         inbound.append((f"udp dport {port + 1} @th,64,32 {int.from_bytes(b'pswp'):#x} accept", "a path test"))
         inbound.append((f"udp dport {port + 1} fib daddr type local goto judge", f"for {port + 1}"))
     if ports.is_encrypted and ports.sets_source and ports.address is not None:
         # WireGuard cannot be bound to an address, and the kernel may choose a source that the peers do not accept.
-        family, name = _FAMILIES[ports.address.version == 6]
-        encrypted = f"udp sport {port + 1} udp dport {port + 1} {family} daddr @{name}"
-        outbound.append((f"{encrypted} notrack {family} saddr set {ports.address}", f"encrypted by {ports.address}"))
+        for families in (_FAMILIES, _ENCRYPTED_FAMILIES):
+            family, name = families[ports.address.version == 6]
+            encrypted = f"udp sport {port + 1} udp dport {port + 1} {family} daddr @{name}"
+            outbound.append((f"{encrypted} notrack {family} saddr set {ports.address}", f"{ports.address} to {name}"))
     return {
         "judge": ("", source_checks),
         "prerouting": ("prerouting priority raw", inbound),

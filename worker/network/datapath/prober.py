@@ -1,7 +1,8 @@
 """Probe the node's peers through each tunnel, answer their probes, and report what does not get through.
 
-It makes only one change to the data path: if only packets with offloaded checksums are lost, it turns checksum offload
-off for that tunnel. That reduces throughput a lot, so it is undone if it does not help.
+If only packets with offloaded checksums are lost, it turns checksum offload off for that tunnel. That reduces
+throughput a lot, so it is undone if it does not help. Probes through WireGuard also decide when a plain path changes
+over, and carry the notes by which two nodes agree on that and on a new key, without the managers.
 """
 
 import asyncio
@@ -22,11 +23,13 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.datapath import findings
 from pyswarm.worker.network.datapath.findings import Fault
-from pyswarm.worker.network.datapath.probes import Probe
+from pyswarm.worker.network.datapath.key_rotation import Heard, key_prefix
+from pyswarm.worker.network.datapath.probes import Note, Probe
 from pyswarm.worker.network.datapath.reachability import Reachability
 from pyswarm.worker.network.datapath.rounds import Rounds, Verdict, affects_paths, paths_of, tunnels_of
 from pyswarm.worker.network.datapath.taps import Tap, tap
-from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel
+from pyswarm.worker.network.model.peer_paths import PathState, PathStates, PeerPath, Tunnel
+from pyswarm.worker.network.model.updates import Changeover
 from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.repair.periodic_repair import repair_periodically
 
@@ -47,6 +50,7 @@ class DataPathProber:
 
     `on_reached` is called with the numbers of the peers that the mesh's tunnel reaches, whenever that set changes.
     `on_unreachable` is called with the paths that new connections should avoid, whenever that set changes.
+    `on_changeover` is called with each step of the changeover, until the views have it.
     """
 
     def __init__(
@@ -56,11 +60,18 @@ class DataPathProber:
         *,
         on_reached: Callable[[frozenset[int]], Awaitable[None]] | None = None,
         on_unreachable: Callable[[frozenset[PeerPath]], Awaitable[None]] | None = None,
+        on_changeover: Callable[[Changeover], Awaitable[None]] | None = None,
         clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         self._on_reached = on_reached
         self._reached: frozenset[int] = frozenset()
         self._on_unreachable = on_unreachable
+        self._on_changeover = on_changeover
+        self.heard: dict[int, Heard] = {}
+        """The latest note from each peer."""
+        self._states = PathStates(Views(), data_path)
+        self._changing_over: list[Peer] = []
+        self._closed: list[Peer] = []
         self._reachability = Reachability()
         self._unreachable: frozenset[PeerPath] = frozenset()
         self._isolation: tuple[NetworkTrouble, ...] = ()
@@ -81,12 +92,12 @@ class DataPathProber:
         self._problems: tuple[NetworkTrouble, ...] = ()
 
     async def converge(self, views: Views) -> None:
-        self._views = views
+        self._views, self._states = views, PathStates(views, self._data_path)
         self._has_changes.set()
         await self._close_taps()
 
     async def follow(self, views: Views, changes: Changes) -> None:
-        self._views = views
+        self._views, self._states = views, PathStates(views, self._data_path)
         if affects_paths(changes):
             self._has_changes.set()
         if any(net.settings.new is None for net in changes.networks):
@@ -99,7 +110,7 @@ class DataPathProber:
         )
 
     async def _tick_if_needed(self) -> None:
-        while not self._tunnels and not tunnels_of(self._views):
+        while not self._tunnels and not self._closed and not self._views.peers:
             self._has_changes.clear()
             await self._has_changes.wait()
         await self.tick()
@@ -108,9 +119,7 @@ class DataPathProber:
         """Process received probes, send those that are due, and evaluate the results."""
         if self._has_changes.is_set():
             self._has_changes.clear()
-            self._tunnels = tunnels_of(self._views)
-            self._rounds.set_paths(paths_of(self._views, self._data_path), self._clock.monotonic())
-            self._reachability.retain(self._rounds.paths())
+            self._update_paths()
         async with self._taps_lock:
             await self._open_taps()
             for tunnel in list(self._taps):
@@ -130,6 +139,22 @@ class DataPathProber:
             self._reached = frozenset(self._rounds.reached_in_mesh)
             await self._on_reached(self._reached)
         await self._report_reachability()
+        if self._changing_over:
+            await self._advance_changeover()
+
+    def _update_paths(self) -> None:
+        self._tunnels = tunnels_of(self._views, self._data_path)
+        self._rounds.set_paths(paths_of(self._views, self._data_path), self._clock.monotonic())
+        self._reachability.retain(self._rounds.paths())
+        states = [(peer, self._states.of(peer)) for peer in self._views.peers.values()]
+        self._changing_over = [peer for peer, state in states if state.accepts_plain and state.accepts_encrypted]
+        self._closed = [peer for peer, state in states if state is PathState.CLOSED]
+        self.heard = {number: heard for number, heard in self.heard.items() if number in self._views.peers}
+
+    def encrypted_peers(self) -> set[int]:
+        """Return the numbers of the peers to which this node may currently send traffic through WireGuard."""
+        encrypted = (path for path in self._rounds.paths() if path.tunnel is Tunnel.ENCRYPTED)
+        return {path.number for path in encrypted if not self._is_trial(path)}
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
         return self._problems
@@ -180,6 +205,8 @@ class DataPathProber:
             old_tap.close()
 
     def _send(self, tunnel: Tunnel, probe: Probe, full_bytes: int = 0) -> None:
+        if tunnel is Tunnel.ENCRYPTED and (peer := self._views.peers.get(probe.receiver)) is not None:
+            probe = probe._replace(note=Note(self._states.of(peer).sends_encrypted, key_prefix(peer.next_key)))
         try:
             if tunnel in self._taps:
                 self._taps[tunnel].send(probe, full_bytes=full_bytes)
@@ -196,6 +223,8 @@ class DataPathProber:
         for probe in received:
             if probe.receiver != self._views.place.number:
                 continue
+            if tunnel is Tunnel.ENCRYPTED and probe.sender in self._views.peers:
+                self.heard[probe.sender] = Heard(probe.note, self._clock.monotonic())
             if probe.is_answer:
                 self._rounds.answered(PeerPath(tunnel, probe.sender), probe.kind, self._clock.monotonic())
                 self._reachability.record_answer(PeerPath(tunnel, probe.sender))
@@ -205,15 +234,41 @@ class DataPathProber:
 
     # -- reactions to the verdicts
 
+    async def _advance_changeover(self) -> None:
+        heard = (peer for peer in self._changing_over if peer.number in self.heard)
+        switched = [peer for peer in heard if self.heard[peer.number].note.has_switched]
+        step = self._states.advanced(passed=self._rounds.open_through_wireguard(), switched=switched)
+        if step is not None and self._on_changeover is not None:
+            await self._on_changeover(step)
+
+    def _is_trial(self, path: PeerPath) -> bool:
+        return path.tunnel is Tunnel.ENCRYPTED and self._rounds.target_of(path).state is PathState.TRIAL
+
+    def _numbers_on_encrypted_paths(self, paths: Iterable[PeerPath]) -> set[int]:
+        return {path.number for path in paths if self._rounds.target_of(path).state.sends_encrypted}
+
     async def _report_reachability(self) -> None:
-        silent, port = self._reachability.silent, self._views.place.port
-        probed, remedy = self._rounds.paths() if silent else (), self._address_remedy(silent)
-        self._isolation = tuple(findings.isolation_problems(probed, silent, port=port, address_remedy=remedy))
+        silent = self._reachability.silent
+        # A blocked trial must not take the node out of service.
+        probed = [path for path in self._rounds.paths() if not self._is_trial(path)] if silent else []
+        self._isolation = tuple(
+            findings.isolation_problems(
+                probed,
+                silent,
+                port=self._views.place.port,
+                address_remedy=self._address_remedy(silent),
+                encrypted_peers=self._numbers_on_encrypted_paths(probed),
+            )
+        )
         # A path that loses large or offloaded packets answers small probes, but connections hang on it too.
         unreachable = frozenset((*self._reachability.unreachable, *self._rounds.faults))
+        # On an encrypted path, all networks share the fate of the encrypted tunnel.
+        on_encrypted = self._numbers_on_encrypted_paths(path for path in unreachable if path.tunnel is Tunnel.ENCRYPTED)
+        unreachable |= {PeerPath(Tunnel.OVERLAY, number) for number in on_encrypted}
         if unreachable == self._unreachable:
             return
-        if lost := unreachable - self._unreachable:
+        newly_unreachable = filter(self._rounds.has, unreachable - self._unreachable)
+        if lost := [path for path in newly_unreachable if not self._is_trial(path)]:
             log.warning("new connections avoid unreachable nodes where possible", nodes=self._describe(lost))
         if recovered := [path for path in self._unreachable - unreachable if self._rounds.has(path)]:
             log.info("nodes are reachable again", nodes=self._describe(recovered))
@@ -268,11 +323,12 @@ class DataPathProber:
         views = self._views
         own_entries = (view.peers.get(views.place.number) for view in (views.mesh, *views.networks.values()))
         hostname = next((peer.hostname for peer in own_entries if peer is not None), "") or socket.gethostname()
-        own = Peer(views.place.number, hostname, self._data_path.address)
+        own = Peer(views.place.number, hostname, self._data_path.address, can_encrypt=self._data_path.can_encrypt)
         faults = (Fault(path.tunnel, v, self._rounds.target_of(path)) for path, v in self._rounds.faults.items())
         unanswered = (path for path, v in self._rounds.faults.items() if v in (Verdict.PEER_SILENT, Verdict.NO_ANSWERS))
         remedy = self._address_remedy(unanswered)
         problems = findings.problems_of(faults, own=own, port=views.place.port, address_remedy=remedy)
+        problems += findings.closed_path_problems(self._closed, own=own)
         taps = (device for tunnel, device in self._taps.items() if tunnel not in self._offload_trials)
         if names := [device.name for device in taps if not device.offloads]:
             problems.append(findings.offload_disabled_problem(own, names))

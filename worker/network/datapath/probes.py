@@ -11,6 +11,7 @@ from enum import IntEnum
 from ipaddress import IPv4Address
 from typing import NamedTuple
 
+from pyswarm.common import previous_release
 from pyswarm.worker.network.model.tunnel_addressing import tunnel_address, tunnel_hardware_address
 
 GROUP = IPv4Address("224.0.0.254")
@@ -28,7 +29,11 @@ _IP = struct.Struct("!BBHHHBBH4s4s")
 _DATAGRAM = struct.Struct("!HHHH")
 _CHECKSUM_OFFSET = 6
 _BODY = struct.Struct(f"!{len(_MAGIC)}sB?")
-_SMALL_BYTES = _IP.size + _DATAGRAM.size + _BODY.size
+KEY_PREFIX_BYTES = 8
+_NOTE = struct.Struct(f"!?{KEY_PREFIX_BYTES}s")
+_NOTE_OFFSET = _IP.size + _DATAGRAM.size + _BODY.size
+_SMALL_BYTES = _NOTE_OFFSET + _NOTE.size
+_BYTES_MIN = _NOTE_OFFSET if previous_release.AGENTS_LACK_PATH_ENCRYPTION else _SMALL_BYTES
 
 
 class Kind(IntEnum):
@@ -39,6 +44,17 @@ class Kind(IntEnum):
     FULL = 2
 
 
+class Note(NamedTuple):
+    """What the sender tells the receiver about their path. It counts only if it has come through WireGuard.
+
+    `has_switched`: the sender no longer sends plain packets. `next_key` is the start of the receiver's next public key,
+    once the sender accepts that.
+    """
+
+    has_switched: bool = False
+    next_key: bytes = bytes(KEY_PREFIX_BYTES)
+
+
 class Probe(NamedTuple):
     """An answer is always small and not offloaded, so that a fault is attributed to the right direction."""
 
@@ -46,6 +62,7 @@ class Probe(NamedTuple):
     sender: int
     receiver: int
     is_answer: bool = False
+    note: Note = Note()
 
     def answer(self) -> "Probe":
         return Probe(self.kind, self.receiver, self.sender, is_answer=True)
@@ -56,7 +73,7 @@ def encode(probe: Probe, *, full_bytes: int = 0) -> bytes:
     kind = Kind.SMALL if probe.is_answer else probe.kind
     length = max(_SMALL_BYTES, full_bytes if kind is Kind.FULL else 0)
     source = IPv4Address(tunnel_address(probe.sender)).packed
-    body = _BODY.pack(_MAGIC, probe.kind, probe.is_answer) + bytes(length - _SMALL_BYTES)
+    body = _BODY.pack(_MAGIC, probe.kind, probe.is_answer) + _NOTE.pack(*probe.note) + bytes(length - _SMALL_BYTES)
 
     def ip_header(checksum: int) -> bytes:
         return _IP.pack(0x45, 0, length, 0, 0, 1, _UDP, checksum, source, GROUP.packed)
@@ -79,18 +96,19 @@ def decode(received: bytes) -> Probe | None:
     """Return the probe in a received frame; None if it is not a probe or its checksum is wrong."""
     frame = received[_OFFLOAD.size :]
     packet = frame[_ETHERNET.size :]
-    if len(packet) < _SMALL_BYTES:
+    if len(packet) < _BYTES_MIN:
         return None
     receiver, sender, _ = _ETHERNET.unpack_from(frame)
     _, _, length, *_, source, _ = _IP.unpack_from(packet)
     datagram = packet[_IP.size : length]
     magic, kind, is_answer = _BODY.unpack_from(packet, _IP.size + _DATAGRAM.size)
-    if magic != _MAGIC or kind not in tuple(Kind) or not _SMALL_BYTES <= length <= len(packet):
+    if magic != _MAGIC or kind not in tuple(Kind) or not _BYTES_MIN <= length <= len(packet):
         return None
     # Between VMs or namespaces of one host, the checksum is never computed, and the kernel does not require it.
     if not received[0] & _NEEDS_CSUM and _sum(_pseudo_header(source, len(datagram)) + datagram) != 0xFFFF:
         return None
-    return Probe(Kind(kind), int.from_bytes(sender[2:]), int.from_bytes(receiver[2:]), is_answer)
+    note = Note(*_NOTE.unpack_from(packet, _NOTE_OFFSET)) if length >= _SMALL_BYTES else Note()
+    return Probe(Kind(kind), int.from_bytes(sender[2:]), int.from_bytes(receiver[2:]), is_answer, note)
 
 
 def _hardware_address(node_number: int) -> bytes:

@@ -17,7 +17,7 @@ from pyswarm.common.heartbeat_timing import grace_seconds, period_seconds
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.network.datapath.probes import Kind
-from pyswarm.worker.network.model.peer_paths import PeerPath, Tunnel, tunnel_of
+from pyswarm.worker.network.model.peer_paths import PathState, PathStates, PeerPath, Tunnel, tunnel_of
 from pyswarm.worker.network.model.tunnel_addressing import tunnel_overhead_bytes
 from pyswarm.worker.network.model.views import Changes, Views
 
@@ -40,6 +40,7 @@ class Target(NamedTuple):
 
     peer: Peer
     full_bytes: int
+    state: PathState = PathState.PLAIN
 
 
 class Verdict(Enum):
@@ -54,26 +55,51 @@ class Verdict(Enum):
 
 def paths_of(views: Views, local: DataPath) -> dict[PeerPath, Target]:
     """Return the paths that this node must probe."""
+    states = PathStates(views, local)
     paths: dict[PeerPath, Target] = {}
-    groups: list[tuple[Tunnel, Iterable[int], int]] = [(Tunnel.MESH, _mesh_peers(views), 0)]
-    groups += [(tunnel_of(view), view.peers, view.settings.mtu) for view in views.networks.values()]
-    for tunnel, peers, mtu in groups:
-        overhead = tunnel_overhead_bytes(local.address, is_encrypted=tunnel is Tunnel.ENCRYPTED)
-        for number in peers:
-            if (peer := views.peers.get(number)) is None:
-                continue  # this node
-            path_mtu = min(local.mtu or _DEFAULT_MTU, peer.mtu or _DEFAULT_MTU) - overhead
-            path, full_bytes = PeerPath(tunnel, number), min(path_mtu, mtu or path_mtu)
-            if path not in paths or paths[path].full_bytes < full_bytes:
-                paths[path] = Target(peer, full_bytes)
+    for tunnel, peer, mtu in _uses(views, states):
+        state = states.of(peer)
+        is_encrypted = tunnel is Tunnel.ENCRYPTED or state.sends_encrypted
+        uplink_mtu = min(local.mtu or _DEFAULT_MTU, peer.mtu or _DEFAULT_MTU)
+        path_mtu = uplink_mtu - tunnel_overhead_bytes(local.address, is_encrypted=is_encrypted)
+        path, full_bytes = PeerPath(tunnel, peer.number), min(path_mtu, mtu or path_mtu)
+        if path not in paths or paths[path].full_bytes < full_bytes:
+            paths[path] = Target(peer, full_bytes, state)
     return paths
 
 
-def tunnels_of(views: Views) -> frozenset[Tunnel]:
+def _uses(views: Views, states: PathStates) -> Iterator[tuple[Tunnel, Peer, int]]:
+    """Yield the tunnel, the peer and the MTU option of all traffic that may flow, or is about to change over."""
+    groups: list[tuple[Tunnel, Iterable[int], int]] = [(Tunnel.MESH, _mesh_peers(views), 0)]
+    groups += [(tunnel_of(view), view.peers, view.settings.mtu) for view in views.networks.values()]
+    for tunnel, numbers, mtu in groups:
+        for peer in filter(None, map(views.peers.get, numbers)):  # all but this node
+            state = states.of(peer)
+            if tunnel is Tunnel.ENCRYPTED or state.accepts_encrypted:
+                yield Tunnel.ENCRYPTED, peer, mtu
+            if state.sends_plain or (tunnel is Tunnel.MESH and state.sends_encrypted):
+                yield tunnel, peer, mtu
+
+    # Two entry nodes without traffic change over too, so that their first connection is encrypted.
+    for peer in views.mesh.peers.values() if views.mesh.shares and views.place.plain_until else ():
+        is_changing_over = states.of(peer) in (PathState.TRIAL, PathState.SWITCHED)
+        if is_changing_over and not peer.is_down and peer.number != views.place.number:
+            yield Tunnel.ENCRYPTED, peer, 0
+
+
+def tunnels_of(views: Views, local: DataPath) -> frozenset[Tunnel]:
     """Return the tunnels on which probes may arrive."""
+    states = PathStates(views, local)
     groups = [(tunnel_of(view), view.peers) for view in views.networks.values()]
     groups += [(Tunnel.MESH, views.mesh.peers)] if views.mesh.shares else []
-    return frozenset(tunnel for tunnel, peers in groups if len(peers) > (views.place.number in peers))
+    tunnels = set()
+    for tunnel, peers in groups:
+        for state in {states.of(peer) for peer in peers.values() if peer.number != views.place.number}:
+            if state.accepts_encrypted:
+                tunnels.add(Tunnel.ENCRYPTED)
+            if state.accepts_plain or tunnel is not Tunnel.OVERLAY:
+                tunnels.add(tunnel)
+    return frozenset(tunnels)
 
 
 def affects_paths(changes: Changes) -> bool:
@@ -129,6 +155,11 @@ class Rounds:
 
     def paths(self) -> Collection[PeerPath]:
         return self._rounds.keys()
+
+    def open_through_wireguard(self) -> Iterator[Peer]:
+        for path, state in self._rounds.items():
+            if path.tunnel is Tunnel.ENCRYPTED and state.verdict is Verdict.OPEN:
+                yield state.target.peer
 
     def has(self, path: PeerPath) -> bool:
         return path in self._rounds

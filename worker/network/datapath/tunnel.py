@@ -12,6 +12,9 @@ from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
+from pyswarm.common import previous_release
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import Peer
 from pyswarm.worker.kernel import rtnetlink
@@ -21,6 +24,11 @@ from pyswarm.worker.network.model.views import Delta
 
 _TUNNEL_ADDRESS6_BASE = int(IPv6Address("fe80::f000:0"))
 
+ANY_ADDRESS = "0.0.0.0"
+"""As a tunnel's own address, it lets the route choose the source. As a peer's, the peer is a neighbour, but the tunnel
+drops the frames for it.
+"""
+
 _Entries = set[Neighbour | FdbEntry]
 
 
@@ -28,6 +36,7 @@ class TunnelEnd(NamedTuple):
     """This node's end of a tunnel: its number, its data address, the UDP port, and the inner MTU.
 
     `has_ipv6`: the tunnel also carries IPv6, so each peer is an IPv6 neighbour too, at `tunnel_address6`.
+    `loops_back`: a frame that is sent to the device's own hardware address arrives on the device.
     """
 
     number: int
@@ -35,6 +44,7 @@ class TunnelEnd(NamedTuple):
     port: int
     mtu: int
     has_ipv6: bool = False
+    loops_back: bool = False
 
 
 def tunnel_address6(node_number: int) -> str:
@@ -45,6 +55,11 @@ def tunnel_address6(node_number: int) -> str:
 def can_reach(own_address: str, peer: Peer) -> bool:
     """Whether a tunnel can reach a peer: it runs over either IPv4 or IPv6, never both."""
     return bool(peer.address) and (":" in peer.address) == (":" in own_address)
+
+
+def inside_wireguard(peer: Peer) -> Peer:
+    """Return a peer with the address that it has for a tunnel inside WireGuard."""
+    return replace(peer, address=tunnel_address(peer.number))
 
 
 class Tunnel:
@@ -106,9 +121,13 @@ class Tunnel:
         self.index, self._end = 0, None
 
     def _ensure_device(self, end: TunnelEnd) -> Link:
-        vxlan = Vxlan(self._vni, end.port, str(ip_address(end.address)))
+        vxlan = Vxlan(self._vni, end.port, "" if end.address == ANY_ADDRESS else str(ip_address(end.address)))
         hardware_address = tunnel_hardware_address(end.number)
         link = self._rtnl.link(self.name)
+        is_bound = link is not None and link.vxlan is not None and link.vxlan.local
+        if previous_release.AGENTS_BIND_ENCRYPTED_TUNNEL and is_bound and not vxlan.local:
+            self._rtnl.execute([rtnetlink.unbind_vxlan(self.name)])  # a new device would reset connections
+            link = self._rtnl.link(self.name)
         if link is not None and (link.vxlan, link.hardware_address, link.master) == (vxlan, hardware_address, 0):
             return link
         self.remove()
@@ -142,7 +161,11 @@ class Tunnel:
 
     def _existing_and_desired(self, peers: Collection[Peer]) -> tuple[_Entries, _Entries]:
         existing: _Entries = {*self._rtnl.neighbours(self.index), *self._rtnl.fdb_entries(self.index)}
-        return existing, {entry for peer in peers for entry in self._entries(peer)}
+        desired: _Entries = {entry for peer in peers for entry in self._entries(peer)}
+        if self._end is not None and self._end.loops_back:
+            own_address = str(ip_address(self._end.address))
+            desired.add(FdbEntry(self.index, tunnel_hardware_address(self._end.number), own_address))
+        return existing, desired
 
     def _describe(self, entries: Iterable[Neighbour | FdbEntry]) -> list[str]:
         kinds = {Neighbour: "neighbour", FdbEntry: "FDB entry"}
@@ -150,14 +173,16 @@ class Tunnel:
 
     def _entries(self, peer: Peer | None) -> list[Neighbour | FdbEntry]:
         assert self._end is not None, "converge() must be called first"
-        if peer is None or peer.number == self._end.number or not can_reach(self._end.address, peer):
+        if peer is None or peer.number == self._end.number:
             return []
         hardware_address = tunnel_hardware_address(peer.number)
         gateways = [tunnel_address(peer.number), *([tunnel_address6(peer.number)] if self._end.has_ipv6 else [])]
-        return [
-            FdbEntry(self.index, hardware_address, str(ip_address(peer.address))),
-            *(Neighbour(self.index, gateway, hardware_address) for gateway in gateways),
-        ]
+        neighbours = [Neighbour(self.index, gateway, hardware_address) for gateway in gateways]
+        if peer.address == ANY_ADDRESS:
+            return [*neighbours]
+        if not can_reach(self._end.address, peer):
+            return []
+        return [FdbEntry(self.index, hardware_address, str(ip_address(peer.address))), *neighbours]
 
     def _change(self, previous: set[Neighbour | FdbEntry], desired: set[Neighbour | FdbEntry]) -> None:
         """Changed entries are replaced atomically, so that the peer is never without one."""

@@ -21,19 +21,20 @@ _HEADER = struct.Struct("=BBxx")
 _GET_FAMILY, _FAMILY_ID, _FAMILY_NAME = 3, 1, 2
 _GET_DEVICE, _SET_DEVICE, _VERSION = 0, 1, 1
 _NAME, _PRIVATE_KEY, _PUBLIC_KEY, _PORT, _PEERS = 2, 3, 4, 6, 8
-_PEER_KEY, _PEER_FLAGS, _PEER_ENDPOINT, _PEER_KEEPALIVE, _PEER_ALLOWED = 1, 3, 4, 5, 9
+_PEER_KEY, _PEER_FLAGS, _PEER_ENDPOINT, _PEER_KEEPALIVE, _PEER_LAST_HANDSHAKE, _PEER_ALLOWED = 1, 3, 4, 5, 6, 9
 _REMOVE, _REPLACE_ALLOWED = 1, 2
 _ALLOWED_FAMILY, _ALLOWED_ADDRESS, _ALLOWED_LENGTH = 1, 2, 3
 _PEERS_PER_MESSAGE = 256
-"""An attribute holds 64 KiB, and a peer takes 120 bytes."""
+"""An attribute holds 64 KiB, and a peer takes at most 150 bytes."""
 
 
 class WireGuardDevice(NamedTuple):
-    """`public_key` is in base64."""
+    """`public_key` is in base64. `handshaken` are the keys of the peers that have ever completed a handshake."""
 
     public_key: str
     port: int
     wg_peers: dict[bytes, WireGuardPeer]
+    handshaken: frozenset[bytes] = frozenset()
 
 
 def get_family() -> bytes:
@@ -64,6 +65,7 @@ def decode_device(bodies: Iterable[bytes]) -> WireGuardDevice:
     """Merge the messages of a dump: a peer may be continued in the next one."""
     device: dict[int, bytes] = {}
     wg_peers: dict[bytes, WireGuardPeer] = {}
+    handshaken = set()
     for body in bodies:
         attrs = attributes(body[_HEADER.size :])
         device |= attrs
@@ -72,11 +74,13 @@ def decode_device(bodies: Iterable[bytes]) -> WireGuardDevice:
             peer = wg_peers.get(key) or WireGuardPeer(key, *_decode_endpoint(entry.get(_PEER_ENDPOINT, b"")), ())
             if _PEER_KEEPALIVE in entry:
                 peer = peer._replace(keepalive_seconds=struct.unpack("=H", entry[_PEER_KEEPALIVE])[0])
+            if any(entry.get(_PEER_LAST_HANDSHAKE, b"")):
+                handshaken.add(key)
             allowed = _entries(entry.get(_PEER_ALLOWED, b""))
             ips = tuple((wire.read_address(ip[_ALLOWED_ADDRESS]), ip[_ALLOWED_LENGTH][0]) for ip in allowed)
-            wg_peers[key] = peer._replace(allowed=peer.allowed + ips)
+            wg_peers[key] = peer._replace(allowed=tuple(sorted(peer.allowed + ips)))
     public_key = base64.b64encode(device.get(_PUBLIC_KEY, b"")).decode()
-    return WireGuardDevice(public_key, struct.unpack("=H", device[_PORT])[0], wg_peers)
+    return WireGuardDevice(public_key, struct.unpack("=H", device[_PORT])[0], wg_peers, frozenset(handshaken))
 
 
 def _set_request(name: str, *settings: bytes) -> bytes:

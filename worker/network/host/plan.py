@@ -14,6 +14,7 @@ from pyswarm.worker.network.host.ipam import CLIENTS6, SUBNET6, gateway_of
 TABLE = "pyswarm"
 BRIDGE = "pyswarm0"
 MESH = "pswmesh"
+ENCRYPTED_MESH = "pswmeshwg"
 SYNC_TUNNEL = "pswsync"
 HOST_LINK_PREFIX = "psw"
 

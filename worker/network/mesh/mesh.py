@@ -3,10 +3,13 @@
 Methods block briefly: call them from one thread. After a failure, the next call does a full resync.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from ipaddress import IPv4Network
+from pathlib import Path
+
+from msgspec.structs import replace
 
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.probes.id_map import in_user_namespace
@@ -16,7 +19,7 @@ from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.worker.kernel import dumps, scripts, sysctls
 from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
-from pyswarm.worker.network.datapath.tunnel import TunnelEnd
+from pyswarm.worker.network.datapath.tunnel import ANY_ADDRESS, TunnelEnd
 from pyswarm.worker.network.host import listeners
 from pyswarm.worker.network.host.forwarding import OtherFirewalls
 from pyswarm.worker.network.host.path_addresses import NUMBER_MAX
@@ -25,6 +28,7 @@ from pyswarm.worker.network.host.ports import OpenPorts, Port
 from pyswarm.worker.network.host.stale_flows import TrackedFlows
 from pyswarm.worker.network.mesh import rules
 from pyswarm.worker.network.mesh.device import DeviceConfig, MeshDevice
+from pyswarm.worker.network.mesh.encrypted_tunnel import EncryptedTunnel
 from pyswarm.worker.network.mesh.engine_forwarding import EngineForwarding
 from pyswarm.worker.network.mesh.engine_ports import has_engine_shares
 from pyswarm.worker.network.mesh.forwarded_flows import ForwardedFlows
@@ -51,6 +55,7 @@ class Mesh:
         subnets: Callable[[], frozenset[IPv4Network]],
         publishes_ipv6: bool,
         observe_forwarding: Callable[[], None],
+        overlay_namespace: Path,
     ) -> None:
         self.problems: tuple[NetworkTrouble, ...] = ()
         """Replaced atomically, so that other threads may read it."""
@@ -64,6 +69,7 @@ class Mesh:
         self._observe_forwarding = observe_forwarding
         self._routes_to_peers = in_user_namespace()
         self._device = MeshDevice(rtnl)
+        self._encrypted = EncryptedTunnel(rtnl, overlay_namespace)
         self._forwarded = ForwardedFlows(flows, mark)
         self._engines = EngineForwarding(packet_filter, flows, address=data_path.address, mark=mark)
         self._other_firewalls = OtherFirewalls(packet_filter, MESH)
@@ -78,7 +84,11 @@ class Mesh:
         self._views, self._applied, self.problems = views, None, ()
         with self._changing():
             state = MeshState(
-                views.place, self._data_path, can_ipv6=sysctls.has_ipv6(), publishes_ipv6=self._publishes_ipv6
+                views.place,
+                self._data_path,
+                can_ipv6=sysctls.has_ipv6(),
+                publishes_ipv6=self._publishes_ipv6,
+                changeover=views.changeover,
             )
             if self._reached is not None:
                 state.set_reached(self._reached)
@@ -173,10 +183,18 @@ class Mesh:
         state.exclude(listeners.listening_ports())
         state.slots.script()
         if state.peers:
-            self._device.converge(config, list(state.peers.values()))
+            self._device.converge(config, _plain_peers(state))
+            if state.paths.uses_wireguard:
+                self._encrypted.converge(config.end, state.peers.values())
             self._observe_forwarding()
             self._other_firewalls.add_rules(config.families)
-            egress = partial(rules.egress, local_node=local_node, families=config.families, peers=state.peers)
+            egress = partial(
+                rules.egress,
+                local_node=local_node,
+                families=config.families,
+                peers=state.peers,
+                encrypted_peers=_encrypted_numbers(state, state.peers.values()),
+            )
             steps = scripts.replacement(EGRESS, egress, tables)
         else:  # all other nodes use Docker Engine
             self._remove_tunnel(tables)
@@ -185,6 +203,8 @@ class Mesh:
             table_script = partial(state.slots.table_script, family=family, chains=rules.chains(family, local_node))
             steps += scripts.replacement(rules.table_of(family), table_script, tables)
         self._filter.run_each(*steps)
+        if not state.paths.uses_wireguard:
+            self._encrypted.remove()
         self._rule_counts = dumps.RuleCounts(
             [*([EGRESS] if state.peers else []), *map(rules.table_of, config.families)]
         )
@@ -196,6 +216,7 @@ class Mesh:
             self._filter.run_each(scripts.removal_with_shadows([EGRESS], tables))
             self._other_firewalls.remove_rules()
             self._forwarded.delete_all()
+            self._encrypted.remove()
             self._device.remove()
 
     def _follow(self, views: Views, changes: Changes) -> bool:
@@ -215,8 +236,11 @@ class Mesh:
         lines = partial(rules.peer_lines, table=EGRESS, local_node=self._local_node(state), families=config.families)
         removed = lines("delete", peers=[old.number for old, new in difference.peers if old and not new])
         added = lines("add", peers=[new.number for old, new in difference.peers if new and not old])
-        self._device.follow(difference.peers)
-        self._filter.run_each(removed + added + state.slots.script())
+        self._device.follow(
+            Delta(old and _on_plain(state, old), new and _on_plain(state, new)) for old, new in difference.peers
+        )
+        encryption = self._follow_encrypted(state, difference.peers) if state.paths.uses_wireguard else ""
+        self._filter.run_each(removed + added + encryption + state.slots.script())
         if difference.lost:
             self._forwarded.flush_all_stale(state, config.families)
         else:
@@ -225,12 +249,22 @@ class Mesh:
         self.problems = state.problems()
         return bool(views.mesh.shares) or self._forwarded.are_open()
 
+    def _follow_encrypted(self, state: MeshState, deltas: list[Delta[Peer]]) -> str:
+        """Update the encrypted tunnel, and return the script that sends these peers' frames to it."""
+        self._encrypted.follow(deltas)
+        before = _encrypted_numbers(state, (old for old, _ in deltas))
+        after = _encrypted_numbers(state, (new for _, new in deltas))
+        removed = rules.encrypted_peer_lines("delete", EGRESS, before - after)
+        return removed + rules.encrypted_peer_lines("add", EGRESS, after - before)
+
     def _resync(self, views: Views, *, have_rules_changed: bool) -> bool:
         assert self._applied is not None
         state, config = self._applied
         if not (views.mesh.shares or self._forwarded.are_open()) or config.subnets != self._subnets():
             return False
-        differences = self._device.differences(config, list(state.peers.values())) if state.peers else []
+        differences = self._device.differences(config, _plain_peers(state)) if state.peers else []
+        if state.peers and state.paths.uses_wireguard:
+            differences += self._encrypted.differences(list(state.peers.values()))
         if have_rules_changed and not self._rule_counts.is_intact():
             differences.append("nftables rules of the routing mesh")
         if differences:
@@ -262,16 +296,31 @@ class Mesh:
         self._filter.run_each(scripts.removal_with_shadows(rules.BALANCING_TABLES, dumps.tables()))
         self._other_firewalls.remove_rules()
         self._forwarded.delete_all()
+        self._encrypted.remove()
         self._device.remove()
 
     def _device_config(self, state: MeshState, *, had_ipv6: bool) -> DeviceConfig:
         place = state.place
         mtu = max(state.mtu, rules.DEVICE_MTU_MIN)
-        end = TunnelEnd(place.number, self._data_path.address, place.port, mtu, state.has_ipv6 or had_ipv6)
+        end = TunnelEnd(
+            place.number,
+            self._data_path.address,
+            place.port,
+            mtu,
+            state.has_ipv6 or had_ipv6,
+            loops_back=state.paths.uses_wireguard,
+        )
         return DeviceConfig(end, self._mark, self._subnets(), self._routed_peers(state) or ())
 
     def _local_node(self, state: MeshState) -> LocalNode:
-        return LocalNode(state.place.number, self._data_path.address, self._mark, state.mtu, self._routed_peers(state))
+        return LocalNode(
+            state.place.number,
+            self._data_path.address,
+            self._mark,
+            state.tcp_mtu,
+            self._routed_peers(state),
+            state.paths.uses_wireguard,
+        )
 
     def _routed_peers(self, state: MeshState) -> tuple[Peer, ...] | None:
         """They are part of the device's config, so any change to one of them leads to a full resync."""
@@ -290,6 +339,19 @@ class Mesh:
             self.problems = (NetworkTrouble(f"failed to set up the routing mesh: {message}", remedy),)
             raise
         self._needs_resync = False
+
+
+def _plain_peers(state: MeshState) -> list[Peer]:
+    return [_on_plain(state, peer) for peer in state.peers.values()]
+
+
+def _on_plain(state: MeshState, peer: Peer) -> Peer:
+    """Return a peer for the mesh's own device, which cannot reach it on an encrypted path, even without rules."""
+    return peer if state.paths.of(peer).accepts_plain else replace(peer, address=ANY_ADDRESS)
+
+
+def _encrypted_numbers(state: MeshState, peers: Iterable[Peer | None]) -> set[int]:
+    return {peer.number for peer in peers if peer is not None and state.paths.of(peer).sends_encrypted}
 
 
 def _node_number_problems(views: Views) -> tuple[NetworkTrouble, ...]:

@@ -13,6 +13,7 @@ from pyswarm.worker.kernel.scripts import Table, elements
 from pyswarm.worker.network.host.path_addresses import mask_of_node, path_address
 from pyswarm.worker.network.host.plan import (
     BRIDGE,
+    ENCRYPTED_MESH,
     FAMILIES,
     FROM_OTHER_LOOPBACK,
     IPV4,
@@ -40,6 +41,7 @@ class LocalNode(NamedTuple):
     path_mtu: int
     routed_peers: tuple[Peer, ...] | None = None
     """The peers of a rootless node, which has rules for each of them (peer_routing.py); None on any other node."""
+    uses_wireguard: bool = False
 
 
 def table_of(family: Family) -> Table:
@@ -171,11 +173,17 @@ def _mss(family: Family, path_mtu: int) -> int:
     return path_mtu - (40 if family == IPV4 else 60)
 
 
-def egress(table: Table, local_node: LocalNode, families: Collection[Family], peers: Collection[int]) -> str:
+def egress(
+    table: Table,
+    local_node: LocalNode,
+    families: Collection[Family],
+    peers: Collection[int],
+    encrypted_peers: Collection[int] = (),
+) -> str:
     """Return a script that creates the table which picks a frame's peer; a frame without a path address is unchanged.
 
-    The mark is cleared, or the tunnel's outer packet would be routed back into the device. That is all that the table
-    of a rootless node does.
+    The mark is cleared, or the tunnel's outer packet would be routed back into the device. A rootless node picks
+    the peer by its routes instead.
     """
     if local_node.routed_peers is not None:
         families = ()
@@ -185,16 +193,44 @@ def egress(table: Table, local_node: LocalNode, families: Collection[Family], pe
         for family in families
         for field in ("daddr", "saddr")
     )
+    encryption = ""
+    if local_node.uses_wireguard:
+        lookups = f"    {_RECEIVER} {local_node.number} accept\n{lookups}"
+        encryption = _ENCRYPTION
     return f"""\
 table {table} {{
 {maps}\
+{encryption}\
   chain egress {{
     type filter hook egress device "{MESH}" priority filter; policy accept;
     meta mark set meta mark & {~local_node.mark & 0xFFFFFFFF:#x}
 {lookups}\
   }}
 }}
-{peer_lines("add", table, local_node, families, peers)}"""
+{peer_lines("add", table, local_node, families, peers)}\
+{encrypted_peer_lines("add", table, encrypted_peers)}"""
+
+
+_RECEIVER = "@ll,16,32"
+"""The node number in a frame's destination. `ether daddr` would also test the input link, which is unset at egress."""
+
+_ENCRYPTION = f"""\
+  set encrypted {{ typeof {_RECEIVER}; }}
+  chain to_wireguard {{
+    type filter hook egress device "{MESH}" priority filter + 1; policy accept;
+    {_RECEIVER} @encrypted fwd to "{ENCRYPTED_MESH}"
+  }}
+  chain from_wireguard {{
+    type filter hook ingress device "{ENCRYPTED_MESH}" priority filter; policy accept;
+    fwd to "{MESH}"
+  }}
+"""
+"""A frame from WireGuard is addressed to this node, so the mesh's device receives it after sending it to itself."""
+
+
+def encrypted_peer_lines(verb: str, table: Table, peers: Collection[int]) -> str:
+    """Return the lines that add or delete the peers whose frames go through WireGuard."""
+    return elements(verb, table, "encrypted", map(str, sorted(peers)))
 
 
 def peer_lines(

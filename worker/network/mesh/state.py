@@ -18,8 +18,10 @@ from pyswarm.worker.network.host.ports import Port, is_valid_protocol
 from pyswarm.worker.network.mesh.engine_ports import EnginePort, engine_port_of
 from pyswarm.worker.network.mesh.merged_shares import MergedShares
 from pyswarm.worker.network.mesh.slots import Slots
+from pyswarm.worker.network.model.peer_paths import PathState, PathStates
 from pyswarm.worker.network.model.tunnel_addressing import tunnel_overhead_bytes
-from pyswarm.worker.network.model.views import Delta
+from pyswarm.worker.network.model.updates import Changeover
+from pyswarm.worker.network.model.views import Delta, Views
 
 _DEFAULT_MTU = 1500
 _NAMED_PORTS_MAX = 8
@@ -39,9 +41,16 @@ class MeshState:
     """Starts empty, and is updated incrementally in time proportional to the size of each change."""
 
     def __init__(
-        self, place: LocalNodeInfo, data_path: DataPath, *, can_ipv6: bool, publishes_ipv6: bool = False
+        self,
+        place: LocalNodeInfo,
+        data_path: DataPath,
+        *,
+        can_ipv6: bool,
+        publishes_ipv6: bool = False,
+        changeover: Changeover | None = None,
     ) -> None:
         self.place = place
+        self.paths = PathStates(Views(place, changeover=changeover), data_path)
         self.slots = Slots(place.number)
         self.peers: dict[int, Peer] = {}
         """The peers that the tunnel can reach."""
@@ -71,10 +80,17 @@ class MeshState:
 
     @property
     def mtu(self) -> int:
-        """The longest packet that no node's uplink fragments, since replies to all entry nodes share one route."""
-        peer_mtus = (mtu for mtu, peers in self._mtus.items() if mtu and peers)
-        smallest = min(self._data_path.mtu or _DEFAULT_MTU, *peer_mtus, 1 << 16)
-        return smallest - tunnel_overhead_bytes(self._data_path.address)
+        """The longest packet that no plain path fragments, since replies to all entry nodes share one route."""
+        return self._smallest_uplink_mtu() - tunnel_overhead_bytes(self._data_path.address)
+
+    @property
+    def tcp_mtu(self) -> int:
+        """The longest packet of a new TCP connection. Longer ones cross WireGuard in fragments.
+
+        The device keeps `mtu`, because a client that is already connected may never get an ICMP error.
+        """
+        overhead = tunnel_overhead_bytes(self._data_path.address, is_encrypted=self.paths.uses_wireguard)
+        return self._smallest_uplink_mtu() - overhead
 
     def has_moved(self, shares: Iterable[Delta[Share]]) -> bool:
         """Whether these changes alter the address of a node that may have slots. `apply` cannot handle that."""
@@ -166,6 +182,10 @@ class MeshState:
             problems.append(NetworkTrouble(message, "Give all nodes a --data-path-addr of the same IP version."))
         return tuple(problems)
 
+    def _smallest_uplink_mtu(self) -> int:
+        peer_mtus = (mtu for mtu, peers in self._mtus.items() if mtu and peers)
+        return min(self._data_path.mtu or _DEFAULT_MTU, *peer_mtus, 1 << 16)
+
     def _record_share(self, share: Share, *, is_removed: bool) -> None:
         node_shares = self._shares.setdefault(share.node_number, {})
         node_shares[share.protocol, share.port] = share
@@ -192,7 +212,7 @@ class MeshState:
     def _apply_peer(self, number: int, received: Peer | None, diff: MeshDiff) -> None:
         old, new = self.peers.pop(number, None), None
         self._other_family_peers.pop(number, None)
-        if received is not None and number <= NUMBER_MAX:
+        if received is not None and number <= NUMBER_MAX and self.paths.of(received) is not PathState.CLOSED:
             if received.address and (":" in received.address) == (":" in self._data_path.address):
                 new = self.peers[number] = received
                 self._mtus[received.mtu] += 1

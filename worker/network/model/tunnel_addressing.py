@@ -8,12 +8,20 @@ MESH_VNI: Final = 16_000_002
 ENCRYPTED_VNI: Final = 16_000_003
 """The VNIs are high because Docker on the same machine shares the port, and numbers its networks from 4096."""
 
+ENCRYPTED_MESH_VNI: Final = 16_000_004
+"""Like ENCRYPTED_VNI, it is used only inside WireGuard."""
+
 _TUNNEL_ADDRESS_BASE = int(IPv4Address("240.0.0.0"))
 
 
 def tunnel_address(node_number: int) -> str:
     """Return the address that represents a node inside tunnels. Class E is not routed, so it collides with nothing."""
     return str(IPv4Address(_TUNNEL_ADDRESS_BASE + node_number))
+
+
+def key_address(node_number: int, public_key: bytes) -> str:
+    """Return the source address that goes with one of a node's keys. WireGuard ties each address to a single key."""
+    return str(IPv4Address(_TUNNEL_ADDRESS_BASE + ((1 + public_key[0] % 255) << 16) + node_number))
 
 
 def tunnel_hardware_address(node_number: int) -> str:

@@ -27,7 +27,7 @@ from pyswarm.proto.model.network_views import (
     Peer,
     Share,
 )
-from pyswarm.worker.network.model.updates import NetworkUpdate
+from pyswarm.worker.network.model.updates import Changeover, NetworkUpdate
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
@@ -61,6 +61,7 @@ class Views(Struct, frozen=True):
     peers: Map[int, Peer] = Map()
     peer_refcounts: Map[int, int] = Map()
     """How many of the views have each peer."""
+    changeover: Changeover | None = None
 
 
 class Delta(NamedTuple, Generic[V]):
@@ -124,7 +125,9 @@ def as_update(views: Views) -> NetworkUpdate:
         if not is_standalone_id(id)
     )
     mesh = MeshViewUpdate(True, tuple(views.mesh.shares.values()), tuple(views.mesh.peers.values()))
-    return NetworkUpdate(is_complete=True, place=views.place, networks=networks, mesh=(mesh,))
+    return NetworkUpdate(
+        is_complete=True, place=views.place, networks=networks, mesh=(mesh,), changeover=views.changeover
+    )
 
 
 class _TrackedMap(Generic[K, V]):
@@ -193,12 +196,14 @@ class _Draft:
     def __init__(self, before: Views) -> None:
         self._before = before
         self._place = before.place
+        self._changeover = before.changeover
         self._networks: dict[str, _NetworkDraft] = {}
         self._shares = _TrackedMap(before.mesh.shares, _SHARE_KEY)
         self._mesh_peers = _TrackedMap(before.mesh.peers, _NUMBER)
 
     def apply(self, update: NetworkUpdate) -> None:
         self._place = update.place or self._place
+        self._changeover = update.changeover or self._changeover
         if update.is_complete:
             for id in sorted({*self._before.networks, *self._networks}):
                 if not is_standalone_id(id):
@@ -240,7 +245,7 @@ class _Draft:
         changed.sort(key=lambda change: (change.settings.new is not None, change.id))
         peers, peer_refcounts = self._all_peers([self._mesh_peers, *(draft.peers for draft in self._networks.values())])
         mesh = MeshView(self._shares.now, self._mesh_peers.now)
-        views = Views(self._place, networks, mesh, peers.now, peer_refcounts)
+        views = Views(self._place, networks, mesh, peers.now, peer_refcounts, self._changeover)
         place = Delta(self._before.place, self._place) if self._place != self._before.place else None
         return views, Changes(tuple(changed), self._shares.deltas(), peers.deltas(), place, self._mesh_peers.deltas())
 

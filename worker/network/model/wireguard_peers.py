@@ -1,11 +1,12 @@
-"""The peers of a WireGuard device, for encrypted networks and for synchronous standbys (pure)."""
+"""The peers of a WireGuard device, for the paths between nodes and for synchronous standbys (pure)."""
 
 import base64
+from collections.abc import Container
 from ipaddress import ip_address
 from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import Peer
-from pyswarm.worker.network.model.tunnel_addressing import tunnel_address
+from pyswarm.worker.network.model.tunnel_addressing import key_address, tunnel_address
 
 _KEY_BYTES = 32
 
@@ -20,9 +21,25 @@ class WireGuardPeer(NamedTuple):
     keepalive_seconds: int = 0
 
 
-def to_wireguard_peer(peer: Peer, port: int) -> WireGuardPeer | None:
-    """Return None for a peer without a key or an address: no packets are exchanged with it."""
-    return parse_peer(public_key=peer.public_key, address=peer.address, port=port, inner=tunnel_address(peer.number))
+def to_wireguard_peers(peer: Peer, port: int, handshaken: Container[bytes] = ()) -> list[WireGuardPeer]:
+    """Return an entry for each key of a node; none if it has no key or no address.
+
+    The node may send with either key during a rotation. Packets go to its next key once that is among the `handshaken`.
+    """
+    destination = tunnel_address(peer.number)
+    current, following = (
+        parse_peer(public_key=key, address=peer.address, port=port, inner=destination)
+        for key in (peer.public_key, peer.next_key)
+    )
+    if current is None:
+        return []
+
+    in_use = following if following is not None and following.key in handshaken else current
+    entries = []
+    for entry in filter(None, (current, following)):
+        source = ((key_address(peer.number, entry.key), 32),)
+        entries.append(entry._replace(allowed=entry.allowed + source if entry is in_use else source))
+    return entries
 
 
 def parse_peer(*, public_key: str, address: str, port: int, inner: str) -> WireGuardPeer | None:

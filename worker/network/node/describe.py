@@ -57,15 +57,17 @@ def detect_data_path(paths: NodePaths, *, address: str, towards: str) -> DataPat
     """
     data_address = _resolve(address) if address else _source_address(_resolve(towards))
     kernel = _test_kernel()
-    return DataPath(
+    data_path = DataPath(
         address=data_address,
         mtu=_mtu_at(data_address),
         routed=tuple(map(str, foreign_networks(routes()))),
-        public_key="" if kernel.overlay or kernel.wireguard else _public_key(paths),
         has_overlay=not kernel.overlay,
         has_mesh=not (kernel.overlay or kernel.mesh),
         lacks=kernel.overlay,
     )
+    if kernel.overlay or kernel.wireguard:
+        return data_path
+    return _with_keys(data_path, paths, can_encrypt=kernel.can_encrypt)
 
 
 async def until_assigned(address: str) -> None:
@@ -129,18 +131,26 @@ def _mtu_at(address: str) -> int:
         return min((link.mtu for link in rtnl.links() if link.ifindex in indexes), default=_DEFAULT_MTU)
 
 
-def _public_key(paths: NodePaths) -> str:
+def _with_keys(data_path: DataPath, paths: NodePaths, *, can_encrypt: bool) -> DataPath:
     try:
-        return keys.public_key(keys.private_key(paths))
+        permanent, path_keys = keys.private_key(paths), keys.path_keys(paths)
     except OSError as error:
-        log.warning("failed to read or store the WireGuard key; encrypted networks are unavailable", reason=str(error))
-        return ""
+        log.warning("failed to read or store the WireGuard key; this node cannot encrypt", reason=str(error))
+        return data_path
+    return replace(
+        data_path,
+        public_key=keys.public_key(permanent),
+        can_encrypt=can_encrypt,
+        rotated_key=keys.public_key(path_keys.rotated) if path_keys.rotated else "",
+        next_key=keys.public_key(path_keys.next) if path_keys.next else "",
+    )
 
 
 @cache
 def _test_kernel() -> MissingSupport:
     kernel = missing_support()
-    for feature, reason in zip(("overlay networks", "routing mesh", "encrypted networks"), kernel, strict=True):
+    features = ("overlay networks", "routing mesh", "encryption between nodes", "encryption of the routing mesh")
+    for feature, reason in zip(features, kernel, strict=True):
         if reason:
             log.info(f"this node does not support {feature}", reason=reason)
     return kernel

@@ -126,6 +126,7 @@ class HostSide:
             subnets=self._subnets,
             publishes_ipv6=settings.publishes_ipv6,
             observe_forwarding=self._firewall.observe_forwarding,
+            overlay_namespace=settings.overlay_namespace,
         )
         self.host_access = HostAccess(self._filter, self._flows, self._firewall)
         self.forwarding = ForwardingProbe(self.bridge.rtnl, self._filter)

@@ -16,7 +16,7 @@ from pyswarm.worker.kernel import namespaces, rtnetlink
 from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket, Vxlan
 from pyswarm.worker.network.host import isolation
-from pyswarm.worker.network.host.plan import IPV4, MESH
+from pyswarm.worker.network.host.plan import ENCRYPTED_MESH, IPV4, MESH
 from pyswarm.worker.network.host.ports import Port
 from pyswarm.worker.network.mesh import rules as mesh_rules
 from pyswarm.worker.network.mesh.slots import Slots
@@ -41,6 +41,11 @@ class MissingSupport(NamedTuple):
     overlay: str
     mesh: str
     wireguard: str
+    encrypted_mesh: str = ""
+
+    @property
+    def can_encrypt(self) -> bool:
+        return not (self.overlay or self.wireguard or self.encrypted_mesh)
 
 
 def missing_support() -> MissingSupport:
@@ -73,7 +78,15 @@ def _probe() -> MissingSupport:
             or load("the mesh's load balancing", _balancing_script())
             or load("the egress hook of Linux 5.16", mesh_rules.egress(mesh_rules.EGRESS, _NODE, [IPV4], [_PEER]))
         )
-    return MissingSupport(overlay, mesh, _reason_if_fails("the kernel has no WireGuard", _create_wireguard_link))
+        wireguard = _reason_if_fails("the kernel has no WireGuard", _create_wireguard_link)
+        # Without a mesh there is nothing to forward.
+        encrypted_mesh = "" if mesh or wireguard else load("`fwd`, which needs NFT_FWD_NETDEV", _encryption_script())
+    return MissingSupport(overlay, mesh, wireguard, encrypted_mesh)
+
+
+def _encryption_script() -> str:
+    node = _NODE._replace(uses_wireguard=True)
+    return mesh_rules.egress(mesh_rules.EGRESS.shadow, node, [IPV4], [_PEER], encrypted_peers=[_PEER])
 
 
 def _balancing_script() -> str:
@@ -102,4 +115,4 @@ def _create_tunnel() -> None:
 
 def _create_wireguard_link() -> None:
     with RtnetlinkSocket() as rtnl:
-        rtnl.execute([rtnetlink.new_link("wireguard", "wireguard")])
+        rtnl.execute([rtnetlink.new_link(ENCRYPTED_MESH, "wireguard")])

@@ -12,7 +12,7 @@ from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.networks import NetworkTrouble
 from pyswarm.worker.network.model.backend_filter import BackendFilter
-from pyswarm.worker.network.model.peer_paths import PeerPath
+from pyswarm.worker.network.model.peer_paths import PeerPath, changes_path_states
 from pyswarm.worker.network.model.subnet_overlap import SubnetOverlaps
 from pyswarm.worker.network.model.updates import NetworkUpdate
 from pyswarm.worker.network.model.views import Changes, Follower, Views, apply_updates, as_update
@@ -47,12 +47,12 @@ class ViewSync:
         self._progress = asyncio.Condition()
         self._overlaps = SubnetOverlaps()
         self._lock = asyncio.Lock()
-        self._was_interrupted = False
+        self._needs_resync = False
         self._backend_filter = BackendFilter(self.views)
         self._unreachable: frozenset[PeerPath] = frozenset()
 
     async def start(self, local: NetworkUpdate | None = None) -> None:
-        """Resync the followers with the last stored views, and with the node's local networks in `local`."""
+        """Resync the followers with the last stored views, and with what the node itself adds in `local`."""
         views = self._file.read() if self._file is not None else Views()
         if local:
             self._overlaps.record_local_update(local, Views())
@@ -96,10 +96,16 @@ class ViewSync:
             released = self._overlaps.record_local_update(update, self._latest)
             await self._follow([update, released], to_store=[released] if released else [])
 
+    async def resync(self) -> None:
+        """Have every follower do a full resync now."""
+        async with self._lock:
+            self._needs_resync = True
+            await self._follow([], to_store=[])
+
     async def forget_cluster(self) -> None:
         """Keep only the node's local networks. `run` must not be running."""
         async with self._lock:
-            self._pending, self._file, self._was_interrupted = [], None, True
+            self._pending, self._file, self._needs_resync = [], None, True
             await self._follow(self._overlaps.filter_updates([as_update(Views())], self._latest), to_store=[])
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
@@ -128,23 +134,25 @@ class ViewSync:
     async def _follow(self, updates: Sequence[NetworkUpdate], *, to_store: Sequence[NetworkUpdate]) -> None:
         views, changes = apply_updates(self._latest, updates)
         has_changed = changes or views != self._latest
+        self._needs_resync |= changes_path_states(self._latest, views, changes)
         self._latest = views
         if has_changed and to_store and self._file is not None:
             self._file.add(to_store, views)
         try:
             await self._notify_followers(*self._backend_filter.apply(views, changes, self._unreachable))
         except asyncio.CancelledError:
-            self._was_interrupted = True
+            self._needs_resync = True
+            self._has_updates.set()  # `run` resyncs
             raise
         finally:
             self.views = views
-            if self._was_interrupted or (self._failed and not to_store and changes):
+            if self._failed and not to_store and changes:
                 self._has_updates.set()  # `run` resyncs
-        self._was_interrupted = False
+        self._needs_resync = False
 
     async def _notify_followers(self, views: Views, changes: Changes) -> None:
         for follower in self._followers:
-            if follower in self._failed or self._was_interrupted:
+            if follower in self._failed or self._needs_resync:
                 await self._attempt(follower, follower.converge(views))
             elif changes:
                 await self._attempt(follower, follower.follow(views, changes))

@@ -159,7 +159,7 @@ class Balancing:
 def _network_elements(network: NetworkSettings) -> Elements:
     names = [] if network.is_for_routes else [SAME_SUBNET]
     if not network.is_local:
-        names.append(ENCRYPTED if network.is_encrypted else PLAIN)
+        names += [ENCRYPTED] if network.is_encrypted else [ENCRYPTED, PLAIN]
     return {(name, f"{subnet} . {subnet}"): "" for subnet in subnets_of(network) for name in names}
 
 

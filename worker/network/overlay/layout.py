@@ -52,12 +52,13 @@ def tunnel_mtu(data_address: str, uplink_mtu: int, *, is_encrypted: bool) -> int
     return (uplink_mtu or DEFAULT_MTU) - tunnel_overhead_bytes(data_address, is_encrypted=is_encrypted)
 
 
-def link_mtu(network: NetworkSettings, data_address: str, uplink_mtu: int) -> int:
+def link_mtu(network: NetworkSettings, data_address: str, uplink_mtu: int, *, uses_wireguard: bool = False) -> int:
     """Return the MTU of containers' links. The network's MTU can lower it; a local network has no tunnel overhead."""
     if network.is_local:
         mtu = network.mtu or uplink_mtu or DEFAULT_MTU
     else:
         # The proxy's network may become encrypted while its links exist.
-        max_mtu = tunnel_mtu(data_address, uplink_mtu, is_encrypted=network.is_encrypted or network.is_for_routes)
+        is_encrypted = uses_wireguard or network.is_encrypted or network.is_for_routes
+        max_mtu = tunnel_mtu(data_address, uplink_mtu, is_encrypted=is_encrypted)
         mtu = min(network.mtu or max_mtu, max_mtu)
     return max(mtu, IPV6_MTU_MIN) if network.subnet6 else mtu

@@ -1,7 +1,7 @@
 """The async interface to the overlay namespace: follow the views, and attach and detach containers.
 
-The namespace is created with the first network and stays until `remove_everything`, because the DNS server has sockets
-in it. All kernel work is serialized on one thread; only the search for stale conntrack entries has its own.
+The namespace is created with the first network or encrypted path, and stays until `remove_everything`, because the DNS
+server has sockets in it. All kernel work is serialized on one thread, except the search for stale conntrack entries.
 A node's local networks are bridges, and are not routed here: they need the namespace only for the DNS server.
 """
 
@@ -22,6 +22,7 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.kernel.conntrack import Conntrack
 from pyswarm.worker.network.datapath.wireguard import WireGuard
+from pyswarm.worker.network.model.peer_paths import PathStates
 from pyswarm.worker.network.model.views import Changes, ViewChange, Views
 from pyswarm.worker.network.overlay.layout import with_ipv6
 from pyswarm.worker.network.overlay.remote_path import EncryptionDevice
@@ -62,7 +63,7 @@ class Overlay:
             self._is_in_use.set()
         # Only used by the overlay's thread:
         self._views = Views()
-        self._has_networks = False
+        self._is_needed = False
         self._router: Router | None = None
 
     async def converge(self, views: Views) -> None:
@@ -151,9 +152,12 @@ class Overlay:
         self._host_namespace.close()
 
     def _is_needed_for(self, views: Views) -> bool:
-        if views.networks:
+        if self._needs_namespace(views):
             self._is_in_use.set()
         return self._is_in_use.is_set()
+
+    def _needs_namespace(self, views: Views) -> bool:
+        return bool(views.networks or (views.peers and PathStates(views, self._data_path).uses_wireguard))
 
     async def _flush_next(self) -> None:
         await self._has_removed_backends.wait()
@@ -179,7 +183,7 @@ class Overlay:
     # -- in the overlay's thread
 
     def _open_router(self) -> Router | None:
-        if self._router is None and (self._has_networks or namespaces.is_pinned(self._path)):
+        if self._router is None and (self._is_needed or namespaces.is_pinned(self._path)):
             self._router = Router(self._path, self._data_path, self._encryption)
         return self._router
 
@@ -187,7 +191,7 @@ class Overlay:
         networks = views.networks
         for id in filter(is_standalone_id, views.networks):
             networks = networks.delete(id)
-        self._views, self._has_networks = replace(views, networks=networks), bool(views.networks)
+        self._views, self._is_needed = replace(views, networks=networks), self._needs_namespace(views)
         return self._views
 
     def _converge(self, views: Views) -> None:

@@ -1,20 +1,20 @@
 """The path to other nodes' endpoints: a tunnel, which exists only while it has peers, and a route for each address.
 
-The tunnel of encrypted networks runs inside the encryption device (WireGuard), between the nodes' tunnel addresses, so
-its packets cannot leave the node unencrypted.
+The encrypted tunnel runs inside the encryption device (WireGuard), between the nodes' tunnel addresses. Their namespace
+has no other way out, so its packets cannot leave the node unencrypted. remotes.py chooses the tunnel.
 """
 
 from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Protocol
 
-from msgspec.structs import replace
-
+from pyswarm.common.log import get_logger
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.kernel import rtnetlink
 from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Route, RtnetlinkSocket
-from pyswarm.worker.network.datapath.tunnel import Tunnel, TunnelEnd, tunnel_address6
+from pyswarm.worker.network.datapath.tunnel import ANY_ADDRESS, Tunnel, TunnelEnd, inside_wireguard, tunnel_address6
 from pyswarm.worker.network.model.tunnel_addressing import (
     ENCRYPTED_VNI,
     OVERLAY_VNI,
@@ -25,6 +25,8 @@ from pyswarm.worker.network.model.views import Changes, Delta, Views
 from pyswarm.worker.network.overlay import layout
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 from pyswarm.worker.network.overlay.remotes import Hop, Remotes
+
+log = get_logger(__name__)
 
 
 class EncryptionDevice(Protocol):
@@ -47,7 +49,7 @@ class EncryptionDevice(Protocol):
 
 
 class RemotePath:
-    """The path for unencrypted networks."""
+    """The plain tunnel."""
 
     _is_encrypted = False
 
@@ -89,6 +91,8 @@ class RemotePath:
             self._set_up(views.place)
         elif deltas:
             self._follow_peers(deltas)
+        if not self._tunnel.index:
+            return
         added = [self._route(address, hop) for address, hop in desired.items() if previous.get(address) != hop]
         removed = [self._route(address, hop) for address, hop in previous.items() if address not in desired]
         self._netns.rtnl.execute([rtnetlink.put_route(route) for route in added])
@@ -130,6 +134,7 @@ class EncryptedRemotePath(RemotePath):
         super().__init__(netns, data_path, tunnel)
         self._encryption = encryption
         self._place = LocalNodeInfo()
+        self._failure = ""
 
     def remove(self) -> None:
         super().remove()
@@ -140,13 +145,22 @@ class EncryptedRemotePath(RemotePath):
         super().restore_unwatched_settings()
         if self._tunnel.index:
             self._set_up_encryption(self._place)
+        elif self._remotes.peers:
+            self._set_up(self._place)
 
     def _set_up(self, place: LocalNodeInfo) -> None:
         self._place = place
-        self._set_up_encryption(place)
-        self._set_up_tunnel(
-            place, tunnel_address(place.number), [_inner_peer(peer) for peer in self._remotes.peers.values()]
-        )
+        try:
+            self._set_up_encryption(place)
+        except FailedPrecondition as error:
+            if self._remotes.is_relied_on():
+                raise
+            # The node's traffic still flows, so its network must not count as broken. Its peers report the port.
+            if error.message != self._failure:
+                log.warning(f"the paths to other nodes stay unencrypted: {error.message}", remedy=error.remedy)
+            self._failure = error.message
+            return
+        self._set_up_tunnel(place, ANY_ADDRESS, [inside_wireguard(peer) for peer in self._remotes.peers.values()])
 
     def _set_up_encryption(self, place: LocalNodeInfo) -> None:
         mtu = self._mtu() + tunnel_overhead_bytes(tunnel_address(place.number))
@@ -155,7 +169,9 @@ class EncryptedRemotePath(RemotePath):
 
     def _follow_peers(self, deltas: list[Delta[Peer]]) -> None:
         self._encryption.follow(deltas)
-        self._tunnel.follow([Delta(old and _inner_peer(old), new and _inner_peer(new)) for old, new in deltas])
+        self._tunnel.follow(
+            [Delta(old and inside_wireguard(old), new and inside_wireguard(new)) for old, new in deltas]
+        )
 
 
 def remote_paths(
@@ -165,8 +181,3 @@ def remote_paths(
     plain = Tunnel(layout.PLAIN_TUNNEL, OVERLAY_VNI, netns.rtnl, created_in=(host, netns.path))
     encrypted = Tunnel(layout.ENCRYPTED_TUNNEL, ENCRYPTED_VNI, netns.rtnl)
     return RemotePath(netns, data_path, plain), EncryptedRemotePath(netns, data_path, encrypted, encryption)
-
-
-def _inner_peer(peer: Peer) -> Peer:
-    """Return a peer with its address inside the encryption device."""
-    return replace(peer, address=tunnel_address(peer.number))

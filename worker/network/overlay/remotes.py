@@ -1,7 +1,8 @@
 """Compute which peers a tunnel leads to, and which addresses are routed to each (pure).
 
-There is one `Remotes` for encrypted networks and one for unencrypted ones. An endpoint on a node that the tunnel cannot
-reach has no route, so packets for it are rejected.
+There is one `Remotes` for the plain tunnel and one for the tunnel inside WireGuard. The state of the path to a node
+decides which of them routes its endpoints, except that an encrypted network never uses the plain one. An endpoint that
+neither can reach has no route, so packets for it are rejected.
 """
 
 from collections.abc import Iterable
@@ -9,6 +10,7 @@ from typing import NamedTuple
 
 from pyswarm.proto.model.network_views import NetworkSettings, Peer
 from pyswarm.proto.model.networks import DataPath
+from pyswarm.worker.network.model.peer_paths import PathStates
 from pyswarm.worker.network.model.views import Changes, Delta, Views
 from pyswarm.worker.network.overlay.elements import family_of
 from pyswarm.worker.network.overlay.layout import DEFAULT_MTU, IPV6_MTU_MIN, tunnel_mtu, with_ipv6
@@ -31,29 +33,31 @@ class RouteDiff(NamedTuple):
 
 
 class Remotes:
-    """Initialized from `views`. `peers` are the reachable nodes that have endpoints, by number."""
+    """Initialized from `views`. `peers` are the nodes that may exchange packets through the tunnel, by number."""
 
     def __init__(self, views: Views, data_path: DataPath, *, is_encrypted: bool) -> None:
         self._number = views.place.number
         self._data_path = data_path
         self._is_encrypted = is_encrypted
+        self._states = PathStates(views, data_path)
         self._endpoints_by_node: dict[int, dict[str, NetworkSettings]] = {}
         for view in views.networks.values():
             if self._carries(view.settings):
                 for endpoint in view.endpoints.values():
                     self._endpoints_by_node.setdefault(endpoint.node_number, {})[endpoint.address] = view.settings
-        self.peers = {
-            number: peer
-            for number in self._endpoints_by_node
-            if (peer := self._reachable_peer(number, views)) is not None
-        }
+        reachable = filter(None, (self._reachable_peer(number, views) for number in views.peers))
+        self.peers = {peer.number: peer for peer in reachable if self._is_needed(peer)}
 
     def hops(self) -> dict[str, Hop]:
         """Return the hop for each IPv4 and IPv6 address."""
         hops: dict[str, Hop] = {}
         for number, peer in self.peers.items():
-            hops |= self._hops(peer, self._endpoints_by_node[number].items())
+            hops |= self._hops(peer, self._endpoints_by_node.get(number, {}).items())
         return hops
+
+    def is_relied_on(self) -> bool:
+        """Whether any traffic has no other way than the encrypted tunnel."""
+        return bool(self.hops()) or any(self._states.of(peer).sends_encrypted for peer in self.peers.values())
 
     def follow(self, views: Views, changes: Changes) -> RouteDiff:
         removed: dict[int, dict[str, NetworkSettings]] = {}
@@ -85,6 +89,7 @@ class Remotes:
         diff.desired.update(self._hops(new, (added if old == new else existing).items()))
         if not existing:
             del self._endpoints_by_node[number]
+        if new is not None and not self._is_needed(new):
             new = None
         if new is not None:
             self.peers[number] = new
@@ -92,7 +97,16 @@ class Remotes:
             diff.peers.append(Delta(old, new))
 
     def _carries(self, network: NetworkSettings) -> bool:
-        return not network.is_local and network.is_encrypted == self._is_encrypted
+        """Whether the network uses this tunnel on any path."""
+        if self._is_encrypted:
+            return not network.is_local and (network.is_encrypted or self._states.uses_wireguard)
+        return not network.is_local and not network.is_encrypted
+
+    def _is_needed(self, peer: Peer) -> bool:
+        """The routing mesh and the probes use WireGuard even to a node without endpoints."""
+        return peer.number in self._endpoints_by_node or (
+            self._is_encrypted and self._states.of(peer).accepts_encrypted
+        )
 
     def _reachable_peer(self, number: int, views: Views) -> Peer | None:
         peer, local = views.peers.get(number), self._data_path
@@ -100,15 +114,21 @@ class Remotes:
             return None
         if family_of(local.address) != family_of(peer.address):
             return None
-        return peer if not self._is_encrypted or (peer.public_key and local.public_key) else None
+        if self._is_encrypted:
+            return peer if peer.public_key and local.public_key else None
+        return peer if self._states.of(peer).accepts_plain else None
 
     def _hops(self, peer: Peer | None, endpoints: Iterable[tuple[str, NetworkSettings]]) -> dict[str, Hop]:
         if peer is None:
             return {}
         uplink = min(self._data_path.mtu or DEFAULT_MTU, peer.mtu or DEFAULT_MTU)
         mtu = tunnel_mtu(self._data_path.address, uplink, is_encrypted=self._is_encrypted)
+        state = self._states.of(peer)
+        is_path_in_use = state.sends_encrypted if self._is_encrypted else state.sends_plain
         hops = {}
         for address, network in endpoints:
+            if not is_path_in_use and not network.is_encrypted:
+                continue
             hops[address] = Hop(peer.number, mtu, network.gateway)
             for address6 in with_ipv6(address, network)[1:]:
                 # The kernel picks the source address that is closest to the destination by itself.

@@ -14,6 +14,7 @@ from pyswarm.proto.model.network_views import NetworkSettings
 from pyswarm.proto.model.networks import DataPath
 from pyswarm.worker.kernel import namespaces, rtnetlink
 from pyswarm.worker.kernel.rtnetlink import KERNEL_PROTOCOL, NOT_FOUND, Route, RtnetlinkSocket, Watch
+from pyswarm.worker.network.model.peer_paths import PathStates
 from pyswarm.worker.network.model.views import Changes, Views
 from pyswarm.worker.network.overlay.elements import TABLE
 from pyswarm.worker.network.overlay.layout import ENCRYPTION_DEVICE
@@ -48,6 +49,7 @@ class Router:
             self._veths = stack.enter_context(closing(OverlayVeths(self.netns, data_path)))
             self._remote_paths = remote_paths(self.netns, data_path, host, encryption)
             self._resources = stack.pop_all()
+        self._data_path = data_path
         self._is_in_sync = False
         self._has_isolation = False
         """Whether rules and settings have been set up. Without them a container could reach every network."""
@@ -147,6 +149,7 @@ class Router:
         networks = {id: view.settings for id, view in views.networks.items()}
         routes = self.netns.converge(networks.values())
         self._has_isolation = True
+        self._veths.uses_wireguard = PathStates(views, self._data_path).uses_wireguard
         routes += self._veths.converge(networks)
         failures: list[FailedPrecondition | OSError] = []
         for remote_path in self._remote_paths:

@@ -48,6 +48,8 @@ class OverlayVeths:
     def __init__(self, netns: OverlayNamespace, data_path: DataPath) -> None:
         self._netns = netns
         self._data_path = data_path
+        self.uses_wireguard = False
+        """Whether new links leave room for it. Existing ones keep their MTU, and learn the path's from the routes."""
         self._by_address: dict[str, OverlayVeth] = {}
         self._by_container: dict[str, dict[str, OverlayVeth]] = {}
         self._container_ends = netns.namespace.run(lambda: ContainerEnds(netns.rtnl))
@@ -197,7 +199,7 @@ class OverlayVeths:
             await_ipv6_address(inner_rtnl, routes[-1].destination)
 
     def _mtu(self, network: NetworkSettings) -> int:
-        return link_mtu(network, self._data_path.address, self._data_path.mtu)
+        return link_mtu(network, self._data_path.address, self._data_path.mtu, uses_wireguard=self.uses_wireguard)
 
     def _outer_links(self) -> dict[str, Link]:
         links = (link for link in self._netns.rtnl.links() if link.name.startswith(VETH_PREFIX))

@@ -41,14 +41,30 @@ def sanitize_data_path(reported: DataPath) -> DataPath:
     if reported.mtu < MTU_MIN:
         too_small = f"its data path interface has an MTU of {reported.mtu}, but tunnels need {MTU_MIN}"
         return DataPath(address, MTU_MIN, routed, lacks=lacks or too_small)
-    mtu, key, local = min(reported.mtu, MTU_MAX), _key(reported.public_key), _address(reported.local_address)
-    return replace(reported, address=address, mtu=mtu, routed=routed, public_key=key, lacks=lacks, local_address=local)
+    public_key = _key(reported.public_key)
+    return replace(
+        reported,
+        address=address,
+        mtu=min(reported.mtu, MTU_MAX),
+        routed=routed,
+        public_key=public_key,
+        lacks=lacks,
+        local_address=_address(reported.local_address),
+        can_encrypt=reported.can_encrypt and bool(public_key),
+        rotated_key=_key(reported.rotated_key),
+        next_key=_key(reported.next_key),
+    )
 
 
 def sanitize_problems(reported: Iterable[NetworkTrouble]) -> tuple[NetworkTrouble, ...]:
     """Return a node's network problems with bounded, printable content."""
     return tuple(
-        NetworkTrouble(printable_line(problem.what), printable_line(problem.remedy), problem.silent_peers[:_PEERS_MAX])
+        replace(
+            problem,
+            what=printable_line(problem.what),
+            remedy=printable_line(problem.remedy),
+            silent_peers=problem.silent_peers[:_PEERS_MAX],
+        )
         for problem in islice(reported, PROBLEMS_MAX)
     )
 

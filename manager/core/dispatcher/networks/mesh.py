@@ -10,11 +10,12 @@ from functools import lru_cache
 from pyswarm.common.rules.node_support.agent_features import IPV6_PORTS
 from pyswarm.common.values.network_address import is_remote_host_address
 from pyswarm.manager.core.dispatcher.networks.views import has_ipv6, peer_of
+from pyswarm.manager.core.tasks.encrypted_paths import encrypts_paths, was_plain
 from pyswarm.manager.core.tasks.placement import is_lost, satisfies
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer
 from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT, HOST, NONE
-from pyswarm.proto.model.objects import DOCKER_RUNTIME, Network, Node
+from pyswarm.proto.model.objects import DOCKER_RUNTIME, Cluster, Network, Node
 from pyswarm.proto.model.spec import ClusterSpec, PortConfig, TaskSpec
 from pyswarm.proto.model.states import PublishMode
 
@@ -77,8 +78,16 @@ def cluster_spec(snapshot: Snapshot) -> ClusterSpec:
     return snapshot.cluster.spec if snapshot.cluster is not None else ClusterSpec()
 
 
-def data_path_role_of(node: Node, cluster: ClusterSpec) -> LocalNodeInfo | None:
+def data_path_role_of(node: Node, snapshot: Snapshot) -> LocalNodeInfo | None:
     """Return a node's role in the data path; None while it has no number."""
     if not node.number:
         return None
-    return LocalNodeInfo(node.number, cluster.data_path_port or DEFAULT_DATA_PATH_PORT, is_entry(node, cluster))
+    cluster = snapshot.cluster or Cluster("")
+    return LocalNodeInfo(
+        node.number,
+        cluster.spec.data_path_port or DEFAULT_DATA_PATH_PORT,
+        is_entry(node, cluster.spec),
+        encrypts=encrypts_paths(snapshot),
+        plain_until=cluster.plain_until if was_plain(node, cluster) else 0.0,
+        key_generation=cluster.key_generation,
+    )

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, repeat
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
@@ -34,6 +35,10 @@ from pyswarm.proto.model.object_union import Object
 from pyswarm.proto.model.objects import Attachment, Cluster, Network, Node, Revision, Service, Task
 from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.states import TaskState
+
+_role_settings = attrgetter(
+    "spec.mesh_nodes", "spec.data_path_port", "format", "is_data_path_plain", "plain_until", "key_generation"
+)
 
 EMPTY_COMMIT_COST: Final = 10
 """The fixed cost of replaying a commit, where loading one object or applying one event costs 1."""
@@ -251,7 +256,7 @@ def changes_data_path_roles(event: Event) -> bool:
     old, new = event.old, event.object
     if not isinstance(old, Cluster) or not isinstance(new, Cluster):
         return True
-    return (old.spec.mesh_nodes, old.spec.data_path_port) != (new.spec.mesh_nodes, new.spec.data_path_port)
+    return _role_settings(old) != _role_settings(new)
 
 
 def _as_stopping(task: Task | None, contribution: Contribution | None) -> StoppingTask | None:

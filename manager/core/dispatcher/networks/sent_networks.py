@@ -6,7 +6,7 @@ from typing import Final
 from msgspec import Struct
 
 from pyswarm.manager.core.dispatcher.networks.contribution import MESH
-from pyswarm.manager.core.dispatcher.networks.mesh import cluster_spec, data_path_role_of
+from pyswarm.manager.core.dispatcher.networks.mesh import data_path_role_of
 from pyswarm.manager.core.dispatcher.networks.network_table import NetworkTable
 from pyswarm.manager.core.dispatcher.networks.topic import Chunk, Topic
 from pyswarm.manager.core.tasks.placement import is_lost
@@ -66,11 +66,7 @@ class SentNetworks:
         """Return the part of the table's current state that the node has not received, and record it as sent."""
         node = table.snapshot.node(self._node_id)
         held, self._resume_digests = self._resume_digests, {}
-        if (
-            not self.supports_networks
-            or node is None
-            or (place := data_path_role_of(node, cluster_spec(table.snapshot))) is None
-        ):
+        if not self.supports_networks or node is None or (place := data_path_role_of(node, table.snapshot)) is None:
             return PendingUpdate(withdrawn=_withdrawals(held)) if held else NOTHING
         chunks: list[Chunk] = []
         digests: dict[str, int] = {}

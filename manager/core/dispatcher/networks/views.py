@@ -131,8 +131,17 @@ def peer_of(node: Node | None) -> Peer | None:
     """Return where to send packets for a node; None if it has not reported a data path."""
     if node is None or not node.number or (path := node.description.data_path) is None or not path.address:
         return None
-    hostname = node.description.hostname[:NAME_MAX]
-    return Peer(node.number, hostname, path.address, path.mtu, path.public_key, local_address=path.local_address)
+    return Peer(
+        node.number,
+        node.description.hostname[:NAME_MAX],
+        path.address,
+        path.mtu,
+        path.rotated_key or path.public_key,
+        local_address=path.local_address,
+        can_encrypt=path.can_encrypt,
+        joined_at=node.created_at,
+        next_key=path.next_key,
+    )
 
 
 def reachable_peer(node: Node | None) -> Peer | None:

@@ -52,6 +52,8 @@ def storable_description(snapshot: Snapshot, description: NodeDescription) -> No
     """Leave out what an older manager could not read. After the migration, every node opens a new session."""
     if not has_older_managers(snapshot):
         return description
+    if (path := description.data_path) is not None:
+        description = replace(description, data_path=replace(path, can_encrypt=False, rotated_key="", next_key=""))
     return replace(description, **{name: getattr(NodeDescription(), name) for name in _NEW_FIELDS})
 
 

@@ -237,6 +237,7 @@ def test_info_of_a_manager(pyswarm: Any, pyswarmd: FakeSupervisor, control: Any)
         " Default Address Pool: 10.0.0.0/8\n"
         " SubnetSize:        20\n"
         " Data Path Port:    4789\n"
+        " Path Encryption:   on\n"
         " Leader:            this node\n"
         " Term:              3\n"
         " Applied Version:   100\n"
@@ -605,4 +606,4 @@ def test_join_warns_about_public_addresses_only_if_traffic_is_unencrypted(
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     result = pyswarm.run("join", "--token", "SWMTKN-1-d-worker", "127.0.0.1:2377")
     assert (result.status, "warning" in result.err.lower()) == (0, is_unencrypted)
-    assert ("Note: the cluster has no unencrypted" in result.err) != is_unencrypted
+    assert ("Note: containers' traffic" in result.err) != is_unencrypted

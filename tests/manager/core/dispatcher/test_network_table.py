@@ -94,7 +94,7 @@ def in_state(task: Task, state: TaskState = TaskState.RUNNING, *, is_shut: bool 
 
 def test_a_node_is_sent_a_network_while_it_has_a_live_task_on_it():
     cluster = Cluster(WEB, T1, T2)
-    assert cluster.send("n3") == PendingUpdate(LocalNodeInfo(3, 4789, is_entry=True))
+    assert cluster.send("n3") == PendingUpdate(LocalNodeInfo(3, 4789, is_entry=True, encrypts=True))
     view = cluster.known_to("n1").networks["net"]
     assert view.endpoints["10.0.0.3"] == Endpoint("10.0.0.3", 2, "t2", "web.2.t2", (), "web", is_serving=True)
     assert view.services["web"] == NetworkService("web", "web", "shop", ("www",), "10.0.255.254")
@@ -327,7 +327,7 @@ def test_a_node_without_the_mesh_is_not_sent_it_and_has_no_share():
 def test_a_non_entry_node_is_sent_the_mesh_while_it_has_a_task():
     edge = a_peer_node(1, labels={"edge": "yes"}, availability=Availability.DRAIN)
     cluster = Cluster(FRONT, edge, a_cluster(spec=ClusterSpec(mesh_nodes=("node.labels.edge==yes",))))
-    assert cluster.send("n2") == PendingUpdate(LocalNodeInfo(2, 4789))
+    assert cluster.send("n2") == PendingUpdate(LocalNodeInfo(2, 4789, encrypts=True))
     task = placed("f", FRONT, "n2", state=TaskState.ASSIGNED)
     for step in (task, replace(in_state(task), desired_state=TaskState.SHUTDOWN)):
         cluster.write(step)

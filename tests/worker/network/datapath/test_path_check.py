@@ -56,17 +56,19 @@ def test_stateful_firewalls_are_named_with_their_own_missing_rules(machine: Mach
     assert check(machine, outside) == [
         "ports of w1 (10.9.0.1) are blocked",
         "In the security group or firewall of w1, allow:",
-        "  inbound UDP 4789 from 10.9.0.2/32 (overlay networks and published ports)",
+        "  inbound UDP 4789 from 10.9.0.2/32 (plain tunnels between nodes)",
         "ports of m1 (10.9.0.2) are blocked",
         "In the security group or firewall of m1, allow:",
         "  inbound TCP 7947 from 10.9.0.1/32 (images and volume copies)",
-        "  inbound UDP 4790 from 10.9.0.1/32 (encrypted networks)",
+        "  inbound UDP 4790 from 10.9.0.1/32 (encrypted tunnels between nodes)",
     ]
 
 
 def test_an_output_filter_is_not_blamed_on_the_receiver(machine: Machine, outside: Path):
     add_chain(machine, "filter", "output", "udp dport 4790 drop")
-    assert check(machine, outside)[1:] == ["On w1, allow outbound UDP 4790 to 10.9.0.2/32 (encrypted networks)."]
+    assert check(machine, outside)[1:] == [
+        "On w1, allow outbound UDP 4790 to 10.9.0.2/32 (encrypted tunnels between nodes)."
+    ]
 
 
 @pytest.mark.parametrize(

@@ -130,9 +130,10 @@ def test_peers_with_the_same_fault_share_one_message_across_tunnels():
 
 
 NUMBERS = st.integers(1, 65535)
+NOTES = st.builds(probes.Note, st.booleans(), st.binary(min_size=8, max_size=8))
 
 
-@given(st.builds(Probe, st.sampled_from(Kind), NUMBERS, NUMBERS, st.booleans()), st.integers(0, 9000))
+@given(st.builds(Probe, st.sampled_from(Kind), NUMBERS, NUMBERS, st.booleans(), NOTES), st.integers(0, 9000))
 def test_a_probe_survives_encoding_and_decoding(probe: Probe, full_bytes: int):
     assert probes.decode(probes.encode(probe, full_bytes=full_bytes)) == probe
 
