@@ -1,147 +1,92 @@
-"""The remedies that `join` and `doctor` print for unencrypted traffic, with real daemons and WireGuard behind 1:1 NAT.
+"""The encryption between two machines behind 1:1 NAT, with real daemons, WireGuard and HAProxy, seen in a capture.
 
-The manager vm1 and the worker vm2 are in two sites and have the same private address. Each test goes on with the
-cluster as the ones before left it.
+Each test goes on with the cluster as the ones before left it.
 """
 
-import secrets
-import tempfile
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
-from pathlib import Path
+from collections.abc import Iterator
 
 import pytest
-from lib.labs.site_router import Instance, SiteRouter
-from lib.labs.startup import formed_lab
-from lib.network.mesh_machines import set_sysctl
-from lib.vm import vm_image
-from lib.vm.bridged_machine import BridgedMachine
-from lib.vm.cluster import HEARTBEAT
-from lib.vm.vm_node import container_of, first_process, until
-
-from pyswarm.deploy.lab import demo
-from pyswarm.deploy.lab.lab import API_PORT, Lab
-from pyswarm.deploy.lab.topology import ACME_DIRECTORY, GATEWAY
+from lib.vm.two_clouds import WAYS, TwoClouds, pyswarm, two_clouds
+from lib.vm.vm_node import until
 
 pytestmark = pytest.mark.vm
 
-WORD, REPEATS = "for-the-vault-alone", 2000
-SERVE = f"mkdir /vault; busybox yes {WORD} | busybox head -n {REPEATS} > /vault/page; exec busybox httpd -f -h /vault"
-WARNING, NOTE = "crosses public addresses unencrypted", "would cross public addresses unencrypted"
-
-
-class TwoClouds:
-    """The lab provides the internet and the registry. Its host only unpacks the images."""
-
-    def __init__(self, lab: Lab, folder: Path, stack: ExitStack) -> None:
-        assert lab.switch.process is not None
-        self._folder, internet = folder, lab.switch.process.network_namespace
-        set_sysctl(internet, "ipv4/ip_forward", 1)
-        self.image, self.proxy_image = demo.push_web_image(lab, "1"), demo.push_proxy_image(lab)
-        for image in (self.image, self.proxy_image):
-            lab.manager_command("image", "pull", image)
-        lab.kill("m1")
-
-        self.instances = [Instance(f"vm{number}", "10.0.1.10", f"192.88.99.{number}", False) for number in (1, 2)]
-        self.routers: list[SiteRouter] = []
-        self.guests: list[BridgedMachine] = []
-        disk = vm_image.debian(vm_image.DEBIAN_12_DRBD)
-        for number, instance in enumerate(self.instances, 1):
-            router = stack.enter_context(closing(SiteRouter(internet, number, [instance], hairpin=False)))
-            router.start()
-            (own := folder / instance.name).mkdir()
-            guest = BridgedMachine(disk, own, number=number, switch=lab.switch, instance=instance)
-            stack.callback(guest.cut_power)
-            guest.copy_images(lab.host("m1").state / "var/lib/pyswarm/runtime")
-            self.routers.append(router)
-            self.guests.append(guest)
-        self.manager, self.worker = self.guests
-        with ThreadPoolExecutor() as threads:
-            list(threads.map(BridgedMachine.switch_on, self.guests))
-
-    def create_service(self, name: str, *options: str, on: BridgedMachine) -> None:
-        options += (f"--name={name}", f"--constraint=node.hostname=={on.name}", "--no-healthcheck", "--entrypoint=sh")
-        pyswarm(self.manager, "service", "create", "--detach", *options, self.image, "-c", SERVE)
-
-    def fetch_through_overlay(self) -> str:
-        pid = first_process(self.manager, container_of(self.manager, "teller"))
-        enter = ("nsenter", "--target", pid, "--net", "--mount", "--root", "--wd")
-        return self.manager.run("timeout", "10", *enter, "/bin/busybox", "wget", "-qO-", "http://vault/page").output
-
-    def fetch_through_route(self) -> str:
-        request = r"printf 'GET /page HTTP/1.0\r\nHost: shop.test\r\n\r\n'"
-        server = f"OPENSSL:{self.manager.address}:443,verify=0,snihost=shop.test"
-        return self.manager.run("sh", "-c", f"{request} | timeout 10 socat -,ignoreeof {server}").output
-
-    def is_readable_between_sites(self, fetch: Callable[[], str]) -> bool:
-        """Wait until the whole page arrives, and return whether any of it left the worker as cleartext."""
-        marker = secrets.token_hex(16)
-        file = self._folder / marker
-        with self.worker.capturing(file):
-            until("the whole page arrives", lambda: fetch().count(WORD) == REPEATS)
-            self.worker.shell(f"echo {marker} > /dev/udp/{GATEWAY}/9")
-            until("the capture is complete", lambda: marker.encode() in file.read_bytes())
-        assert file.stat().st_size > len(WORD) * REPEATS
-        return WORD.encode() in file.read_bytes()
-
-    def doctor(self) -> str:
-        return pyswarm(self.worker, "doctor")
-
-
-def pyswarm(guest: BridgedMachine, *words: str) -> str:
-    """Run a command, which must succeed, and return both its output and its warnings."""
-    result = guest.run("pyswarm", *words)
-    print(f"{guest.name}$ pyswarm {' '.join(words)}\n{result.output}{result.errors}", flush=True)
-    assert result.status == 0, result.errors
-    return result.output + result.errors
+NO_WIREGUARD = "/etc/modprobe.d/no-wireguard.conf"
 
 
 @pytest.fixture(scope="module")
 def clouds() -> Iterator[TwoClouds]:
-    with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pyswarm-vm-")))
-        yield TwoClouds(stack.enter_context(formed_lab(managers=1, workers=0, labs=folder / "l")), folder, stack)
+    with two_clouds() as made:
+        yield made
 
 
-def test_join_names_the_remedies(clouds: TwoClouds) -> None:
-    first, second = (instance.public for instance in clouds.instances)
-    pyswarm(clouds.manager, "init", "--advertise-addr", first, "--dispatcher-heartbeat", HEARTBEAT)
-    token = clouds.manager.check("pyswarm", "join-token", "--quiet", "worker").strip()
-    output = pyswarm(clouds.worker, "join", "--token", token, "--advertise-addr", second, f"{first}:{API_PORT}")
-    assert "`--opt encrypted`" in output
-    assert "`pyswarm proxy update --encrypted`" in output
+def test_a_join_without_wireguard_is_refused_until_the_remedy_is_followed(clouds: TwoClouds) -> None:
+    join = clouds.init()
+    clouds.worker.shell(f"modprobe -r wireguard; echo install wireguard /bin/false > {NO_WIREGUARD}")
+    refusal = pyswarm(clouds.worker, *join, status=1)
+    assert "would cross public addresses unencrypted" in refusal
+    assert "`modprobe wireguard`" in refusal
+
+    clouds.worker.shell(f"rm {NO_WIREGUARD}; modprobe wireguard; systemctl restart pyswarmd")
+    assert "unencrypted" not in pyswarm(clouds.worker, *join)
+    listing = pyswarm(clouds.manager, "node", "ls")
+    assert (listing.count("vm2"), "UNENCRYPTED" in listing) == (1, False)
 
 
-def test_an_encrypted_network_is_unreadable_and_causes_no_warning(clouds: TwoClouds) -> None:
-    pyswarm(clouds.manager, "network", "create", "--driver=overlay", "--opt", "encrypted", "bank")
-    clouds.create_service("vault", "--network=bank", on=clouds.worker)
-    clouds.create_service("teller", "--network=bank", on=clouds.manager)
-    assert not clouds.is_readable_between_sites(clouds.fetch_through_overlay)
-    assert NOTE in clouds.doctor()
+def test_nothing_is_readable_from_the_first_packet_on(clouds: TwoClouds) -> None:
+    with clouds.capturing() as readable:
+        clouds.deploy()
+        assert clouds.readable_ways() == set()
+    assert readable == set()
 
 
-def test_a_route_is_readable_and_causes_a_warning_until_the_proxy_is_encrypted(clouds: TwoClouds) -> None:
-    settings = (f"--image={clouds.proxy_image}", f"--acme-directory={ACME_DIRECTORY}")
-    pyswarm(clouds.manager, "proxy", "update", *settings, "--constraint=node.role==manager")
-    clouds.create_service("shop", "--publish=shop.test:80/https", on=clouds.worker)
-    assert clouds.is_readable_between_sites(clouds.fetch_through_route)
-    assert WARNING in clouds.doctor()
+def test_everything_is_readable_with_the_setting_off(clouds: TwoClouds) -> None:
+    with clouds.under_load():
+        pyswarm(clouds.manager, "update", "--data-path-encryption=false")
+        until("every way is plain", lambda: clouds.readable_ways() == WAYS)
+    assert "crosses public addresses unencrypted" in pyswarm(clouds.worker, "doctor")
 
+
+def test_the_flag_of_the_proxy_encrypts_its_requests_with_the_setting_off(clouds: TwoClouds) -> None:
     pyswarm(clouds.manager, "proxy", "update", "--encrypted")
-    until("both nodes have switched", lambda: not clouds.is_readable_between_sites(clouds.fetch_through_route))
-    assert NOTE in clouds.doctor()
+    until("only the route is encrypted", lambda: clouds.readable_ways() == WAYS - {"route"})
+    pyswarm(clouds.manager, "proxy", "update", "--encrypted=false")
+    until("every way is plain", lambda: clouds.readable_ways() == WAYS)
 
 
-def test_both_stay_encrypted_when_all_public_addresses_change(clouds: TwoClouds) -> None:
+def test_a_blocked_port_is_named_and_the_path_changes_over_under_load_once_it_is_open(clouds: TwoClouds) -> None:
+    containers = clouds.containers()
+    clouds.worker.check(
+        "nft", "table inet blocked { chain in { type filter hook input priority 0; udp dport 4790 drop; }; }"
+    )
+    with clouds.under_load():
+        pyswarm(clouds.manager, "update", "--data-path-encryption")
+        until("the port is named", lambda: "`ufw allow 4790/udp`" in pyswarm(clouds.manager, "node", "ls"))
+        assert clouds.readable_ways() == WAYS
+
+        clouds.worker.check("nft", "delete table inet blocked")
+        until("no way is plain", lambda: clouds.readable_ways() == set())
+    assert clouds.containers() == containers
+
+
+def test_a_key_rotation_under_load_breaks_and_exposes_nothing(clouds: TwoClouds) -> None:
+    former_keys = clouds.public_keys()
+    with clouds.capturing() as readable, clouds.under_load():
+        pyswarm(clouds.manager, "update", "--rotate-data-path-keys")
+        until("both nodes use new keys", lambda: clouds.public_keys().isdisjoint(former_keys))
+    assert readable == set()
+    described = ("node", "inspect", "--pretty", "vm1", "vm2")
+    until("the managers know that it has ended", lambda: "Next Public Key" not in pyswarm(clouds.manager, *described))
+
+
+def test_nothing_is_readable_when_all_public_addresses_have_changed(clouds: TwoClouds) -> None:
     for number, (instance, router) in enumerate(zip(clouds.instances, clouds.routers, strict=True), 101):
         instance.public = f"192.88.99.{number}"
         router.apply_addresses()
     for guest, instance in zip(clouds.guests, clouds.instances, strict=True):
         addresses = ("--advertise-addr", instance.public, "--manager-addr", clouds.instances[0].public)
         pyswarm(guest, "node", "update", *addresses, "self")
-    assert not clouds.is_readable_between_sites(clouds.fetch_through_overlay)
-    assert not clouds.is_readable_between_sites(clouds.fetch_through_route)
+    assert clouds.readable_ways() == set()
 
 
 def test_no_node_has_restored_its_rules(clouds: TwoClouds) -> None:

@@ -10,6 +10,7 @@ pytestmark = pytest.mark.vm
 
 PLAIN_WORD, SECRET_WORD = "readable-on-the-cable", "for-the-vault-alone"
 NO_WIREGUARD = "/etc/modprobe.d/no-wireguard.conf"
+NEED_WIREGUARD = ("tests/worker/network/datapath", "tests/worker/network/test_path_encryption.py")
 TRACES = """
     ip -brief link; ip rule; ip -6 rule; ip route show table all; ip -6 route show table all
     nft list ruleset; iptables-save; ip6tables-save; grep nsfs /proc/mounts; ss -Hlun
@@ -47,6 +48,7 @@ def test_a_stack_finds_its_services_by_name_on_the_other_machine(cluster: TwoMac
     for name in ("web", "tasks.web", "shop_web.shop_default"):
         assert cluster.fetch(cluster.manager, "shop_client", f"http://{name}/cgi-bin/caller") == f"{own}\n"
     assert PLAIN_WORD.encode() in cluster.manager.on_the_cable()
+    assert "no WireGuard" in cluster.manager.check("pyswarm", "node", "ls")
 
 
 def test_the_mesh_keeps_the_clients_address(cluster: TwoMachineCluster) -> None:
@@ -104,9 +106,9 @@ def test_a_flushed_ruleset_is_restored(cluster: TwoMachineCluster) -> None:
 def test_a_port_blocked_by_ufw_is_reported_and_opening_it_is_enough(cluster: TwoMachineCluster) -> None:
     for machine in cluster.machines:
         machine.shell("ufw allow 2377/tcp; ufw --force enable")
-    until("both ports are named", lambda: all(f"on udp {port}" in cluster.problems() for port in (4789, 4790)))
+    until("the port is named", lambda: "on udp 4790" in cluster.problems())
     for machine in cluster.machines:
-        machine.check("ufw", "allow", "4789:4790/udp")
+        machine.check("ufw", "allow", "4790/udp")
     await_all_paths(cluster)
     cluster.await_no_problems()
     for machine in cluster.machines:
@@ -148,5 +150,5 @@ def test_leaving_removes_all_network_state(cluster: TwoMachineCluster) -> None:
 
 
 def test_tests_that_need_this_kernel_pass(pair: tuple[CabledMachine, ...]) -> None:
-    tests = f"cd {TREE}; .venv/bin/pytest -q -p no:cacheprovider --timeout 0 -m kernel tests/worker/network/datapath"
+    tests = f"cd {TREE}; .venv/bin/pytest -q -p no:cacheprovider --timeout 0 -m kernel {' '.join(NEED_WIREGUARD)}"
     assert "skipped" not in pair[0].shell(tests)

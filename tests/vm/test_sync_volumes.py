@@ -78,6 +78,33 @@ def test_an_encrypted_network_works_beside_the_tunnel(cluster: VmCluster, tmp_pa
     cluster.pyswarm("service", "rm", "web", "client")
 
 
+def test_a_key_rotation_leaves_the_standby_connected(cluster: VmCluster) -> None:
+    primary, _ = cluster.wait_until_in_sync(VOLUME)
+    cluster.pyswarm("network", "create", "--driver", "overlay", "shared")
+    everywhere = ("service", "create", "--detach", "--name=peers", "--mode=global", "--stop-grace-period=1s")
+    cluster.pyswarm(*everywhere, "--network=shared", POSTGRES_IMAGE, "sleep", "3600")
+    until("a container on each node", lambda: len(cluster.running_tasks("peers")) == 2)
+
+    def path_keys() -> set[str]:
+        command = ("nsenter", "--net=/run/pyswarm/overlay", "wg", "show", "pswwg", "public-key")
+        return {guest.check(*command) for guest in cluster.guests}
+
+    def connection_changes() -> list[str]:
+        return [line for guest in cluster.guests for line in guest.check("dmesg").splitlines() if " conn( " in line]
+
+    former_keys, earlier_changes = path_keys(), connection_changes()
+    assert earlier_changes
+    client = PostgresClient(PORT, host=primary.address, launcher=cluster.lab.switch.command())
+    client.check()
+    with client.writing():
+        cluster.pyswarm("update", "--rotate-data-path-keys")
+        until("both nodes use new keys", lambda: path_keys().isdisjoint(former_keys))
+    assert connection_changes() == earlier_changes
+    assert cluster.sync_state(VOLUME) == "in sync"
+    client.check_rows(set(client.acknowledged))
+    cluster.pyswarm("service", "rm", "peers")
+
+
 def test_a_node_with_a_frozen_volume_powers_off(cluster: VmCluster) -> None:
     primary, standby = cluster.wait_until_in_sync(VOLUME)
     client = PostgresClient(PORT, host=primary.address, launcher=cluster.lab.switch.command())

@@ -26,6 +26,7 @@ from pyswarm.deploy.lab.topology import GATEWAY, PREFIX_LENGTH, REGISTRY
 from pyswarm.proto.packages import PACKAGES
 
 _MEMORY = "1024M"
+_RELEASE = "/opt/release"
 _XZ_MAGIC = b"\xfd7zXZ\0"
 _MOUNT_ROOT = (
     "modprobe -a virtio_pci virtio_blk crc32c_generic ext4; mkdir /mnt; mount -t devtmpfs dev /dev; "
@@ -116,6 +117,25 @@ class BridgedMachine(VolatileMachine):
                 modprobe 9pnet_virtio; mount -t 9p -o {SHARE_OPTIONS} shown0 /mnt; trap 'umount /mnt' EXIT
                 cd {TREE}; rm {" ".join(_OVERRIDES)}
                 tar -xf /mnt/source.tar --keep-newer-files --warning=no-ignore-newer; {patches}; sync -f .""")
+
+    def install_release(self, version: Path) -> None:
+        """Have the machine, which must be off, run an earlier release (labs/release.py) until `upgrade`."""
+        patches = "; ".join(f"[ ! -f {file} ] || echo '{line}' >> {file}" for file, line in _OVERRIDES.items())
+        setting = f"PYTHONPATH={_RELEASE}/{version.name}"
+        self._on_disk(f"""
+            mkdir .{_RELEASE} etc/systemd/system/pyswarmd.service.d
+            cp -a {version.parent}/{{{",".join((version.name, *PACKAGES))}}} .{_RELEASE}
+            (cd .{_RELEASE}; {patches})
+            printf '[Service]\\nEnvironment={setting}\\n' > etc/systemd/system/pyswarmd.service.d/release.conf
+            rm usr/local/bin/pyswarm
+            printf '#!/bin/sh\\n{setting} exec {sys.prefix}/bin/pyswarm "$@"\\n' > usr/local/bin/pyswarm
+            chmod +x usr/local/bin/pyswarm""")
+
+    def upgrade(self) -> None:
+        """Restart the daemons from the clone's source."""
+        self.shell(f"""
+            rm -r /etc/systemd/system/pyswarmd.service.d; ln -sf {sys.prefix}/bin/pyswarm /usr/local/bin/
+            systemctl daemon-reload; systemctl restart pyswarmd""")
 
     def copy_images(self, runtime_directory: Path) -> None:
         """Give the machine, which must be off, the images of a lab host. It would need minutes to unpack them."""
