@@ -19,7 +19,7 @@ from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.network.datapath import keys
 from pyswarm.worker.network.datapath.guard import Guard
 from pyswarm.worker.network.datapath.wireguard import DEVICE, WireGuard
-from pyswarm.worker.network.model.tunnel_addressing import tunnel_address
+from pyswarm.worker.network.model.tunnel_addressing import key_address, tunnel_address
 from pyswarm.worker.network.model.views import Delta
 from pyswarm.worker.network.node.describe import detect_data_path
 
@@ -88,7 +88,8 @@ def test_nodes_reach_each_other_at_their_tunnel_addresses(ends: list[WireGuardNo
         end.converge(*(each.peer(address=f"{prefix}{each.number}") for each in ends))
     assert one.reaches(other)
     assert other.reaches(one)
-    assert one.shown("allowed-ips") == [f"{other.peer().public_key}\t240.0.0.2/32"]
+    key = other.peer().public_key
+    assert one.shown("allowed-ips") == [f"{key}\t240.0.0.2/32 {key_address(2, base64.b64decode(key))}/32"]
     assert one.shown("listen-port") == [str(PORT + 1)]
 
 
