@@ -36,6 +36,9 @@ AGENTS_BIND_ENCRYPTED_TUNNEL: Final = True
 AGENTS_LACK_PATH_ENCRYPTION: Final = True
 """They use WireGuard only for encrypted networks, send probes without a note, and cannot follow a key rotation."""
 
+CLOUD_TABLE_NAME: Final = "pyswarm_cloud"
+"""The nftables table with which its cloud machines block the metadata service for all containers, until they reboot."""
+
 # Its clients, as this release's daemons meet them.
 
 CLIENTS_NEED_SUPPORT_FLAGS: Final = True

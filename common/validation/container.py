@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 from pyswarm.common.problems import Problem, negative_problems, problems_from
 from pyswarm.common.rules.node_support.windows import is_drive_path, is_windows_path
+from pyswarm.common.specs.metadata_access import metadata_label_problems
 from pyswarm.common.specs.storage.backup_labels import backup_label_problems, default_label_problems
 from pyswarm.common.specs.storage.cluster_volumes import cluster_mount_problems, is_cluster_mount
 from pyswarm.common.specs.storage.mount_target import is_reserved_target
@@ -35,6 +36,7 @@ def container_problems(spec: ContainerSpec) -> Iterator[Problem]:
         yield from problems_from(parse_reference, spec.image)
     else:
         yield Problem("the image is missing", "Name the image to run, as in registry:5000/name:tag.", InvalidReference)
+    yield from metadata_label_problems(spec.labels)
     for variable in spec.env:
         # A name without a value unsets the image's variable, as in Docker.
         if not variable.partition("=")[0]:

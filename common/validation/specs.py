@@ -25,6 +25,7 @@ from pyswarm.common.specs.constraint import parse_constraint, parse_preference
 from pyswarm.common.specs.devices.gpu_reservations import task_problems
 from pyswarm.common.specs.log_settings import log_driver_problems
 from pyswarm.common.specs.masking import masked_text_problems
+from pyswarm.common.specs.metadata_access import metadata_label_problems
 from pyswarm.common.specs.storage.backup_labels import default_label_problems
 from pyswarm.common.specs.storage.single_node_labels import single_node_label_problems
 from pyswarm.common.template.spec_texts import ordinal_problems
@@ -115,6 +116,7 @@ def service_problems(spec: ServiceSpec) -> Iterator[Problem]:
     yield from task_volume_problems(template)
     yield from failover_problems(spec)
     yield from default_label_problems(spec.labels)
+    yield from metadata_label_problems(spec.labels)
     yield from port_label_problems(spec)
     yield from cluster_use_problems(spec)
     yield from single_node_problems(spec)

@@ -1,7 +1,7 @@
 """Setup steps of `pyswarm-boot.service`.
 
 python -m pyswarm.deploy.boot.service enable    install and start the unit, and the timer of --stop-after
-python -m pyswarm.deploy.boot.service fence     block containers from the metadata service until the next boot
+python -m pyswarm.deploy.boot.service fence     tell the worker that the metadata service has the join tokens
 """
 
 import argparse
@@ -11,30 +11,12 @@ import sys
 import time
 from pathlib import Path
 
-from pyswarm.common.atomic_file import Sync, atomic_write
 from pyswarm.deploy.boot import files, settings, stop_timer
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.paths import NodePaths
-from pyswarm.worker.kernel.nft import PacketFilter
-from pyswarm.worker.network.firewall.firewall import CLOUD_RULES_FILE
+from pyswarm.worker.network.firewall.firewall import CLOUD_MACHINE_FILE
 
 _UNIT = "pyswarm-boot.service"
-
-# Access to the metadata service gives the machine's role, and thereby the join tokens. Azure has no hop limit that
-# keeps containers out; its 168.63.129.16 serves the machine's settings, and is also its DNS server and the
-# source of its load balancers' health probes, which containers must be able to answer.
-ISOLATION_RULES = """\
-add table ip pyswarm_cloud
-flush table ip pyswarm_cloud
-table ip pyswarm_cloud {
-    chain forward {
-        type filter hook forward priority -10;
-        ip daddr 168.63.129.16 meta l4proto { tcp, udp } th dport 53 accept
-        ip daddr 168.63.129.16 ct direction reply accept
-        ip daddr { 169.254.169.254, 168.63.129.16 } drop
-    }
-}
-"""
 
 
 def enable() -> None:
@@ -47,11 +29,10 @@ def enable() -> None:
 
 
 def fence() -> None:
-    """Apply the rules, and save them so that the worker restores them after a ruleset flush."""
+    """The worker then also blocks the service for other software's containers, and for services from older releases."""
     run = NodePaths.from_environment().run
     run.mkdir(parents=True, exist_ok=True)
-    atomic_write(run / CLOUD_RULES_FILE, ISOLATION_RULES, sync=Sync.NONE, mode=0o600)
-    PacketFilter().run(ISOLATION_RULES)
+    (run / CLOUD_MACHINE_FILE).touch()
 
 
 def main() -> None:

@@ -7,6 +7,7 @@ are text in their standard short form ("10.0.16.5", "10.0.16.0/20", "fd3a:1::/64
 # ruff: noqa: RUF012 (msgspec gives each record its own copy of an empty default)
 
 from collections.abc import Mapping
+from enum import IntEnum
 from typing import Annotated, Final
 
 from pyswarm.proto.model.fields import OPERATOR, ByValue, Ordinary, SpecField
@@ -36,6 +37,15 @@ DEFAULT_DATA_PATH_PORT: Final = 4789
 def virtual_address_key(service_name: str) -> str:
     """Return the key in `Subnet.aux_addresses` that reserves an address for this service or its only replica."""
     return f"service:{service_name}"
+
+
+class MetadataAccess(IntEnum):
+    """Whether a container reaches its node's cloud metadata service."""
+
+    KEPT = 0
+    """As before the default was DENIED: for a container from that time, or a service that is not deployed since."""
+    DENIED = 1
+    ALLOWED = 2
 
 
 class Subnet(Struct, frozen=True, omit_defaults=True, gc=False):

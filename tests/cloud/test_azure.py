@@ -43,7 +43,7 @@ def test_deploys_the_template_serves_a_stack_and_tears_down(
         # The fake, at the metadata service's address of this network, answers a machine and not its containers.
         run = ("pyswarm", "run", "--rm")
         assert manager.name in first.check(*run, "--network", "host", IMAGE, *_QUERY_METADATA)
-        assert first.run(*run, "--init", IMAGE, "busybox", "timeout", "10", *_QUERY_METADATA).status in (124, 143)
+        assert first.run(*run, IMAGE, *_QUERY_METADATA).status == 1
 
         first_consoles = first.console + second.console
         before = first.check("cat", "/var/lib/pyswarm/node.json")

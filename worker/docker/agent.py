@@ -30,7 +30,7 @@ from pyswarm.worker.docker.engine.inspection import Signal
 from pyswarm.worker.docker.engine.runtime import EngineRuntime, container_address
 from pyswarm.worker.docker.engine.windows_files import WindowsFiles
 from pyswarm.worker.docker.engine_monitor import EngineMonitor, wait_for_engine
-from pyswarm.worker.docker.network.engine_network import EngineNetwork
+from pyswarm.worker.docker.network.engine_network import EngineNetwork, MetadataGuard
 from pyswarm.worker.docker.status_file import FileListener
 
 log = get_logger(__name__)
@@ -66,6 +66,7 @@ async def run_agent(
     files: SecretFilesPort,
     listener: MemberListener | None = None,
     usage: Callable[[], bytes] = bytes,
+    metadata_guard: MetadataGuard | None = None,
 ) -> None:
     """Wait for the Engine, then run until `wait_for_stop` returns. Raises SwarmError or OSError if it cannot run.
 
@@ -84,7 +85,9 @@ async def run_agent(
                 waiting = group.create_task(wait_for_engine(client, problems.engine_problem_changed), name="engine")
                 await asyncio.wait({waiting, stop}, return_when=asyncio.FIRST_COMPLETED)
                 if waiting.done():
-                    member = EngineMember(paths, settings, client, waiting.result(), files, problems, signals, usage)
+                    member = EngineMember(
+                        paths, settings, client, waiting.result(), files, problems, signals, usage, metadata_guard
+                    )
                     await member.run_until(stop)
                 waiting.cancel()
     except ExceptionGroup as errors:
@@ -107,13 +110,14 @@ class EngineMember:
         problems: "_ProblemMerger",
         foreign_signals: dict[str, Signal],
         usage: Callable[[], bytes],
+        metadata_guard: MetadataGuard | None,
     ) -> None:
         # Read again: the list of managers may have changed since the process started.
         node = require_engine_node(paths)
         recover(paths.certificates)
         description = describe_engine_node(info, settings, node.labels)
         log.info("using Docker Engine", address=client.address, version=info.version, os=info.os_type)
-        self._network = EngineNetwork(partial(container_address, client))
+        self._network = EngineNetwork(partial(container_address, client), metadata_guard=metadata_guard)
         self._journal = Journal(paths.worker / "tasks")
         self._engine = EngineMonitor(client, info, problems.engine_problem_changed)
         runtime = EngineRuntime(

@@ -22,6 +22,7 @@ from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.agent.usage.sampler import UsageSampler
 from pyswarm.worker.cluster_member import SupervisorListener
 from pyswarm.worker.docker.agent import Stop, run_agent
+from pyswarm.worker.docker.metadata_guard import NftMetadataGuard
 from pyswarm.worker.secrets.files import SecretFiles
 
 _STOPS = {
@@ -48,7 +49,9 @@ async def _run(paths: NodePaths) -> None:
     async with asyncio.TaskGroup() as group:
         sampling = group.create_task(sampler.run(), name="usage")
         files = SecretFiles(paths.run / "secrets")
-        await run_agent(paths, lambda: stop, files=files, listener=listener, usage=sampler.latest)
+        await run_agent(
+            paths, lambda: stop, files=files, listener=listener, usage=sampler.latest, metadata_guard=NftMetadataGuard()
+        )
         sampling.cancel()
     if stop.result() is Stop.LEAVE:
         await notify_supervisor(paths.supervisor_socket, {"op": "left"})

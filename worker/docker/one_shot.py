@@ -14,13 +14,16 @@ from pyswarm.common.daemon import one_shot
 from pyswarm.common.node.settings_file import check_settings
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.docker.membership import enroll_engine_node, remove_tasks
+from pyswarm.worker.docker.metadata_guard import NftMetadataGuard
 from pyswarm.worker.secrets.files import SecretFiles
 
 
 async def _work(paths: NodePaths, options: dict[str, Any]) -> dict[str, Any]:
     if options["op"] == "leave":
         files = SecretFiles(paths.run / "secrets")
-        return {"warnings": await remove_tasks(paths, files=files, has_agent_left=options["has_agent_left"])}
+        warnings = await remove_tasks(paths, files=files, has_agent_left=options["has_agent_left"])
+        await NftMetadataGuard().block_only(frozenset())
+        return {"warnings": warnings}
     check_settings(paths)
     return await enroll_engine_node(paths, options)
 

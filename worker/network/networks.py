@@ -16,7 +16,7 @@ from pyswarm.common.values.resolv_conf import DnsDefaults
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, Unavailable
 from pyswarm.proto.model.conditions import NodeCondition
 from pyswarm.proto.model.network_views import NetworkSettings
-from pyswarm.proto.model.networks import HOST, PROXY_NETWORK_ID, DataPath, NetworkTrouble
+from pyswarm.proto.model.networks import HOST, PROXY_NETWORK_ID, DataPath, MetadataAccess, NetworkTrouble
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.spec import split_bound_protocol
 from pyswarm.proto.paths import NodePaths
@@ -105,7 +105,10 @@ class Networks:
         for request in expected:
             if request.is_proxy:
                 self.host.update_proxy_options(request.id)
+            await self.host.set_metadata_access(request.id, request.metadata_access)
         sandboxes = self.standalone.with_namespace().values()
+        for sandbox in sandboxes:
+            await self.host.set_metadata_access(sandbox.id, sandbox.metadata_access, sandbox.bridge_addresses)
         await self.host.start(
             {request.id: ports for request, ports in expected.items()}, sandboxes, stored_views=self._file.read()
         )
@@ -220,6 +223,7 @@ class Networks:
             allows_egress=not is_internal_only(networks),
         )
         attached = await self.host.attach(request.id, options)
+        await self.host.set_metadata_access(request.id, request.metadata_access)
         if not request.addresses:
             return JoinedNetwork(str(attached.namespace), attached.address, attached.gateway)
         for number, endpoint in enumerate(request.addresses):
@@ -269,6 +273,12 @@ class Networks:
             await asyncio.to_thread(
                 redirect_ports_to, joined.address, namespace=namespace, link=PROXY_LINK, link_address=endpoint.address
             )
+
+    async def set_metadata_access(self, task_id: str, access: MetadataAccess) -> None:
+        request = self._requests.get(task_id)
+        if request is not None and request.metadata_access is not access:
+            await self.host.set_metadata_access(task_id, access)
+            self._requests[task_id] = replace(request, metadata_access=access)
 
     async def leave(self, container_id: str) -> None:
         """Remove a container's namespace, links and DNS. Does nothing if it has none."""

@@ -10,6 +10,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from pyswarm.proto.model.networks import MetadataAccess
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.worker.network.model.container_links import NetworkRequest, Ports
 from pyswarm.worker.network.model.updates import NetworkUpdate
@@ -53,6 +54,9 @@ class NetworkPort(Protocol):
 
     async def leave(self, task_id: str, /) -> None:
         """Release what `join` prepared, if anything."""
+
+    async def set_metadata_access(self, task_id: str, access: MetadataAccess, /) -> None:
+        """Change what the task's `NetworkRequest` said. Does nothing if it is the same, or the task has not joined."""
 
     def default_address(self, task_id: str, /) -> str:
         """Return the address of a task that is on no cluster network. This also works after an agent restart."""

@@ -15,11 +15,11 @@ from typing import Final
 from yarl import URL
 
 from pyswarm.agent_runtime.image.registry.proxies import proxy_for
+from pyswarm.common.values.metadata_addresses import METADATA_ADDRESSES
 from pyswarm.common.values.network_address import unmapped_address
 from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
 
-_METADATA_SERVICES: Final = frozenset(map(ipaddress.ip_address, ("168.63.129.16", "100.100.100.200", "fd00:ec2::254")))
-"""Those of Azure, Alibaba Cloud and AWS that are not link-local."""
+_METADATA_SERVICES: Final = frozenset(map(ipaddress.ip_address, METADATA_ADDRESSES))
 
 _REFUSAL: Final = "a build through a manager cannot reach the node's loopback, link-local or metadata addresses"
 _NO_OTHER_HOSTS: Final = "other-hosts-are-refused://in-this-build"

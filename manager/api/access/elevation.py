@@ -14,13 +14,14 @@ from msgspec import Struct
 from msgspec.structs import fields
 
 from pyswarm.common.specs import log_settings as logs
+from pyswarm.common.specs.metadata_access import METADATA_LABEL, labelled_access
 from pyswarm.common.specs.refusals import Refusal
 from pyswarm.common.specs.storage.volume_options import CLUSTER, LOCAL
 from pyswarm.common.validation.host_settings import UNPRIVILEGED_ULIMITS, is_namespaced_sysctl
 from pyswarm.common.values.capability_names import DEFAULT_CAPABILITIES
 from pyswarm.proto.model import confinement, spec
 from pyswarm.proto.model.fields import OPERATOR, AdminOnly, SpecField, declarations, nested_types
-from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT, HOST
+from pyswarm.proto.model.networks import DEFAULT_DATA_PATH_PORT, HOST, MetadataAccess
 from pyswarm.proto.model.states import MountType
 
 NODE_PORTS: Final = frozenset(
@@ -119,6 +120,12 @@ def _labels(_: object, labels: Iterable[str]) -> Iterator[str]:
     return (f"the label {key} is reserved for pyswarm" for key in labels if key.startswith(_RESERVED_LABEL_PREFIX))
 
 
+def _service_labels(record: object, labels: Mapping[str, str]) -> Iterator[str]:
+    yield from _labels(record, labels)
+    if labelled_access(labels) is MetadataAccess.ALLOWED:
+        yield f"the label {METADATA_LABEL}=true gives access to the node's cloud credentials"
+
+
 def _capabilities(_: object, names: Iterable[str]) -> Iterator[str]:
     added = (name for name in names if name.upper().removeprefix("CAP_") not in DEFAULT_CAPABILITIES)
     return (f"the capability {name} gives access to the node" for name in added)
@@ -187,7 +194,7 @@ VALUE_RULES: Final[Mapping[str, Rule]] = {
     "Confinement.pid_namespace": _namespace("PID"),
     "Confinement.uts_namespace": _namespace("UTS"),
     "ContainerSpec.capability_add": Rule(_capabilities),
-    "ContainerSpec.labels": _LABELS,
+    "ContainerSpec.labels": Rule(_service_labels),
     "ContainerSpec.oom_score_adj": Rule(_oom_score),
     "ContainerSpec.sysctls": Rule(_sysctls),
     "Device.source": Rule(_device),
@@ -201,7 +208,7 @@ VALUE_RULES: Final[Mapping[str, Rule]] = {
     "NetworkReference.network_id": _NETWORK,
     "NetworkReference.network_name": _NETWORK,
     "PortConfig.published_port": Rule(_published_port, "Publish another port."),
-    "ServiceSpec.labels": _LABELS,
+    "ServiceSpec.labels": Rule(_service_labels),
     "Ulimit.name": Rule(_ulimit),
     "VolumeSpec.driver": Rule(_volume_driver, _VOLUME_REMEDY),
     "VolumeSpec.labels": _LABELS,

@@ -21,13 +21,15 @@ from pyswarm.manager.core.dispatcher.volume_jobs import arriving_images, relocat
 from pyswarm.manager.core.operations.registry_logins import logins_for
 from pyswarm.manager.core.orchestrator.ended_files import was_deleted_on_request
 from pyswarm.manager.core.orchestrator.updates.in_place import effective_template
+from pyswarm.manager.core.tasks.deferred_defaults import metadata_access_of
 from pyswarm.manager.core.tasks.dependencies import dependency_graph
 from pyswarm.manager.core.volumes.locations import locations_on, services_needing
+from pyswarm.manager.store.formats import has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.transition import Event
 from pyswarm.proto.model.data_locations import StorageKind, UseState
 from pyswarm.proto.model.logins import Login
-from pyswarm.proto.model.networks import FloatingAssignment
+from pyswarm.proto.model.networks import FloatingAssignment, MetadataAccess
 from pyswarm.proto.model.objects import Cluster, Config, Node, Revision, Secret, Service, Task
 from pyswarm.proto.model.spec import (
     ConfigReference,
@@ -50,6 +52,7 @@ class AssignedTask(Struct, frozen=True):
     task: Task
     revision: Revision
     in_place: tuple[str, ...] = ()
+    metadata_access: MetadataAccess = MetadataAccess.DENIED
 
 
 class Dependency(Struct, frozen=True):
@@ -164,8 +167,15 @@ def _tasks_and_payloads(
 
     assigned_tasks: dict[str, AssignedTask] = {}
     payloads: dict[tuple[str, str], Dependency] = {}
+    services = filter(None, map(snapshot.service, {task.service_id for task in tasks}))
+    is_upgrading = has_older_managers(snapshot)
+    metadata_access = {service.id: metadata_access_of(service, is_upgrading=is_upgrading) for service in services}
     for task in tasks:
         previous = sent.tasks.get(task.id)
+        # The task of a removed service keeps its access while it stops.
+        access = metadata_access.get(task.service_id, previous.metadata_access if previous else MetadataAccess.DENIED)
+        if previous is not None and previous.metadata_access is not access:
+            previous = None
         if previous is not None and previous.task is task and not _may_change_in_place(previous):
             assigned_tasks[task.id] = previous
             continue
@@ -178,7 +188,7 @@ def _tasks_and_payloads(
 
         # Dead tasks in the task history stay assigned, so that the agent keeps their resources.
         assigned = _with_files(snapshot, with_required_folders(snapshot, task, revision), revision)
-        assigned_tasks[task.id] = assigned
+        assigned_tasks[task.id] = replace(assigned, metadata_access=access)
         if task.is_live:
             payloads |= _dependencies_of(snapshot, assigned.revision.task_template)
     return assigned_tasks, payloads
@@ -230,6 +240,11 @@ def changes_logins(event: Event) -> bool:
     """Whether an event replaces registry logins of a service or of the cluster."""
     old, new = event.old, event.object
     return isinstance(old, Service | Cluster) and isinstance(new, Service | Cluster) and old.logins != new.logins
+
+
+def changes_metadata_access(event: Event) -> bool:
+    old, new = event.old, event.object
+    return isinstance(old, Service) and isinstance(new, Service) and metadata_access_of(old) != metadata_access_of(new)
 
 
 def changes_stop_order(event: Event) -> bool:
@@ -355,6 +370,6 @@ def _assignment_changed(sent: AssignedTask | None, current: AssignedTask) -> boo
 
 def _decided_fields(assigned: AssignedTask) -> tuple[object, ...]:
     task = assigned.task
-    requests = task.port_wait, task.required_folders, task.keeps_volumes
+    requests = task.port_wait, task.required_folders, task.keeps_volumes, assigned.metadata_access
     end = task.desired_state, task.drain_connections_until, task.files_fate
     return end, requests, assigned.revision.id, assigned.in_place, assigned.revision.ports

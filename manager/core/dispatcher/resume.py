@@ -48,7 +48,8 @@ def _task_digest(assigned: AssignedTask) -> int:
     """Hash an assignment. Of the status, it covers only whether the task has ended, since agents skip such tasks."""
     task, revision = assigned.task, assigned.revision
     decided = replace(task, version=0, updated_at=0.0, status=_NO_STATUS)
-    return digest_of((decided, task.state.is_terminal, revision.task_template, revision.ports, revision.service_name))
+    shared = revision.task_template, revision.ports, revision.service_name, assigned.metadata_access
+    return digest_of((decided, task.state.is_terminal, *shared))
 
 
 def _dependency_digest(dependency: Dependency) -> int:

@@ -8,11 +8,13 @@ from msgspec.structs import replace
 from pyswarm.common.rules.storage.persistence import decide_keeps
 from pyswarm.common.rules.tasks.servers import SERVERS_ONLY, has_served
 from pyswarm.common.specs.inferred_settings import RESTART_LABEL, is_inferred
-from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS
+from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS, METADATA
 from pyswarm.manager.migrations.format_8.default_backups import gains_backups
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.networks import HOST, NONE
 from pyswarm.proto.model.objects import PROJECT_LABEL, Service
+from pyswarm.proto.model.routes import PROXY_NAME
 from pyswarm.proto.model.spec import RestartPolicy
 from pyswarm.proto.model.states import RestartCondition
 
@@ -39,8 +41,15 @@ def _may_lose_restarts(snapshot: Snapshot, service: Service) -> bool:
     return any(task.is_live and not has_served(task) for task in snapshot.tasks_of_service(service.id))
 
 
+def _loses_metadata_access(_: Snapshot, service: Service) -> bool:
+    """The proxy has no use for it. On the built-in networks `host` and `none`, nothing changes."""
+    networks = {network.network_id for network in service.spec.task_template.networks}
+    return service.spec.name != PROXY_NAME and networks.isdisjoint((HOST, NONE))
+
+
 _DEFERRED: Final[Mapping[str, Callable[[Snapshot, Service], bool]]] = {
     SERVERS_ONLY: _may_lose_restarts,
     BACKUPS: gains_backups,
+    METADATA: _loses_metadata_access,
 }
 """By the names in core/tasks/deferred_defaults.py: whether that default would change something for a service."""

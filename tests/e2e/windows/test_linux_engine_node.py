@@ -48,7 +48,7 @@ def traces_of_pyswarm(node: LinuxNode) -> list[str]:
     cgroup = cgroup_parent(host.lab.name, host.name)
     return [
         *(line for line in processes if "python" in line and not any(name in line for name in allowed)),
-        *(line for line in kernel if "pyswarm" in line.lower()),
+        *(line for line in kernel if "pyswarm" in line.lower() and line != "table inet pyswarm_metadata"),
         *sockets,
         *(str(path) for pattern in (cgroup, f"*/{cgroup}") for path in Path("/sys/fs/cgroup").glob(pattern)),
     ]

@@ -5,6 +5,7 @@ import os
 import socket
 from collections.abc import Collection, Mapping
 
+from pyswarm.proto.model.networks import MetadataAccess
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.worker.kernel.socket_tables import has_connection, has_listener
 from pyswarm.worker.network.model.container_links import NetworkRequest, Ports
@@ -19,6 +20,7 @@ class FakeNetwork:
 
     def __init__(self) -> None:
         self.attached: set[str] = set()
+        self.metadata_access: dict[str, MetadataAccess] = {}
         self.published: dict[str, Ports] = {}
         self.updates: list[NetworkUpdate] = []
         self.is_in_force = asyncio.Event()
@@ -47,9 +49,14 @@ class FakeNetwork:
 
     async def join(self, request: NetworkRequest) -> JoinedNetwork:
         self.attached.add(request.id)
+        self.metadata_access[request.id] = request.metadata_access
         return JoinedNetwork(
             f"/run/netns/{request.id}", "172.30.0.2", "172.30.0.1", has_embedded_dns=bool(request.addresses)
         )
+
+    async def set_metadata_access(self, task_id: str, access: MetadataAccess) -> None:
+        if task_id in self.attached:
+            self.metadata_access[task_id] = access
 
     def default_address(self, task_id: str) -> str:
         return "172.30.0.2" if task_id in self.attached else ""

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.core.dispatcher.assignments import assignments_of, difference
 from pyswarm.manager.store.changes import Create, Delete, Update
+from pyswarm.manager.store.formats import PREVIOUS_FORMAT
 from pyswarm.proto.model.data_locations import DataLocation
 from pyswarm.proto.model.objects import VolumeHome
 
@@ -28,6 +29,7 @@ def home(slot: int, node_id: str) -> VolumeHome:
 
 def test_the_upgrade_restarts_nothing_and_deletes_the_old_records(world: VolumeWorld):
     world.run(mounting(LOCAL, replicas=2))
+    world.apply([Update(replace(world.snapshot.cluster, format=PREVIOUS_FORMAT))])
     assigned = assignments_of(world.snapshot, "n1")
     as_in_format_6(world, home(1, "n1"), home(2, "n2"))
 

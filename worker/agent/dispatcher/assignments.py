@@ -19,7 +19,7 @@ from pyswarm.proto.codec.messages import check_understood, from_message
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.logins import Login
 from pyswarm.proto.model.network_views import LocalNodeInfo, MeshViewUpdate, NetworkViewUpdate
-from pyswarm.proto.model.networks import FloatingAssignment
+from pyswarm.proto.model.networks import FloatingAssignment, MetadataAccess
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.spec import PortConfig, TaskSpec
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
@@ -141,6 +141,7 @@ def _parse_task(update: pb.TaskAssignment) -> AcceptedTask:
         service_name=update.service_name,
         status=task.status,
         merge_images_since=update.merge_images_since,
+        metadata_access=MetadataAccess(update.metadata_access),
     )
 
 

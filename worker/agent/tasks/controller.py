@@ -207,6 +207,7 @@ class TaskController:
 
     async def _step(self, group: asyncio.TaskGroup) -> bool:
         """Perform one step, and return whether another may follow immediately."""
+        await self._context.network.set_metadata_access(self.task_id, self._record.accepted.metadata_access)
         await self._adoption.update(self.container)
         if self._are_ports_open and self._ports_as_published != self._record.accepted.ports:
             await self._publish_ports()

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from pyswarm.common.atomic_file import Sync, open_atomic, sync_directory
 from pyswarm.common.log import get_logger
 from pyswarm.common.stored_paths import path_exists
+from pyswarm.proto.model.networks import MetadataAccess
 from pyswarm.proto.model.objects import Task, TaskStatus
 from pyswarm.proto.model.spec import PortConfig, TaskSpec
 from pyswarm.worker.agent.coalescing import Coalescer
@@ -48,6 +49,7 @@ class AcceptedTask(Struct, frozen=True, omit_defaults=True):
     boot: str = ""
     """Identifies the boot in which the task was accepted, or prepared if that was a later one."""
     merge_images_since: float = 0.0
+    metadata_access: MetadataAccess = MetadataAccess.KEPT
     finished_hooks: int = 0
     """How many of its post-start hooks have succeeded."""
     is_initialized: bool = False

@@ -35,6 +35,7 @@ def network_request_of(accepted: AcceptedTask) -> NetworkRequest:
         host_ports=tuple(published_ports(accepted, PublishMode.HOST)) if accepted.ports else (),
         on_proxy_network=on_proxy_network,
         is_proxy=on_proxy_network is not None and accepted.service_name == PROXY_NAME,
+        metadata_access=accepted.metadata_access,
     )
 
 

@@ -80,6 +80,8 @@ class TaskRecord:
             self.accepted = replace(self.accepted, spec=replaced)
         if assignment.ports != before.ports:
             self.accepted = replace(self.accepted, ports=assignment.ports)
+        if assignment.metadata_access is not before.metadata_access:
+            self.accepted = replace(self.accepted, metadata_access=assignment.metadata_access)
         if self.accepted != before:
             self._persist()
 

@@ -70,6 +70,7 @@ def create_request(
         # The Engine refuses a hostname for a container that shares the machine's.
         "Hostname": "" if config.confinement.uts_namespace == HOST else config.hostname,
         "Domainname": config.domainname,
+        "MacAddress": "" if engine.is_windows or config.network_namespace else hardware_address_of(container_id),
         "Labels": {**config.labels, NODE_LABEL: node_id, ID_LABEL: container_id, DIGEST_LABEL: config_digest(config)},
         "Tty": config.tty,
         "OpenStdin": config.open_stdin,
@@ -81,6 +82,11 @@ def create_request(
         "HostConfig": _without_empty(host_config) | _swappiness(config.tuning),
     }
     return _without_empty(body)
+
+
+def hardware_address_of(container_id: str) -> str:
+    """Return a locally administered address for the Engine's default network. The metadata guard matches it."""
+    return (b"\x0a" + hashlib.sha256(container_id.encode()).digest()[:5]).hex(":")
 
 
 def config_digest(config: pb.ContainerConfig) -> str:

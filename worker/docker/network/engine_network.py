@@ -7,9 +7,12 @@ as long as the container runs. Ports in ingress mode go through relay.py, and ar
 import asyncio
 import socket
 from collections.abc import Collection, Mapping
+from typing import Protocol
+
+from msgspec.structs import replace
 
 from pyswarm.proto.errors import FailedPrecondition
-from pyswarm.proto.model.networks import HOST, NONE, NetworkTrouble
+from pyswarm.proto.model.networks import HOST, NONE, MetadataAccess, NetworkTrouble
 from pyswarm.proto.model.objects import Listeners
 from pyswarm.proto.model.spec import HOST_GATEWAY
 from pyswarm.worker.docker.network.addresses import AddressLookup, TaskAddresses
@@ -22,12 +25,26 @@ _LISTEN_PROBE_SECONDS = 0.25
 """Windows reports a refused connection only after retrying it for two seconds."""
 
 
+class MetadataGuard(Protocol):
+    """Keeps tasks from the cloud's metadata service. Only Linux has one: ../metadata_guard.py."""
+
+    async def block_only(self, task_ids: frozenset[str], /) -> None: ...
+
+    async def run(self) -> None:
+        """Restore the rules that other programs remove, until cancelled."""
+
+    def problems(self) -> tuple[NetworkTrouble, ...]: ...
+
+
 class EngineNetwork:
     """`address_of` asks the Engine for a container's address. The relay listens on `host`, or on all addresses."""
 
     binds_ports_at_create = True
 
-    def __init__(self, address_of: AddressLookup, *, host: str = "") -> None:
+    def __init__(
+        self, address_of: AddressLookup, *, host: str = "", metadata_guard: MetadataGuard | None = None
+    ) -> None:
+        self._metadata_guard = metadata_guard
         self._host = host
         self._addresses = TaskAddresses(address_of)
         self._relay = IngressRelay(self._addresses, host=host)
@@ -38,9 +55,13 @@ class EngineNetwork:
         for request, ports in expected.items():
             self._register(request)
             await self._relay.add(request.id, _ingress_targets(request, ports), waits_for_ports=True)
+        await self._guard_metadata()
 
     async def run(self) -> None:
-        await self._relay.run()
+        async with asyncio.TaskGroup() as group:
+            if self._metadata_guard is not None:
+                group.create_task(self._metadata_guard.run(), name="metadata-guard")
+            await self._relay.run()
 
     async def remove_everything(self) -> None:
         for task_id in list(self._requests):
@@ -64,8 +85,9 @@ class EngineNetwork:
         return ()
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
-        """Return the ports that ready tasks need but another program is using."""
-        return self._relay.problems()
+        """Return the ports that ready tasks need but another program is using, and a failure to guard."""
+        guard_problems = () if self._metadata_guard is None else self._metadata_guard.problems()
+        return (*self._relay.problems(), *guard_problems)
 
     # -- tasks
 
@@ -77,6 +99,7 @@ class EngineNetwork:
                 remedy="Take the service off the network, or constrain it to other nodes.",
             )
         self._register(request)
+        await self._guard_metadata()
         if request.built_in == HOST:
             return JoinedNetwork(HOST, gateway=LOOPBACK)
         return JoinedNetwork(NONE) if request.built_in == NONE else JoinedNetwork("", gateway=HOST_GATEWAY)
@@ -86,6 +109,13 @@ class EngineNetwork:
         self._relay.expire_connections(task_id)
         self._addresses.remove(task_id)
         self._requests.pop(task_id, None)
+        await self._guard_metadata()
+
+    async def set_metadata_access(self, task_id: str, access: MetadataAccess, /) -> None:
+        request = self._requests.get(task_id)
+        if request is not None and request.metadata_access is not access:
+            self._requests[task_id] = replace(request, metadata_access=access)
+            await self._guard_metadata()
 
     def default_address(self, _task_id: str, /) -> str:
         return ""
@@ -140,6 +170,12 @@ class EngineNetwork:
                 continue
             return True
         return False
+
+    async def _guard_metadata(self) -> None:
+        if self._metadata_guard is not None:
+            on_bridge = (request for request in self._requests.values() if not request.built_in)
+            denied = (request.id for request in on_bridge if request.metadata_access is MetadataAccess.DENIED)
+            await self._metadata_guard.block_only(frozenset(denied))
 
     def _register(self, request: NetworkRequest) -> None:
         self._requests[request.id] = request

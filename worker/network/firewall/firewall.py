@@ -5,6 +5,7 @@ from ipaddress import IPv4Network, ip_address
 from pathlib import Path
 from typing import NamedTuple
 
+from pyswarm.common import previous_release
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.probes.id_map import in_user_namespace
 from pyswarm.proto.errors import Internal
@@ -13,6 +14,7 @@ from pyswarm.worker.kernel.nft import PacketFilter
 from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.firewall import fail_closed, rules
 from pyswarm.worker.network.firewall.ip_forwarding import ForwardingTracker
+from pyswarm.worker.network.firewall.metadata import MetadataGrant, allowed_addresses
 from pyswarm.worker.network.firewall.private_ports import PrivateAccess
 from pyswarm.worker.network.firewall.rules import TABLE, Members, Policy
 from pyswarm.worker.network.host.plan import BRIDGE, FAMILIES, IPV4, LOCAL_BRIDGE_GROUP, MESH, Family
@@ -30,9 +32,10 @@ class FirewallSettings(NamedTuple):
 
 DEFAULT_FIREWALL = FirewallSettings()
 
-CLOUD_TABLE = scripts.Table("ip", "pyswarm_cloud")
-CLOUD_RULES_FILE = "cloud-rules.nft"
-"""In the run directory of a cloud machine: the script of `CLOUD_TABLE`, which deploy/boot/service.py writes."""
+_PREVIOUS_CLOUD_TABLE = scripts.Table("ip", previous_release.CLOUD_TABLE_NAME)
+
+CLOUD_MACHINE_FILE = "cloud-rules.nft"
+"""deploy/boot/service.py creates it in the run directory of a machine whose role can read the join tokens."""
 
 
 class Firewall:
@@ -42,7 +45,8 @@ class Firewall:
         self._filter = packet_filter
         self._settings = settings
         self._mark = mark
-        self._cloud_rules_file = run / CLOUD_RULES_FILE
+        self._cloud_machine_file = run / CLOUD_MACHINE_FILE
+        self._metadata_grants: Collection[MetadataGrant] = ()
         self._rtnetlink = RtnetlinkSocket()
         self._forwarding = ForwardingTracker(run / "ip-forwarding.json", is_needed=self._forwards)
         self._forwarding.observe()
@@ -66,18 +70,23 @@ class Firewall:
         no_transit = self._forwarding.observe()
         if self._settings.ip_forward_no_drop:
             no_transit = frozenset()
-        policy = Policy(subnets, self._mark, self._settings.allow_direct_routing, no_transit)
+        is_cloud_machine = self._cloud_machine_file.exists()
+        policy = Policy(subnets, self._mark, self._settings.allow_direct_routing, no_transit, is_cloud_machine)
         if policy != self._policy:
             blocked = sorted(family.nft_name for family in no_transit)
             log.info("firewall policy", allow_direct_routing=policy.allow_direct_routing, transit_blocked=blocked)
             self._policy, self._members = policy, None
+        self.restore_table()
+        self._converge_tc_filter()
+
+    def restore_table(self) -> None:
+        """Call it before restoring another table that lets packets reach containers: it has the metadata rules."""
         if (generation := self._filter.generation()) != self._generation:
             if not self._rule_counts.is_intact():
                 log.warning("the node's firewall rules were removed or replaced: restoring them", table=TABLE)
                 self._members = None
             self._has_flowtables, self._generation = dumps.has_flowtables(), generation
         self._converge_table()
-        self._converge_tc_filter()
 
     def invalidate(self) -> None:
         """Make the next `converge` rewrite the table."""
@@ -104,13 +113,9 @@ class Firewall:
         """Call it while a link that enabled IPv6 forwarding still exists, or the machine would count as a router."""
         self._forwarding.observe()
 
-    def cloud_rules(self) -> str:
-        """Return the script of `CLOUD_TABLE`, "" on other machines.
-
-        Apply it in the same transaction as any table that marks packets for the tc filter. Otherwise, once that table
-        is restored after a flush, the metadata service's replies would reach containers.
-        """
-        return self._cloud_rules_file.read_text() if self._cloud_rules_file.exists() else ""
+    def set_metadata_grants(self, grants: Collection[MetadataGrant]) -> None:
+        self._metadata_grants = grants
+        self._converge_table()
 
     def remove(self) -> None:
         """Remove the table, once the bridge is gone.
@@ -140,14 +145,17 @@ class Firewall:
         if (policy := self._policy) is None:
             return
         old, new = self._members, self._desired_members()
+        new = new._replace(
+            metadata_clients=allowed_addresses(self._metadata_grants, was_always_blocked=policy.is_cloud_machine)
+        )
         if old == new:
             return
         self._members = None
         if old is None or not self._update_sets(old, new):
-            cloud_rules = self.cloud_rules()
             for script in scripts.replacement(TABLE, lambda name: rules.table(name, policy, new), dumps.tables()):
-                self._filter.run(cloud_rules + script)
-            self._rule_counts = dumps.RuleCounts([TABLE, CLOUD_TABLE] if cloud_rules else [TABLE])
+                self._filter.run(script)
+            self._filter.run_each(scripts.removal_with_shadows([_PREVIOUS_CLOUD_TABLE], dumps.tables()))
+            self._rule_counts = dumps.RuleCounts([TABLE])
         self._members = new
 
     def _desired_members(self) -> Members:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from pyswarm.worker.kernel.rtnetlink import Address, Link
 from pyswarm.worker.kernel.scripts import Table, elements, table_definition
+from pyswarm.worker.network.firewall.metadata import request_matches
 from pyswarm.worker.network.firewall.private_ports import PrivateAccess
 from pyswarm.worker.network.host.ipam import SUBNET6, gateway_of
 from pyswarm.worker.network.host.path_addresses import path_address
@@ -49,6 +50,8 @@ class Policy(NamedTuple):
     mark: int
     allow_direct_routing: bool
     no_transit: frozenset[Family]
+    is_cloud_machine: bool = False
+    """Its metadata service hands out the join tokens, so other software's containers are kept from it too."""
 
 
 class Members(NamedTuple):
@@ -56,6 +59,7 @@ class Members(NamedTuple):
 
     bound_ports: frozenset[BoundPort] = frozenset()
     private: PrivateAccess = PrivateAccess()
+    metadata_clients: frozenset[str] = frozenset()
 
 
 def table(name: Table, policy: Policy, members: Members) -> str:
@@ -70,6 +74,8 @@ def table(name: Table, policy: Policy, members: Members) -> str:
     on_other_interface = "fib daddr . iif type != local"
     set_mark = f"meta mark set meta mark | {policy.mark:#x}"
     no_transit = [f"meta nfproto {_NFPROTO[family]}" for family in FAMILIES if family in policy.no_transit]
+    own_bridges = [f'iifname "{BRIDGE}"', f"iifgroup {LOCAL_BRIDGE_GROUP}"]
+    kept_from_metadata = [""] if policy.is_cloud_machine else own_bridges
     blocks = {
         "set bound_ip": ["type ipv4_addr . inet_proto . inet_service"],
         "set bound_ip6": ["type ipv6_addr . inet_proto . inet_service"],
@@ -89,6 +95,12 @@ def table(name: Table, policy: Policy, members: Members) -> str:
         "chain published": [
             f"meta l4proto {protocol} meta l4proto . ct original proto-dst @private_ports goto private_clients"
             for protocol in PROTOCOLS
+        ],
+        "set metadata_clients_ip": ["type ipv4_addr"],
+        "set metadata_clients_ip6": ["type ipv6_addr"],
+        "chain to_metadata": [
+            *(f"{family.nft_name} saddr @metadata_clients_{family.nft_name} return" for family in FAMILIES),
+            *(f"{source} reject with tcp reset" for source in kept_from_metadata),
         ],
         "chain new_connections": [
             "type nat hook prerouting priority -110; policy accept;",
@@ -126,6 +138,7 @@ def table(name: Table, policy: Policy, members: Members) -> str:
         ],
         "chain forward": [
             "type filter hook forward priority filter - 10; policy accept;",
+            *(f"{match} jump to_metadata" for match in request_matches()),
             f'iifname "{BRIDGE}" accept',
             f'oifname {{ "{BRIDGE}", "{MESH}" }} ct direction original ct status dnat jump published',
             f'oifname "{BRIDGE}" goto to_containers',
@@ -163,6 +176,9 @@ def update(name: Table, *, old: Members, new: Members) -> str:
         lines.append(elements(verb, name, "private_ports", (f"{kind} . {number}" for kind, number in private_ports)))
         for address in sorted(these.private.node_addresses - others.private.node_addresses):
             lines.append(elements(verb, name, "nodes_ip6" if ":" in address else "nodes_ip", [address]))
+        for address in sorted(these.metadata_clients - others.metadata_clients):
+            family = IPV6 if ":" in address else IPV4
+            lines.append(elements(verb, name, f"metadata_clients_{family.nft_name}", [address]))
     return "".join(lines)
 
 

@@ -183,7 +183,8 @@ class LocalBridges:
     def _desired_tables(self) -> TableScripts:
         if not self._elements:
             return {}
-        return {TABLE: lambda table: self._firewall.cloud_rules() + self._table_script(table, self._elements)}
+        self._firewall.restore_table()
+        return {TABLE: lambda table: self._table_script(table, self._elements)}
 
     def _update_firewalls(self, *, have_rules_changed: bool = False) -> None:
         bridges = self._bridges.values()

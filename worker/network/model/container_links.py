@@ -13,7 +13,7 @@ from typing import Final
 from msgspec import Struct
 
 from pyswarm.proto.model.network_views import NetworkSettings
-from pyswarm.proto.model.networks import NONE, PortMapping
+from pyswarm.proto.model.networks import NONE, MetadataAccess, PortMapping
 
 Ports = Sequence[tuple[str, int, int]]
 """(protocol, published port, target port) of each port of a task. The protocol is `PortConfig.bound_protocol`."""
@@ -44,6 +44,7 @@ class NetworkRequest(Struct, frozen=True):
     on_proxy_network: NetworkAddress | None = None
     """Set for the proxy and for routed tasks. It is not among `addresses`."""
     is_proxy: bool = False
+    metadata_access: MetadataAccess = MetadataAccess.DENIED
 
 
 def overlay_links(request: NetworkRequest) -> dict[str, NetworkAddress]:

@@ -8,6 +8,7 @@ import asyncio
 import ipaddress
 from collections.abc import Callable, Collection, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -19,11 +20,12 @@ from pyswarm.common.node_config.parse import DEFAULT_SETTINGS
 from pyswarm.common.node_config.schema import NodeSettings
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import InvalidArgument, SwarmError
-from pyswarm.proto.model.networks import DataPath, NetworkTrouble
+from pyswarm.proto.model.networks import DataPath, MetadataAccess, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.network.firewall.firewall import DEFAULT_FIREWALL, FirewallSettings
+from pyswarm.worker.network.firewall.metadata import MetadataGrant
 from pyswarm.worker.network.host import nat64
-from pyswarm.worker.network.host.ipam import claim, gateway_of
+from pyswarm.worker.network.host.ipam import address6_of, claim, gateway_of
 from pyswarm.worker.network.host.joining import DEFAULT_OPTIONS, AttachOptions
 from pyswarm.worker.network.host.listeners import loopback6_listening_ports
 from pyswarm.worker.network.host.ports import Redirects, check_ports
@@ -97,6 +99,7 @@ class NodeNetwork:
         )
         self._addresses = Addresses(state_file)
         self._published: dict[str, Ports] = {}
+        self._metadata_grants: dict[str, MetadataGrant] = {}
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="network")
         self._host_side: HostSide | None = None
         self._is_started = False
@@ -269,6 +272,18 @@ class NodeNetwork:
         """Set a standalone container's published ports."""
         await self._run(lambda: self._side.host_access.put(container_id, access))
 
+    async def set_metadata_access(self, id: str, access: MetadataAccess, other_addresses: Collection[str] = ()) -> None:
+        """Set the access of a container's address on the default bridge, and of its `other_addresses`.
+
+        Call it before `start` for the containers that are taken over, so that they are not cut off for a moment.
+        """
+        previous = self._metadata_grants.pop(id, None)
+        if access is not MetadataAccess.DENIED:
+            own_addresses = (address, address6_of(address)) if (address := self._addresses.held.get(id)) else ()
+            self._metadata_grants[id] = MetadataGrant(access, (*own_addresses, *other_addresses))
+        if self._is_started and self._metadata_grants.get(id) != previous:
+            await self._run(partial(self._side.set_metadata_grants, tuple(self._metadata_grants.values())))
+
     async def set_bridge_ports(self, sandbox: Sandbox, *, adds_links: bool) -> None:
         """Set a standalone container's links to local networks. Without `adds_links`, only change and remove them."""
         await self._run(lambda: self._side.local_bridges.put(sandbox, adds_links=adds_links))
@@ -280,6 +295,7 @@ class NodeNetwork:
     async def detach(self, task_id: str) -> None:
         """Remove a task's namespace, veth pair and address; does nothing if it has none."""
         self._published.pop(task_id, None)
+        await self.set_metadata_access(task_id, MetadataAccess.DENIED)
         await self._run(lambda: self._side.detach(task_id))
         self._addresses.release(task_id)
         if len(self._side.bridge.subnets) > 1:
@@ -371,6 +387,7 @@ class NodeNetwork:
         if self._host_side is not None:
             self._host_side.close()
         self._host_side = HostSide(self._settings)
+        self._host_side.set_metadata_grants(tuple(self._metadata_grants.values()))
         return self._host_side
 
     def _member(self, task_id: str) -> AttachedTask:

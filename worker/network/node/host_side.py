@@ -16,6 +16,7 @@ from pyswarm.worker.kernel import dumps, sysctls
 from pyswarm.worker.kernel.nft_monitor import MonitoredPacketFilter
 from pyswarm.worker.kernel.rtnetlink import RtnetlinkSocket
 from pyswarm.worker.network.firewall.firewall import Firewall, FirewallSettings
+from pyswarm.worker.network.firewall.metadata import MetadataGrant
 from pyswarm.worker.network.firewall.private_ports import PrivateAccess, PrivatePorts
 from pyswarm.worker.network.firewall.rules import TABLE as FIREWALL_TABLE
 from pyswarm.worker.network.host import isolation, listeners, nat64
@@ -273,6 +274,9 @@ class HostSide:
         self._rules.change_ports(task_id, removed=removed, added=added, set_members=set_members)
         self.mesh.set_local_tasks({port: len(targets(port)) for port, _ in added})
         self._flush_stale_flows({port for port, _ in removed | added})
+
+    def set_metadata_grants(self, grants: Collection[MetadataGrant]) -> None:
+        self._firewall.set_metadata_grants(grants)
 
     def redirect_loopback6(self, redirects: Redirects) -> None:
         changed = self._rules.set_redirects(redirects)

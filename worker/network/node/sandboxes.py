@@ -143,6 +143,7 @@ class StandaloneSandboxes:
                 await self._overlay.detach(id, network_id=attachment.network_id)
         attached = await self._host.attach(id, desired.attach_options)
         applied = replace(desired, address=attached.address, gateway=attached.gateway)
+        await self._host.set_metadata_access(id, applied.metadata_access, applied.bridge_addresses)
         if applied.link_options != (previous.link_options if previous is not None else LinkOptions()):
             await asyncio.to_thread(
                 apply_link_options, attached.namespace, applied.attach_options.link, applied.link_options

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from pyswarm.common.values.network_address import derive_ipv6
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.model.network_views import Endpoint, NetworkSettings, NetworkViewUpdate, Share
-from pyswarm.proto.model.networks import NetworkTrouble
+from pyswarm.proto.model.networks import MetadataAccess, NetworkTrouble
 from pyswarm.proto.model.standalone import PortBinding
 from pyswarm.worker.network.host.ipam import address6_of
 from pyswarm.worker.network.host.joining import AttachOptions
@@ -92,6 +92,16 @@ class Sandbox(Struct, frozen=True, omit_defaults=True):
     link_options: LinkOptions = LinkOptions()
     loopback6_ports: tuple[PortBinding, ...] = ()
     """The `ports` that were published without an address, and are served at ::1 too."""
+    metadata_access: MetadataAccess = MetadataAccess.KEPT
+
+    @property
+    def bridge_addresses(self) -> tuple[str, ...]:
+        """Its addresses on the default bridge and on local networks."""
+        addresses = [self.address, self.address and address6_of(self.address)]
+        for attachment in self.attachments:
+            if attachment.is_node_local:
+                addresses += [attachment.address, attachment.ipv6_address]
+        return tuple(filter(None, addresses))
 
     @property
     def open_ports(self) -> tuple[PortBinding, ...]:

@@ -9,10 +9,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from pyswarm.common.specs.metadata_access import labelled_access
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import AlreadyExists, FailedPrecondition, InvalidArgument, NotFound
 from pyswarm.proto.model.network_views import NetworkSettings
-from pyswarm.proto.model.networks import BRIDGE, MTU_OPTION
+from pyswarm.proto.model.networks import BRIDGE, MTU_OPTION, MetadataAccess
 from pyswarm.proto.model.objects import Network
 from pyswarm.proto.model.standalone import AttachedNetwork, StandaloneEndpoint, StandaloneSpec
 from pyswarm.worker.network.host.joining import AttachOptions
@@ -122,8 +123,13 @@ def at_start(id: str, spec: StandaloneSpec, requested: Sequence[RequestedEndpoin
         dns_search=container_spec.dns_search,
         has_embedded_dns=bool(attachments),
         link_options=link_options,
+        metadata_access=metadata_access_of(spec),
     )
     return with_attachments(sandbox, attachments, is_on_bridge=bool(options.link))
+
+
+def metadata_access_of(spec: StandaloneSpec) -> MetadataAccess:
+    return labelled_access(spec.container_spec.labels) or MetadataAccess.DENIED
 
 
 def connected(sandbox: Sandbox, spec: StandaloneSpec, requested: RequestedEndpoint) -> Sandbox:

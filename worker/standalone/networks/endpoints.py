@@ -33,6 +33,7 @@ from pyswarm.worker.standalone.networks.attachments import (
     connected,
     link_index,
     linked_by,
+    metadata_access_of,
     names_of,
     with_endpoint,
 )
@@ -286,7 +287,13 @@ class StandaloneNetworks:
                 await network.standalone.put(Sandbox(id, spec.name, network_mode=OF_CONTAINER + other.id))
                 return replace(join_result_of(other, network), shares_with=other.id)
             created = await network.standalone.put(
-                Sandbox(id, spec.name, network_mode=text, attach_options=AttachOptions(link=""))
+                Sandbox(
+                    id,
+                    spec.name,
+                    network_mode=text,
+                    attach_options=AttachOptions(link=""),
+                    metadata_access=metadata_access_of(spec),
+                )
             )
         await self.emit_event("connect", (await self._resolve(spec.endpoints[0])).network, container=id)
         return join_result_of(created, network)

@@ -15,6 +15,7 @@ from pyswarm.common.rpc.identity import Caller
 from pyswarm.manager.core.dispatcher.assignments import (
     affects_assignments,
     changes_logins,
+    changes_metadata_access,
     changes_stop_order,
     replaces_in_place,
 )
@@ -208,7 +209,8 @@ class Dispatcher:
 
     def _route_service(self, event: Event, service: Service, snapshot: Snapshot) -> None:
         """These changes of a service alter its tasks' assignments without an event about the tasks."""
-        if replaces_in_place(event) or changes_logins(event) or changes_stop_order(event):
+        checks = replaces_in_place, changes_logins, changes_metadata_access, changes_stop_order
+        if any(changes(event) for changes in checks):
             for task in snapshot.tasks_of_service(service.id):
                 self._wake(task.node_id)
 

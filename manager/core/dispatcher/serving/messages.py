@@ -64,12 +64,12 @@ class EncodedSpecs:
     """Caches the encoded fields that all tasks of a revision share."""
 
     def __init__(self) -> None:
-        self._cache: dict[tuple[str, int, tuple[str, ...]], pb.TaskAssignment] = {}
+        self._cache: dict[tuple[object, ...], pb.TaskAssignment] = {}
 
     def of(self, assigned: AssignedTask) -> pb.TaskAssignment:
         """Return an assignment without its task. The caller must not modify it."""
         revision = assigned.revision
-        key = (revision.id, revision.version, assigned.in_place)
+        key = (revision.id, revision.version, assigned.in_place, assigned.metadata_access)
         encoded = self._cache.get(key)
         if encoded is None:
             if len(self._cache) >= SPEC_CACHE_SIZE:
@@ -78,6 +78,7 @@ class EncodedSpecs:
                 spec=to_message(revision.task_template, types_pb2.TaskSpec),
                 ports=[to_message(port, types_pb2.PortConfig) for port in revision.ports],
                 service_name=revision.service_name,
+                metadata_access=assigned.metadata_access,
                 merge_images_since=(revision.merge_images_since or revision.created_at)
                 if merges_of(revision.task_template)
                 else 0.0,

@@ -3,10 +3,11 @@
 from msgspec.structs import replace
 
 from pyswarm.common.alerts.catalogue import Subject, new_alert
+from pyswarm.common.specs.metadata_access import METADATA_LABEL
 from pyswarm.common.specs.port_access import ports_left_open
 from pyswarm.common.specs.port_notices import closing_command
 from pyswarm.manager.core.allocator.port_access import why_not_enforceable
-from pyswarm.manager.core.tasks.deferred_defaults import describe_deferred_defaults, noticeable_defaults
+from pyswarm.manager.core.tasks.deferred_defaults import METADATA, describe_deferred_defaults, noticeable_defaults
 from pyswarm.manager.features.alerts.predicates.findings import Findings
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Service
@@ -23,12 +24,18 @@ def deferred_default_alerts(snapshot: Snapshot, _now: float) -> Findings:
 
 
 def _remedy(snapshot: Snapshot, service: Service) -> str:
-    if not ports_left_open(service):
-        return _deploy_remedy(service)
-    closing = f"To close its ports without a restart, run `{closing_command(service)}`."
-    if obstacle := why_not_enforceable(snapshot, service):
-        return f"Its ports stay open for now: {obstacle}. {closing} That works once this is resolved."
-    return f"{closing} {_deploy_remedy(service)}" if noticeable_defaults(service) else closing
+    defaults, sentences = noticeable_defaults(service), []
+    if ports_left_open(service):
+        closing = f"To close its ports without a restart, run `{closing_command(service)}`."
+        if obstacle := why_not_enforceable(snapshot, service):
+            closing = f"Its ports stay open for now: {obstacle}. {closing} That works once this is resolved."
+        sentences.append(closing)
+    if METADATA in defaults:
+        command = f"pyswarm service update --label-add {METADATA_LABEL}=false {service.spec.name}"
+        sentences.append(f"To close the metadata service to it without a restart, run `{command}`.")
+    if defaults:
+        sentences.append(_deploy_remedy(service))
+    return " ".join(sentences)
 
 
 def _deploy_remedy(service: Service) -> str:

@@ -112,7 +112,7 @@ def test_an_upgrade_leaves_the_restart_default_to_the_next_deploy(listeners, def
     world = running(replace(app(), labels={PROJECT_LABEL: "shop"}))
     report(world, listeners=listeners)
     world.migrate()
-    assert world.service("app").deferred_defaults == deferred
+    assert world.service("app").deferred_defaults == (*deferred, "metadata-blocked")
 
     exit_with_1(world)
     assert len(world.running("app")) == 1

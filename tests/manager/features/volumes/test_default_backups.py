@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.api.access.elevation import elevations
 from pyswarm.manager.core.isolation import no_isolation
-from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS, noticeable_defaults
+from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS, METADATA, noticeable_defaults
 from pyswarm.manager.features.alerts.predicates.volumes import volume_alerts
 from pyswarm.manager.features.backups.targets import remove_target
 from pyswarm.manager.features.volumes import requests
@@ -207,11 +207,11 @@ def test_anonymous_volumes_that_the_upgrade_names_wait_for_the_next_deploy_too(w
     world.run(mounting())
     as_of_last_release(world)
     world.migrate()
-    assert noticeable_defaults(world.service("db")) == []
+    assert noticeable_defaults(world.service("db")) == [METADATA]
 
     world.image_volumes = {"db:1": ("/var/lib/db",)}
     world.settle()
-    assert (targets(world), noticeable_defaults(world.service("db"))) == ([], [BACKUPS])
+    assert (targets(world), noticeable_defaults(world.service("db"))) == ([], [BACKUPS, METADATA])
 
 
 def start_backup(world: OperationWorld) -> None:

@@ -12,7 +12,6 @@ from lib.network.routed_node import LAN, NODE, NODE6, RoutedNode
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.networks import Subnet
 from pyswarm.worker.kernel import namespaces
-from pyswarm.worker.network.firewall.firewall import CLOUD_RULES_FILE
 from pyswarm.worker.network.local_bridges import veths
 from pyswarm.worker.standalone.networks.driver_options import NAME_OPTION
 
@@ -43,29 +42,6 @@ def test_a_frame_to_a_link_local_group_address_does_not_bypass_the_rules(node: R
                 service.settimeout(NO_REPLY_SECONDS)
                 with pytest.raises(TimeoutError):
                     service.recv(1)
-
-    node.run(scenario)
-
-
-def test_a_cloud_machines_fence_is_back_no_later_than_the_rules_that_let_replies_in(node: RoutedNode):
-    async def scenario() -> None:
-        async with node.worker():
-            await node.create_network("user")
-            app = await node.start("app", "user")
-            (node.paths.run / CLOUD_RULES_FILE).write_text(
-                "add table ip pyswarm_cloud\nflush table ip pyswarm_cloud\n"
-                "add chain ip pyswarm_cloud forward { type filter hook forward priority -10; }\n"
-                f"add rule ip pyswarm_cloud forward ip daddr {LAN} drop\n"
-            )
-            host = node.networks.host
-
-            def restore_only_local_bridges() -> None:
-                node.command("nft", "flush", "ruleset")
-                host._side.local_bridges.tables.rewrite()
-                assert is_closed(app, LAN, 80, node.lan)
-
-            # Occupying the network's only thread keeps the worker from restoring the other tables meanwhile.
-            await host._run(restore_only_local_bridges)
 
     node.run(scenario)
 
