@@ -49,13 +49,13 @@ def masked_spec(spec: ServiceSpec) -> ServiceSpec:
     return replace(spec, labels=masked_labels(spec.labels), task_template=masked_template(spec.task_template))
 
 
-def masked_template(template: TaskSpec) -> TaskSpec:
+def masked_template(task: TaskSpec) -> TaskSpec:
     log_options = {
         name: HIDDEN if name in SECRET_OPTIONS or _has_url_credentials(text) else text
-        for name, text in template.log_driver.options.items()
+        for name, text in task.log_driver.options.items()
     }
-    log_driver = replace(template.log_driver, options=log_options)
-    return replace(map_containers(template, _masked_container), log_driver=log_driver)
+    log_driver = replace(task.log_driver, options=log_options)
+    return replace(map_containers(task, _masked_container), log_driver=log_driver)
 
 
 def masked_labels(labels: Mapping[str, str]) -> Mapping[str, str]:

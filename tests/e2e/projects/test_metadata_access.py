@@ -6,7 +6,7 @@ import pytest
 from lib.labs.cluster import Cluster
 from lib.projects.project_lab import BUSYBOX, Developer
 
-pytestmark = pytest.mark.thorough
+pytestmark = pytest.mark.long
 
 COMPOSE_FILE = """
 services:
