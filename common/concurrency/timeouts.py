@@ -60,7 +60,7 @@ async def _patched_exit(self: Any, kind: type[BaseException] | None, error: Base
 
 
 class _RepairedTimeout(asyncio.Timeout):  # type: ignore[misc] # final only for type checkers
-    __aenter__ = _patched_enter  # type: ignore[assignment]
+    __aenter__ = _patched_enter
     __aexit__ = _patched_exit  # type: ignore[assignment]
 
 
