@@ -25,14 +25,9 @@ from pyswarm.agent_runtime.progress import stream_progress
 from pyswarm.agent_runtime.volume.copies.store import disk_errors
 from pyswarm.agent_runtime.volume.kept import calls as kept_calls
 from pyswarm.agent_runtime.volume.plugins import Plugins
+from pyswarm.common import previous_release
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.rules.node_support.kernel_support import LAYER_LIMITS, USER_NAMESPACES
-from pyswarm.common.rules.node_support.runtime_features import (
-    KEEPS_FILES,
-    RELAYED_BUILDS,
-    RUNTIME_FEATURES,
-    SETTLES_FILES,
-)
 from pyswarm.common.values.image_reference import ImageReference, parse_reference
 from pyswarm.proto.v1 import runtime_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2_grpc as rpc
@@ -70,7 +65,7 @@ class RuntimeService(rpc.RuntimeServicer):
             cgroup_version=self._cgroup_version,
             kernel=os.uname().release,
             lacks=self._missing_features,
-            features=(*RUNTIME_FEATURES, RELAYED_BUILDS, KEEPS_FILES, SETTLES_FILES),
+            features=(*previous_release.RUNTIME_FEATURES_FOR_AGENTS, previous_release.SETTLES_FILES),
             apparmor=self._apparmor.status(),
             capacity=types.Resources(
                 nano_cpus=len(os.sched_getaffinity(0)) * 1_000_000_000,

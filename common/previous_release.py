@@ -39,6 +39,20 @@ AGENTS_LACK_PATH_ENCRYPTION: Final = True
 CLOUD_TABLE_NAME: Final = "pyswarm_cloud"
 """The nftables table with which its cloud machines block the metadata service for all containers, until they reboot."""
 
+AGENTS_NEED_SUPPORT_FLAG: Final = True
+"""One that uses Docker Engine joins only if the manager's response has `admits_engine_nodes`."""
+
+# One node's daemons. They can differ if pyswarmd was killed before the upgrade, and its successor has adopted some.
+
+RUNTIME_FEATURES_FOR_AGENTS: Final = """
+    create_subpath expand_variables fs_group is_image keeps_files layer_limit_bytes merge_image merge_path
+    relayed_builds run_as_non_root secret_variables seed_image task_directory user_namespace writable
+""".split()  # noqa: SIM905
+"""Its agents refuse to use these fields of a runtime that does not list them in `RuntimeVersion.features`."""
+
+SETTLES_FILES: Final = "settles_files"
+"""Its runtimes lack SettleFiles, and this feature. An ended task's files then stay until its containers are removed."""
+
 # Its clients, as this release's daemons meet them.
 
 CLIENTS_NEED_SUPPORT_FLAGS: Final = True

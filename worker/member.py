@@ -30,7 +30,6 @@ from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.states import Role
 from pyswarm.proto.paths import NodePaths
 from pyswarm.proto.v1 import raft_pb2, raft_pb2_grpc
-from pyswarm.proto.v1.runtime_pb2 import RuntimeVersion
 from pyswarm.proto.v1.usage_pb2 import RestartingContainer
 from pyswarm.worker.agent.agent import Agent
 from pyswarm.worker.agent.describe import declared_node_of, describe_node
@@ -106,7 +105,8 @@ class NativeMember:
         self._declared = declared._replace(engine_labels={**dict(node.labels), **declared.engine_labels})
         self._data_path = data_path
         self._has_new_keys = network.key_rotation.has_new_keys
-        self._runtime, self._runtime_version = runtime, RuntimeVersion()
+        self._runtime = runtime
+        self._runtime_lacks: frozenset[str] | None = None
         self._is_description_stale = asyncio.Event()
         self._role = NodeRole(
             RoleState(Role.MANAGER if node.is_manager else Role.WORKER, node.promotions),
@@ -254,9 +254,9 @@ class NativeMember:
             self._is_description_stale.set()
 
     async def _read_runtime_version(self, *, wait_for_ready: bool | None = None) -> None:
-        old, new = self._runtime_version, await self._runtime.version(wait_for_ready=wait_for_ready)
-        self._runtime_version = new
-        if (old.features, old.lacks) != (new.features, new.lacks):
+        lacks = frozenset((await self._runtime.version(wait_for_ready=wait_for_ready)).lacks)
+        if lacks != self._runtime_lacks:
+            self._runtime_lacks = lacks
             self._is_description_stale.set()
 
     async def _follow_description(self) -> None:
@@ -271,8 +271,8 @@ class NativeMember:
     def _describe(self) -> NodeDescription:
         """Describe the node for a new session."""
         self._is_description_stale.clear()
-        description, runtime = self._describe_with(self._check_data_path()), self._runtime_version
-        features = with_runtime_support(description.features, runtime.features, runtime.lacks)
+        description = self._describe_with(self._check_data_path())
+        features = with_runtime_support(description.features, self._runtime_lacks)
         return self._reboots.describe(replace(description, features=features))
 
     def _check_data_path(self) -> DataPath:

@@ -76,8 +76,6 @@ class Launcher:
         container_id = entry.record.id
         try:
             await self._spawner.connect()
-            if not self._spawner.can_hold_containers:
-                return
             prepared = await self._prepare(entry, held=True)
         except (SwarmError, OSError) as error:
             log.info("failed to prepare a container before its start", container=container_id, error=error)
@@ -226,7 +224,7 @@ class Launcher:
             await self._spawner.connect()
         except (SwarmError, OSError) as error:
             raise CannotStart(f"cannot start the container: {error}", 128, error) from error
-        pauses = self._spawner.accepts_pauses and can_be_held(entry.record.config)
+        pauses = can_be_held(entry.record.config)
         try:
             prepared = await self._prepare(entry, held=pauses)
         except (SwarmError, OSError) as error:

@@ -1,11 +1,9 @@
 """gRPC servicer of the LayerExchange service; `exchange.py` does the work."""
 
 from collections.abc import AsyncIterator
-from contextlib import aclosing
 from typing import Any
 
 from pyswarm.agent_runtime.image.exchange import Exchange
-from pyswarm.proto.errors import OutOfSequence
 from pyswarm.proto.v1 import layers_pb2 as pb
 from pyswarm.proto.v1 import layers_pb2_grpc
 
@@ -25,13 +23,6 @@ class ExchangeService(layers_pb2_grpc.LayerExchangeServicer):
 
     def BeginImage(self, request: pb.BeginImageRequest, context: Any) -> AsyncIterator[pb.BeginImageResponse]:
         return self._exchange.begin(request)
-
-    async def AddLayer(self, request_iterator: AsyncIterator[pb.LayerChunk], context: Any) -> pb.AddLayerResponse:
-        """Used by workers of an earlier release, which send the layer unrequested."""
-        async with aclosing(self._exchange.receive_layer(aiter(request_iterator))) as steps:
-            if not any([step.is_stored async for step in steps]):
-                raise OutOfSequence("another pull has taken over the transfer of the layer", remedy="Send it again.")
-        return pb.AddLayerResponse()
 
     def ReceiveLayer(
         self, request_iterator: AsyncIterator[pb.LayerChunk], context: Any

@@ -44,11 +44,6 @@ _NAME = re.compile(r"\.[\w.]++")
 _WORD = re.compile(r"[$\w.]++")
 _SAMPLES: Final = dict.fromkeys(PLACEHOLDERS, "1" * 25)
 _ADDRESSES: Final = frozenset({".Node.Address", ".Task.Address"})
-_NEWER_FIELD_CHECKS: Final = {
-    ".Task.Ordinal": b'{{if ne .Task.Slot "0"}}{{$_ := .Task.Ordinal}}{{end}}',
-    ".Task.Address": b"{{$_ := .Task.Address}}",
-    ".Node.Address": b"{{$_ := .Node.Address}}",
-}
 _KNOWN_TO_MANAGERS: Final = frozenset(PLACEHOLDERS) - _ADDRESSES - {".Task.Ordinal"}
 
 
@@ -84,20 +79,6 @@ def placeholder_problems(what: str, text: str, *, needs_full_names: bool = False
 def is_template(text: str) -> bool:
     """Whether `text` needs the template engine, which agents of earlier releases do not use for specs."""
     return "{{" in text and not all(_NAME.fullmatch(name.strip()) for name in _inside_braces(text))
-
-
-def with_newer_field_checks(template: bytes) -> bytes:
-    """Prefix a secret's or config's template with actions that print nothing but fail on older agents.
-
-    Those agents lack the ordinal and the addresses. They refuse to print such a field, but treat it as empty in a
-    condition, and would give the task a wrong file.
-    """
-    if b".Ordinal" not in template and b".Address" not in template:
-        return template
-    used = fields_used(template.decode(errors="replace"))
-    # Inside `with .Task`, a field has only the last part of its name.
-    checks = (check for name, check in _NEWER_FIELD_CHECKS.items() if name in used or name[name.rindex(".") :] in used)
-    return b"".join((*checks, template))
 
 
 def escape_placeholders(text: str) -> str:

@@ -30,7 +30,7 @@ class ClusterImagesServicer(StoreServicer, layers_pb2_grpc.ClusterImagesServicer
 
         def push(snapshot: Snapshot) -> Plan:
             if request.only_for_all:
-                decide.check_all_nodes_support(snapshot, offer.architecture, dispatcher.images.legacy_nodes)
+                decide.check_all_nodes_support(snapshot, offer.architecture)
             return decide.push_image(
                 snapshot,
                 request.name,

@@ -33,8 +33,6 @@ class SpecField(NamedTuple):
     """The store format that added the field to its record (manager/store/formats.py)."""
     agent: str = ""
     """The feature that a node must announce to get a task that sets the field. Native agents announce all of them."""
-    runtime: str = ""
-    """The field of `ContainerConfig`, or of its mounts, that carries the setting and that an older runtime ignores."""
     switch: str = ""
     """For a boolean of `ContainerSpec` that Docker lacks: its heading in `service inspect --pretty`.
 

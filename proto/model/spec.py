@@ -95,21 +95,19 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     """In the syntax of mount(8): "mode=1777", "exec"."""
     exclusive: Annotated[bool, SpecField(OPERATOR, since=3)] = False
     """At most one task at a time has the source mounted for writing, whatever the update order."""
-    create_subpath: Annotated[bool, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="create_subpath")] = (
-        False
-    )
+    create_subpath: Annotated[bool, SpecField(OPERATOR, since=3, agent="task-volumes")] = False
     """Create `subpath` if the volume lacks it."""
     in_memory: Annotated[bool, SpecField(OPERATOR, since=3)] = False
     """Make a task volume a tmpfs, limited to `tmpfs_size_bytes` if that is set."""
-    writable: Annotated[bool, SpecField(OPERATOR, since=4, agent="image-mounts", runtime="writable")] = False
+    writable: Annotated[bool, SpecField(OPERATOR, since=4, agent="image-mounts")] = False
     """Give an image mount a copy-on-write layer, which is removed with the container."""
-    seed_image: Annotated[str, SpecField(OPERATOR, since=4, agent="volume-seeds", runtime="seed_image")] = ""
+    seed_image: Annotated[str, SpecField(OPERATOR, since=4, agent="volume-seeds")] = ""
     """The image whose files a `local` volume gets if it is created for this mount. Changing it restarts no task."""
     single_node: Annotated[bool, SpecField(OPERATOR, since=4, agent="single-node-volumes")] = False
     """The `local` volume has one copy in the cluster: all tasks with such a mount of it run on the same node."""
-    merge_image: Annotated[str, SpecField(OPERATOR, since=5, agent="merged-folders", runtime="merge_image")] = ""
+    merge_image: Annotated[str, SpecField(OPERATOR, since=5, agent="merged-folders")] = ""
     """The pinned image whose files the node merges into the `local` volume, at `subpath`, before a task starts."""
-    merge_path: Annotated[str, SpecField(OPERATOR, since=5, agent="merged-folders", runtime="merge_path")] = ""
+    merge_path: Annotated[str, SpecField(OPERATOR, since=5, agent="merged-folders")] = ""
     """The absolute path of the files in a `merge_image` without a manifest: that of a former writable image mount.
 
     The volume also gets what the replica's last task has written in that mount.
@@ -151,7 +149,7 @@ class SecretReference(Struct, frozen=True, omit_defaults=True, gc=False):
     file: Ordinary[FileTarget] = FileTarget()
     variable: Annotated[
         str,
-        SpecField(OPERATOR, since=3, agent="container-variables", runtime="secret_variables"),
+        SpecField(OPERATOR, since=3, agent="container-variables"),
     ] = ""
 
     @property
@@ -262,13 +260,11 @@ class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     """`confinement` and `tuning` are None rather than empty when unused, or older agents would refuse the task."""
     expand_variables: Annotated[
         bool,
-        SpecField(
-            OPERATOR, since=3, agent="container-variables", runtime="expand_variables", switch="Expand Variables"
-        ),
+        SpecField(OPERATOR, since=3, agent="container-variables", switch="Expand Variables"),
     ] = False
     """`$(NAME)` in variables, command and arguments is replaced by that variable's value, as in Kubernetes."""
     run_as_non_root: Annotated[
-        bool, SpecField(OPERATOR, since=3, agent="run-as-non-root", runtime="run_as_non_root", switch="Run As Non-Root")
+        bool, SpecField(OPERATOR, since=3, agent="run-as-non-root", switch="Run As Non-Root")
     ] = False
     """The container does not start if its user, or else the image's, is root."""
     isolation: Annotated[str, SpecField(OPERATOR, since=3, agent="isolation")] = ""
@@ -284,11 +280,9 @@ class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     """For Windows containers: the location of the gMSA credential spec on the node, "file:NAME" or "registry:NAME"."""
     post_start: Annotated[tuple[Hook, ...], SpecField(OPERATOR, since=5, agent="post-start-hooks")] = ()
     """For a task's main container: run in this order after its start. The task runs once all have succeeded."""
-    user_namespace: Annotated[str, SpecField(OPERATOR, since=5, agent="user-namespaces", runtime="user_namespace")] = ""
+    user_namespace: Annotated[str, SpecField(OPERATOR, since=5, agent="user-namespaces")] = ""
     """With AUTO, the container's users, root included, have unprivileged IDs on the node."""
-    layer_limit_bytes: Annotated[
-        int, SpecField(OPERATOR, since=5, agent="layer-limits", runtime="layer_limit_bytes")
-    ] = 0
+    layer_limit_bytes: Annotated[int, SpecField(OPERATOR, since=5, agent="layer-limits")] = 0
     """The most that the container's writable layer may hold; 0 means no limit."""
 
 
@@ -400,7 +394,7 @@ class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     """In the order in which they start, all before the main container. `resources` is the main container's alone."""
     main_container: Annotated[str, SpecField(OPERATOR, since=3, agent="companions")] = ""
     """A name for the main container among its companions."""
-    fs_group: Annotated[str, SpecField(OPERATOR, since=3, agent="task-volumes", runtime="fs_group")] = ""
+    fs_group: Annotated[str, SpecField(OPERATOR, since=3, agent="task-volumes")] = ""
     """The id of a group that all containers join and that may write the volumes. A string, to tell 0 from unset."""
     one_off: Annotated[OneOff | None, SpecField(OPERATOR, since=5, agent="one-off-tasks")] = None
     restarts: Annotated[int, SpecField(OPERATOR, since=8)] = 0
@@ -725,8 +719,8 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 
 _NEWER_VALUES: Final = {
     "FailureAction.RETRY": SpecField(OPERATOR, since=3),
-    "MountType.TASK": SpecField(OPERATOR, since=3, agent="task-volumes", runtime="task_directory"),
-    "MountType.IMAGE": SpecField(OPERATOR, since=4, agent="image-mounts", runtime="is_image"),
+    "MountType.TASK": SpecField(OPERATOR, since=3, agent="task-volumes"),
+    "MountType.IMAGE": SpecField(OPERATOR, since=4, agent="image-mounts"),
 }
 """Enum values that are newer than their field. The field's own declaration decides who may set them."""
 

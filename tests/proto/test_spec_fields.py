@@ -136,19 +136,9 @@ def test_only_what_a_task_holds_declares_an_agent_feature() -> None:
     assert owners <= {each.__name__ for each in nested_types(TaskSpec)}
 
 
-def test_a_new_field_that_reaches_the_runtime_declares_a_runtime_feature() -> None:
-    new = in_released_records(name for name in UNRELEASED if name.startswith(("ContainerSpec.", "Mount.")))
-    new.remove("Mount.single_node")  # the agent leaves it out of the container's config
-    assert [name for name in new if name.partition(".")[2] in RUNTIME_FIELDS and not UNRELEASED[name].runtime] == []
-
-
-def test_a_runtime_feature_names_a_field_of_the_runtime() -> None:
-    assert {field.runtime for field in spec_fields().values() if field.runtime} <= RUNTIME_FIELDS
-
-
 def test_a_switch_is_a_boolean_of_a_container_with_the_same_name_in_the_runtime() -> None:
-    switches = {name: field.runtime for name, field in spec_fields().items() if field.switch}
-    assert switches == {f"ContainerSpec.{name}": name for name in SWITCHES}
+    assert {name for name, field in spec_fields().items() if field.switch} == {f"ContainerSpec.{n}" for n in SWITCHES}
+    assert set(SWITCHES) <= RUNTIME_FIELDS
     assert all(getattr(ContainerSpec(), name) is False for name in SWITCHES)
 
 

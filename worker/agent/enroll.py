@@ -78,8 +78,6 @@ async def enroll(
     )
     async with open_channel(bootstrap, pinned_root_credentials(root_pem.encode())) as channel:
         stub = ca_pb2_grpc.BootstrapStub(channel)
-        if description.runtime:
-            await _check_admits_engine_nodes(stub)
         issued = await _with_retries(lambda: stub.IssueNodeCertificate(request, timeout=30))
     check_issued(issued.certificate_pem, key_pem=key, root_pem=issued.root_ca_pem)
     write_certificates(
@@ -129,15 +127,6 @@ async def _pinned_root(host: str, port: int, address: str, token: JoinToken, clo
             remedy="Use a token and an address of the same cluster: `pyswarm join-token worker` there prints both.",
         )
     return root
-
-
-async def _check_admits_engine_nodes(stub: "ca_pb2_grpc.BootstrapAsyncStub") -> None:
-    request = ca_pb2.GetRootCertificateRequest()
-    if not (await _with_retries(lambda: stub.GetRootCertificate(request, timeout=CONNECT_SECONDS))).admits_engine_nodes:
-        raise FailedPrecondition(
-            "a node that uses Docker Engine cannot join until all managers are upgraded",
-            remedy="Upgrade pyswarm on every manager (`pyswarm node ls` shows their versions), then join again.",
-        )
 
 
 def _check_api_reachable(host: str, port: int) -> None:

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator
 from pyswarm.common.rules.tasks.log_deduplication import LogDeduplicator
 from pyswarm.proto.errors import NotFound, SwarmError, Unavailable
 from pyswarm.proto.v1 import logs_pb2 as pb
-from pyswarm.proto.v1.types_pb2 import LogLines
 from pyswarm.worker.runtime.port import RuntimePort
 
 RETRY_SECONDS = 1.0
@@ -62,9 +61,7 @@ async def read_log(
             async for record in runtime.logs(
                 container_id or task_id, follow=options.follow, tail=tail, since=since, until=options.until
             ):
-                # A runtime of an older version sends a line at a time.
-                single_line = [LogLines(timestamp=record.timestamp, stream=record.stream, data=record.data)]
-                message = pb.LogMessage(task_id=task_id, pieces=record.pieces or single_line, details=record.details)
+                message = pb.LogMessage(task_id=task_id, pieces=record.pieces, details=record.details)
                 unsent = deduplicator.filter_new(message) if options.follow else message
                 if unsent is not None:
                     yield unsent

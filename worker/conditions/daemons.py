@@ -38,8 +38,7 @@ def supervisor_conditions(status: Mapping[str, Any] | None, logs: Path) -> Itera
     elif restart := status.get("restart"):
         yield NodeCondition(RESTART_REQUIRED, restart["message"], restart["remedy"])
     for entry in _daemons(status):
-        # An older pyswarmd does not check whether daemons respond.
-        is_healthy = entry["running"] and entry.get("responding", not entry.get("says"))
+        is_healthy = entry["running"] and entry["responding"]
         if not is_healthy and entry["name"] != WORKER:
             yield _condition(entry["name"], entry, logs)
 

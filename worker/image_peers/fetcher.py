@@ -313,12 +313,6 @@ class _Relay:
                     may_send.set()
                 elif not is_stored:
                     self._on_progress(step.received_bytes, step.is_unpacking)
-        except SwarmError as error:
-            if error.reason != Reason.UNKNOWN_METHOD:
-                raise
-            # During an upgrade, the runtime may still be from an earlier release.
-            await runtime.AddLayer(self._chunks(None))
-            return True
         finally:
             # gRPC reads the chunks in a task of its own, which outlives a call that the runtime has ended.
             self._ended.set()
@@ -326,10 +320,9 @@ class _Relay:
             call.cancel()
         return is_stored
 
-    async def _chunks(self, may_send: asyncio.Event | None) -> AsyncIterator[pb.LayerChunk]:
+    async def _chunks(self, may_send: asyncio.Event) -> AsyncIterator[pb.LayerChunk]:
         yield self._header
-        if may_send is not None:
-            await may_send.wait()
+        await may_send.wait()
         if self._ended.is_set():
             return
         received = 0
@@ -352,7 +345,7 @@ class _Relay:
         if chunk.HasField("resumes_after"):
             layer_log.info("resuming a layer")
         elif chunk.data:
-            layer_log.info("restarting a layer: the peer has it in another compression, or is too old to resume")
+            layer_log.info("restarting a layer: the peer has it in another compression")
 
 
 def _initial_totals(documents: pb.ImageDocuments, missing: Iterable[pb.MissingLayer]) -> PullTotals:

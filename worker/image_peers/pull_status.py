@@ -47,12 +47,7 @@ class PullStatus:
         self._peer = peer
         previous = self._layers.get(progress.layer, pb.PullProgress())
         self._layers[progress.layer] = progress
-        if progress.image_total_bytes:
-            received, self._total_bytes = progress.image_current_bytes, progress.image_total_bytes
-        else:
-            # An older runtime reports only the layers that it has started on.
-            received = self._received_bytes + max(0, progress.current_bytes - previous.current_bytes)
-            self._total_bytes += max(0, progress.total_bytes - previous.total_bytes)
+        received, self._total_bytes = progress.image_current_bytes, progress.image_total_bytes
         if self._stored_bytes is None and progress.status == "Downloading":
             self._stored_bytes = max(0, received - progress.current_bytes)
         if previous.status == "Downloading" and self._received_bytes < received <= self._total_bytes:

@@ -4,13 +4,8 @@ import os
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
+from pyswarm.common import previous_release
 from pyswarm.common.rpc.client import open_unix_channel
-from pyswarm.common.rules.node_support.runtime_features import (
-    KEEPS_FILES,
-    SETTLES_FILES,
-    check_runtime_features,
-    required_runtime_features,
-)
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import Unavailable
 from pyswarm.proto.model.logins import ANONYMOUS, Login
@@ -64,17 +59,10 @@ class RuntimeClient:
         return list((await self.stub.ListImages(pb.ListImagesRequest())).images)
 
     async def create(self, container_id: str, config: pb.ContainerConfig) -> pb.Container:
-        # An older runtime would silently ignore fields that it does not know, so check its features first.
-        if required := required_runtime_features(config):
-            check_runtime_features(required, await self.version())
         request = pb.CreateContainerRequest(id=container_id, config=config)
-        if config.keeps_files and KEEPS_FILES not in (await self.version()).features:
-            request.config.keeps_files, request.config.files_from = False, ""
         return await self.stub.CreateContainer(request, timeout=CREATE_SECONDS)
 
     async def merge_folders(self, container_id: str, *, since: float) -> None:
-        if not since and "merge_image" not in (await self.version()).features:
-            return  # the task has no image, and this runtime has no merge to undo
         request = pb.MergeFoldersRequest(container_id=container_id, since=since)
         await volume_jobs_pb2_grpc.VolumeDataStub(self.channel).MergeFolders(request, timeout=MERGE_SECONDS)
 
@@ -83,7 +71,7 @@ class RuntimeClient:
         return not response.is_source_running
 
     async def settle_files(self, container_id: str, *, discard: bool) -> None:
-        if SETTLES_FILES in (await self.version()).features:
+        if previous_release.SETTLES_FILES in (await self.version()).features:
             request = pb.SettleFilesRequest(id=container_id, discard=discard)
             await self.stub.SettleFiles(request, timeout=TAKE_FILES_SECONDS)
 

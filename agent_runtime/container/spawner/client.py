@@ -123,7 +123,7 @@ class StartFailed(Exception):
 class SpawnerClient:
     """Connection to the spawner. If `native` is true, a new spawner uses the C executor, provided that it was built.
 
-    `on_exit(id, record)` is called for every exit; the record is None if an older spawner only wrote it to disk.
+    `on_exit(id, record)` is called for every exit; the record is None if it is only on disk.
     `on_lost()` is called when the spawner is gone, unless it never answered: the daemon would replace it at once, and
     so start failing spawners in an endless loop.
     """
@@ -145,11 +145,6 @@ class SpawnerClient:
         self._connection: socket.socket | None = None
         self._execs: dict[str, asyncio.Future[int | None]] = {}
         self._terminals: dict[str, asyncio.Future[int | None]] = {}
-        self._can_hold_terminals = False
-        self.can_hold_containers = False
-        """Whether the connected spawner can hold a container until the daemon starts it. Older spawners cannot."""
-        self.accepts_pauses = False
-        self._can_join_pid_namespace = False
         self._starting: dict[str, asyncio.Future[Started]] = {}
         self._barriers: dict[str, StartBarrierHandle] = {}
         self._hello: asyncio.Future[dict[str, Any] | None] | None = None
@@ -191,18 +186,13 @@ class SpawnerClient:
             ) from None
         if hello is None:
             return False
-        if hello["version"] != protocol.VERSION:
+        if hello["version"] != protocol.VERSION or "accepts_pauses" not in hello:
             self._disconnect()
             raise Unavailable(
-                f"the running container monitor (spawner) uses protocol version {hello['version']}, but the "
-                f"runtime daemon needs {protocol.VERSION}",
-                remedy="Stop this node's containers to replace it, or run the version that started it.",
+                "the running container monitor (spawner) was started by a version that this runtime cannot take over",
+                remedy="Reboot this node. Its containers keep running until then, but cannot be managed.",
             )
         self.pid, self.owned = hello["pid"], set(hello["containers"])
-        self._can_hold_terminals = hello.get("holds_terminals", False)
-        self.can_hold_containers = hello.get("hands_over_gates", False)
-        self._can_join_pid_namespace = hello.get("joins_pids", False)
-        self.accepts_pauses = hello.get("accepts_pauses", False)
         return True
 
     @property
@@ -281,12 +271,6 @@ class SpawnerClient:
         TimeoutError after `seconds`.
         """
         await self.connect()
-        if (terminal and not self._can_hold_terminals) or (joins_pid_namespace and not self._can_join_pid_namespace):
-            feature = "share pid namespaces" if joins_pid_namespace else "hold terminals"
-            raise Unavailable(
-                f"the running container monitor (spawner) is too old to {feature}",
-                remedy="Stop this node's containers so that it is replaced by the installed version.",
-            )
         return await self._begin(
             "start",
             container_id,
@@ -322,7 +306,7 @@ class SpawnerClient:
 
     async def terminal(self, container_id: str) -> int | None:
         """Return the master of a container's terminal, or None if the spawner has none. The caller must close it."""
-        if container_id not in self.owned or not self._can_hold_terminals:
+        if container_id not in self.owned:
             return None
         reply = self._terminals.setdefault(container_id, asyncio.get_running_loop().create_future())
         await self._send({"op": "terminal", "id": container_id}, ())

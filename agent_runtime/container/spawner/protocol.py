@@ -23,9 +23,9 @@ daemon -> spawner
 
 
 spawner -> daemon
-    {"event": "hello", "version", "pid", "containers": [id, ...], ...}
-        The first message to every daemon that connects. Features that older spawners lack are set to true:
-        "holds_terminals", "hands_over_gates", "joins_pids", "accepts_pauses".
+    {"event": "hello", "version", "pid", "containers": [id, ...], "accepts_pauses": true}
+        The first message to every daemon that connects. A spawner outlives upgrades, so the daemon refuses one with
+        another version or without that flag, which came later than the version.
     {"event": "held", "id", "record"}
         The child is set up and waiting. `record` is its process.json, to be published before it is released.
         Descriptors: its start barrier, and the socket on which it reports a failure, which execve closes.

@@ -183,8 +183,7 @@ class Spawner:
         self._poll.register(connection, select.EPOLLIN)
         hello = {"event": "hello", "version": protocol.VERSION, "pid": os.getpid()}
         ids = [child.id for child in self._containers.values() if child.directory is not None and not child.is_held]
-        features = dict.fromkeys(("holds_terminals", "hands_over_gates", "joins_pids", "accepts_pauses"), True)
-        self._send_event({**hello, "containers": ids, **features})
+        self._send_event({**hello, "containers": ids, "accepts_pauses": True})
 
     def _disconnect(self) -> None:
         if self._daemon is not None:

@@ -15,15 +15,14 @@ from typing import Any, BinaryIO, cast
 
 from pyswarm.cli.client.builds.ssh_agent import Agent, converse
 from pyswarm.cli.client.local.local_socket import is_served
-from pyswarm.cli.client.local.runtime import CALL_TIMEOUT_SECONDS, CHUNK_BYTES, runtime_channel
+from pyswarm.cli.client.local.runtime import CHUNK_BYTES, runtime_channel
 from pyswarm.cli.settings import Settings
 from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.dockerfile.patterns import walk
 from pyswarm.common.rpc.client import open_unix_channel
-from pyswarm.common.rules.node_support.runtime_features import check_runtime_features
 from pyswarm.proto.errors import FailedPrecondition, Internal, SwarmError, Unavailable
 from pyswarm.proto.v1 import build_pb2 as pb
-from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc, runtime_pb2, runtime_pb2_grpc
+from pyswarm.proto.v1 import build_pb2_grpc, local_pb2, local_pb2_grpc, runtime_pb2
 
 _ENTRIES_PER_MESSAGE = 2000
 _QUEUE_SIZE = 8
@@ -75,10 +74,6 @@ async def build_image(
 ) -> pb.BuildResult:
     """Run a build on this node, passing its progress messages to the callback `hear`. The call has no deadline."""
     async with runtime_channel(settings, starts=True) as channel, AsyncExitStack() as exit_stack:
-        if request.user_namespace:
-            get_version = runtime_pb2_grpc.RuntimeStub(channel).GetVersion
-            version = await get_version(runtime_pb2.GetVersionRequest(), timeout=CALL_TIMEOUT_SECONDS)
-            check_runtime_features(["user_namespace"], version)
         lend_network = partial(_lend_network, settings, offered.network, exit_stack)
         return await serve_build(builder_of(channel).BuildImage, request, offered, hear, lend_network=lend_network)
 

@@ -1,4 +1,6 @@
-"""The entries of `NodeDescription.features` that a task needs, because older agents would run it wrongly (pure).
+"""The entries of `NodeDescription.features` that a task needs, which not every node has (pure).
+
+Nodes that use Docker Engine lack most of them, and during a rolling upgrade a native node lacks the newest.
 
 A feature that a task needs because a field is set is declared with that field (proto/model/fields.py). This module
 adds those that depend on a value. Exclusive mounts have their own filter; see mount_claims.py.
@@ -128,44 +130,35 @@ _NEW_PROBES: Final = frozenset({"HTTPS", "GRPC"})
 class MachineRequirement(NamedTuple):
     """What a task feature needs of the machine. A node without that announces "no-FEATURE": no upgrade would help."""
 
-    runtime_feature: str
     cause: str
     remedy: str
 
 
 MACHINE_REQUIREMENTS: Final = {
     USER_NAMESPACES: MachineRequirement(
-        "user_namespace",
         "user namespaces need Linux 5.19 and must not be turned off",
         "Boot Linux 5.19 or later, check that the sysctl user.max_user_namespaces is not 0, and restart pyswarmd.",
     ),
     LAYER_LIMITS: MachineRequirement(
-        "layer_limit_bytes",
         "layer limits need loop devices and mkfs.ext4",
         "Install e2fsprogs, run `modprobe loop`, and restart pyswarmd.",
     ),
 }
 
 
-def with_runtime_support(
-    features: Sequence[str], runtime_features: Collection[str], lacks: Collection[str]
-) -> tuple[str, ...]:
-    """Return an agent's features without those that its runtime cannot provide, according to its `RuntimeVersion`."""
-    unknown = {name for name, needs in MACHINE_REQUIREMENTS.items() if needs.runtime_feature not in runtime_features}
+def with_runtime_support(features: Sequence[str], lacks: Collection[str] | None) -> tuple[str, ...]:
+    """Return an agent's features without those that its runtime `lacks`, which is None until the runtime answers."""
+    if lacks is None:
+        return tuple(feature for feature in features if feature not in MACHINE_REQUIREMENTS)
+
     unmet = MACHINE_REQUIREMENTS.keys() & lacks
-    return tuple(f"no-{feature}" if feature in unmet else feature for feature in features if feature not in unknown)
+    return tuple(f"no-{feature}" if feature in unmet else feature for feature in features)
 
 
 def unmet_requirements(node: Node, missing: Sequence[str]) -> list[MachineRequirement]:
     """Return the reasons for those of the `missing` features that the node's machine rules out."""
     features = node.description.features
     return [needs for name, needs in MACHINE_REQUIREMENTS.items() if name in missing and f"no-{name}" in features]
-
-
-def predates(node: Node, feature: str) -> bool:
-    """Whether a node lacks a feature that an upgrade would add. False for Engine nodes, which never get these."""
-    description = node.description
-    return bool(description.engine_version) and not description.runtime and feature not in description.features
 
 
 def required_features(revision: Revision) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from typing import Any
 
 from cryptography import x509
 
+from pyswarm.common import previous_release
 from pyswarm.common.clock import Clock
 from pyswarm.common.entropy import Entropy
 from pyswarm.common.log import get_logger
@@ -130,7 +131,7 @@ class BootstrapServicer(_Issuer, ca_pb2_grpc.BootstrapServicer):
         return pb.GetRootCertificateResponse(
             certificate_pem=self._cluster().root_ca.bundle_pem,
             time=self._clock.now(),
-            admits_engine_nodes=True,
+            admits_engine_nodes=previous_release.AGENTS_NEED_SUPPORT_FLAG,
         )
 
     async def IssueNodeCertificate(

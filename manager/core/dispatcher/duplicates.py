@@ -25,7 +25,7 @@ class Verdict(Enum):
 
 
 class Machine(Struct, frozen=True):
-    """What is known of the machine behind a session. An empty field is unknown: older agents have no `instance_id`, and
+    """What is known of the machine behind a session. An empty field is unknown, as for a node that has never connected.
     `source`, the address that its connection comes from, is not stored."""
 
     instance_id: str = ""
@@ -84,9 +84,6 @@ def decide_claim(
     if holder.is_gone or _continues_session(claim, holder):
         return Verdict.ADMIT
     if holder.is_connected:
-        # Older agents cannot prove that they are resuming their own session.
-        if not new.instance_id and not old.instance_id and _is_same_machine(new, old):
-            return Verdict.ADMIT
         return Verdict.REFUSE if has_answered else Verdict.WAIT
     if is_same_instance or _is_same_machine(new, old):
         return Verdict.ADMIT

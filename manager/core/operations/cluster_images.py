@@ -151,20 +151,12 @@ def push_image(
     return Plan(tuple(changes), why=f"{name} was pushed to the cluster")
 
 
-def check_all_nodes_support(snapshot: Snapshot, architecture: str, older: Collection[str]) -> None:
-    """Raise FailedPrecondition when a node could not fetch an image of the cluster, or not run it.
-
-    `older` are the nodes that are too old to fetch from peers. Engine nodes do not count: they get no such task.
-    """
+def check_all_nodes_support(snapshot: Snapshot, architecture: str) -> None:
+    """Raise FailedPrecondition if a node could not run the image. Engine nodes do not count: they get no such task."""
     for node in filter(is_up, snapshot.nodes()):
         if node.description.runtime:
             continue
         node_arch = node.description.platform.architecture
-        if node.id in older:
-            raise FailedPrecondition(
-                f"{node.description.hostname} runs an older version, which cannot fetch images from other nodes",
-                remedy="Upgrade pyswarm on that node.",
-            )
         if node_arch and architecture and oci_architecture(node_arch) != architecture:
             raise FailedPrecondition(
                 f"the image is made for {architecture}, and {node.description.hostname} is {node_arch}",

@@ -9,7 +9,6 @@ import pytest
 import pytest_asyncio
 from lib.runtime.runtime_host import RuntimeHost
 
-from pyswarm.common.rules.node_support.runtime_features import check_runtime_features, required_runtime_features
 from pyswarm.proto.codec.messages import to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.spec import (
@@ -212,10 +211,3 @@ async def test_run_as_non_root_refuses_root(node: Node, user: str, cause: str) -
     with pytest.raises(FailedPrecondition, match=f"run_as_non_root, but .*{cause}. Set user"):
         await node.host.start("root", "true", user=user, run_as_non_root=True)
     assert await node.host.shell("id -u", user="web", run_as_non_root=True) == (0, ["1000"])
-
-
-async def test_a_runtime_that_does_not_list_a_feature_is_refused(node: Node) -> None:
-    required = required_runtime_features(pb.ContainerConfig(fs_group="0", mounts=[types.Mount(create_subpath=True)]))
-    check_runtime_features(required, await node.host.stub.GetVersion(pb.GetVersionRequest()))
-    with pytest.raises(FailedPrecondition, match="older than its agent and lacks fs_group, create_subpath"):
-        check_runtime_features(required, pb.RuntimeVersion(version="0.1"))

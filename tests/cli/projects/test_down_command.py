@@ -307,12 +307,6 @@ def test_a_folder_stays_on_a_node_that_is_too_old_to_retain_it(pyswarm: Any, gal
     assert set(gallery.volumes) == gallery.expected_volumes == {UPLOADS, "shop_archive"}
 
 
-def test_managers_that_would_delete_a_folder_are_not_asked_to(pyswarm: Any, gallery: Shop, monkeypatch) -> None:
-    monkeypatch.setattr(stack_volume_rules, "is_folder_volume", Mock(return_value=False))
-    assert "managers are too old to retain a copy" in pyswarm.fails("down", "--name", "shop", "-v")
-    assert set(gallery.volumes) == {UPLOADS, "shop_archive"}
-
-
 @pytest.mark.parametrize("has_run", [False, True])
 def test_repeating_an_interrupted_removal_names_its_one_copy(pyswarm, gallery: Shop, monkeypatch, has_run) -> None:
     async def interrupted(job: VolumeJob) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from threading import Thread
 from typing import Any, TypeVar
 
+from lib.fakes.control import NoVolumes
 from lib.managers.features import FEATURES
 from lib.managers.strict_failures import StrictFailureLog
 from lib.raft.single_node import SingleNodeConsensus
@@ -36,7 +37,7 @@ from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
 from pyswarm.proto.model.objects import Node, Task, TaskStatus
 from pyswarm.proto.model.states import NodeState, TaskState
-from pyswarm.proto.v1 import control_pb2_grpc, needs_pb2_grpc, networks_pb2_grpc
+from pyswarm.proto.v1 import control_pb2_grpc, needs_pb2_grpc, networks_pb2_grpc, volumes_pb2_grpc
 
 T = TypeVar("T")
 
@@ -107,6 +108,7 @@ class LiveManager:
         served: list[AddServicer] = [
             lambda s: control_pb2_grpc.add_ControlServicer_to_server(control, s),
             lambda s: networks_pb2_grpc.add_NetworksServicer_to_server(networks, s),
+            lambda s: volumes_pb2_grpc.add_VolumesServicer_to_server(NoVolumes(), s),
         ]
         if serves_needs:
             needs = NeedsServicer(self.store, PathQueries(lambda *_: False, SYSTEM_ENTROPY), FEATURES)

@@ -66,6 +66,7 @@ class Leader:
         self.failure_log: FailureLog = StrictFailureLog()
         self._group = group
         self._running: list[asyncio.Task[None]] = []
+        self._lines: dict[str, AgentSession] = {}
 
     async def write(self, *objects: Object) -> None:
         """Store the objects, whatever is there."""
@@ -120,7 +121,9 @@ class Leader:
         node = self.store.view.node(node_id)
         assert node is not None
         description_message = to_message(description or node.description, types_pb2.NodeDescription)
-        line = AgentSession(node_id)
+        if (previous := self._lines.get(node_id)) is not None:  # the same agent, not a clone
+            opening = {"previous_session_id": previous.session_id, "previous_requests": 2**32, **opening}
+        self._lines[node_id] = line = AgentSession(node_id)
         line.send(
             pb.SessionRequest(open=pb.OpenSessionRequest(description=description_message, kinds=kinds, **opening))
         )

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 from ipaddress import IPv4Address
 
-from lib.network.expected_views import ALL_KINDS, a_peer_node, a_service_on, an_overlay, with_aliases
+from lib.network.expected_views import a_peer_node, a_service_on, an_overlay, with_aliases
 from lib.shapes.parts import TASKS_OF_A_NODE, Work, replicas, shape, snapshot_of
 from lib.specs.builders import a_revision
 from msgspec.structs import replace
@@ -57,7 +57,7 @@ def _followed(snapshot: Snapshot, changes: Sequence[Change]) -> Work:
     later, events = snapshot.step(changes, version=snapshot.version + 1)
 
     def follow() -> object:
-        table, sessions = NetworkTable(), [SentNetworks(node.id, ALL_KINDS) for node in snapshot.nodes()]
+        table, sessions = NetworkTable(), [SentNetworks(node.id) for node in snapshot.nodes()]
         list(table.fill(snapshot))
         updates = [session.catch_up(table) for session in sessions]
         table.follow(events, later)

@@ -9,7 +9,6 @@ import pytest
 
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rpc.server import serve_unix
-from pyswarm.common.rules.node_support.runtime_features import RELAYED_BUILDS
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied
 from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2, runtime_pb2_grpc, types_pb2
 from pyswarm.proto.v1 import relay_pb2 as pb
@@ -51,11 +50,8 @@ def test_privileges_are_refused(fields: dict[str, Any]) -> None:
 class EchoingRuntime(runtime_pb2_grpc.RuntimeServicer, build_pb2_grpc.BuilderServicer):
     """Asks for a secret with query 2, and fails with the number of the first reply."""
 
-    def __init__(self, features: list[str]) -> None:
-        self._features = features
-
     async def GetVersion(self, request: Any, context: Any) -> runtime_pb2.RuntimeVersion:
-        return runtime_pb2.RuntimeVersion(features=self._features)
+        return runtime_pb2.RuntimeVersion()
 
     async def BuildImage(self, inputs: Any, context: Any) -> AsyncIterator[build_pb2.BuildOutput]:
         inputs = aiter(inputs)
@@ -64,11 +60,8 @@ class EchoingRuntime(runtime_pb2_grpc.RuntimeServicer, build_pb2_grpc.BuilderSer
         raise FailedPrecondition(f"first reply: {(await anext(inputs)).answer.number}")
 
 
-@pytest.mark.parametrize(("features", "outcome"), [([RELAYED_BUILDS], "first reply: 2"), ([], "older version")])
-async def test_the_client_answers_only_its_own_queries_and_only_on_a_current_runtime(
-    tmp_path_factory: pytest.TempPathFactory, features: list[str], outcome: str
-) -> None:
-    socket, runtime, outbox = tmp_path_factory.mktemp("r") / "s", EchoingRuntime(features), Outbox()
+async def test_the_client_answers_only_its_own_queries(tmp_path_factory: pytest.TempPathFactory) -> None:
+    socket, runtime, outbox = tmp_path_factory.mktemp("r") / "s", EchoingRuntime(), Outbox()
     server = await serve_unix(
         socket,
         [
@@ -91,7 +84,7 @@ async def test_the_client_answers_only_its_own_queries_and_only_on_a_current_run
                 worker_socket=Path(socket),
                 fetch_image=lambda _: asyncio.sleep(0),
             )
-            with pytest.raises(FailedPrecondition, match=outcome):
+            with pytest.raises(FailedPrecondition, match="first reply: 2"):
                 await operations.build(pb.RemoteBuild(), client(), outbox)
     finally:
         await server.stop(None)
@@ -100,7 +93,7 @@ async def test_the_client_answers_only_its_own_queries_and_only_on_a_current_run
 async def test_a_build_waits_for_the_runtime_of_a_node_that_has_just_booted(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    socket, runtime = tmp_path_factory.mktemp("r") / "s", EchoingRuntime([])
+    socket, runtime = tmp_path_factory.mktemp("r") / "s", EchoingRuntime()
 
     async def client() -> AsyncIterator[pb.RelayInput]:
         yield pb.RelayInput()
@@ -115,7 +108,7 @@ async def test_a_build_waits_for_the_runtime_of_a_node_that_has_just_booted(
             socket, [lambda server: runtime_pb2_grpc.add_RuntimeServicer_to_server(runtime, server)]
         )
         try:
-            with pytest.raises(FailedPrecondition, match="older version"):  # only the runtime can have said so
+            with pytest.raises(PermissionDenied, match="does not serve the method"):  # only the runtime can say so
                 await build
         finally:
             await server.stop(None)

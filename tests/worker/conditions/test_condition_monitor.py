@@ -113,8 +113,7 @@ def test_each_daemon_has_the_condition_that_fits_its_role(
     assert [each.type for each in supervisor_conditions({"daemons": [{"name": daemon, **state}]}, LOGS)] == types
 
 
-def test_an_older_supervisor_raises_nothing_and_a_silent_one_does() -> None:
-    assert not list(supervisor_conditions({"daemons": [{"name": "pyswarm-runtime", "running": True}]}, LOGS))
+def test_a_silent_supervisor_raises_a_condition() -> None:
     assert [each.type for each in supervisor_conditions(None, LOGS)] == [DAEMON_DEGRADED]
 
 

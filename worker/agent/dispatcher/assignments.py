@@ -2,18 +2,17 @@
 
 During a cluster upgrade, managers may request something that this node does not know yet, such as a new mount type.
 Only that task is rejected; all others run.
-
-Older managers have no `Assignment` message: they list tasks, secrets and configs in separate fields.
 """
 
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import Any, Final
 
 from msgspec import Struct
 
 from pyswarm.common.log import get_logger
+from pyswarm.common.upgrade_paths import unsupported_upgrade
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.proto.codec.messages import check_understood, from_message
 from pyswarm.proto.errors import InvalidArgument
@@ -76,6 +75,10 @@ class AssignmentUpdate(Struct, frozen=True):
 
 
 def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
+    """Raises FailedPrecondition for a message of the first release, which would read as "remove all tasks"."""
+    if message.first_release_tasks:
+        raise unsupported_upgrade("the leader")
+
     tasks: list[AcceptedTask] = []
     parse_errors: dict[str, str] = {}
     needs: dict[str, dict[str, object]] = {kind: {} for kind in DEPENDENCY_PARSERS}
@@ -90,7 +93,9 @@ def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
             network_updates[kind].append(item)
         else:
             needs[kind][item.id] = DEPENDENCY_PARSERS[kind](item)
-    is_complete, withdrawn = message.type == pb.AssignmentsMessage.COMPLETE, tuple(_withdrawn_items(message))
+
+    is_complete = message.type == pb.AssignmentsMessage.COMPLETE
+    withdrawn = tuple((item.kind, item.id) for item in message.withdrawn)
     return AssignmentUpdate(
         is_complete=is_complete,
         tasks=tuple(tasks),
@@ -110,8 +115,6 @@ def read_assignments(message: pb.AssignmentsMessage) -> AssignmentUpdate:
 
 def _assigned(message: pb.AssignmentsMessage) -> Iterator[tuple[str, Any]]:
     """Yield the kind and the message of each assigned item."""
-    yield from (("payload", payload) for payload in message.payloads)
-    yield from (("task", task) for task in message.update)
     for assignment in map(_unpacked, message.assigned):
         kind = assignment.WhichOneof("what")
         if kind is None:
@@ -124,12 +127,6 @@ def _assigned(message: pb.AssignmentsMessage) -> Iterator[tuple[str, Any]]:
 
 def _unpacked(assignment: pb.Assignment) -> pb.Assignment:
     return pb.Assignment.FromString(zlib.decompress(assignment.packed)) if assignment.packed else assignment
-
-
-def _withdrawn_items(message: pb.AssignmentsMessage) -> Iterable[tuple[str, str]]:
-    yield from (("task", id) for id in message.remove_task_ids)
-    yield from (("payload", id) for id in message.remove_payload_ids)
-    yield from ((item.kind, item.id) for item in message.withdrawn)
 
 
 def _parse_task(update: pb.TaskAssignment) -> AcceptedTask:

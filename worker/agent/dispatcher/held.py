@@ -1,8 +1,7 @@
 """The digests of the assignments that this agent holds, with which it resumes its next session (no I/O).
 
 The leader computes them (manager/core/dispatcher/resume.py). They are kept only in memory: a new process has no secrets
-or logins, and needs the complete set. An older leader sends no digests, so the next session also starts with the
-complete set.
+or logins, and needs the complete set.
 """
 
 from collections.abc import Collection, Mapping

@@ -1,6 +1,6 @@
 """Report network state within one session: receipts for applied updates, connectivity problems, the floating address.
 
-None is sent unless the managers request it, which older ones never do. None blocks tasks or heartbeats.
+None is sent unless the managers request it. None blocks tasks or heartbeats.
 """
 
 import asyncio

@@ -15,7 +15,6 @@ import grpc.aio
 from pyswarm.common.concurrency.exception_groups import first_error
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.rpc.relay import STREAM_ID_KEY
-from pyswarm.common.rules.node_support.runtime_features import RELAYED_BUILDS
 from pyswarm.common.validation.host_settings import UNPRIVILEGED_ULIMITS
 from pyswarm.proto.errors import FailedPrecondition, Internal, InvalidArgument, PermissionDenied, SwarmError
 from pyswarm.proto.v1 import (
@@ -75,7 +74,7 @@ class ImageOperations:
     async def build(self, build: pb.RemoteBuild, inputs: Inputs, outbox: Outbox) -> None:
         """`build.stack` comes from the managers. Raises SwarmError."""
         request = trusted_request(build)
-        await self._check_runtime(with_user_namespace=request.user_namespace)
+        await self._wait_for_runtime()
         try:
             async with AsyncExitStack() as cleanup:
                 result = await self._run_build(request, inputs, outbox, cleanup)
@@ -91,7 +90,7 @@ class ImageOperations:
                 if message.input.close:
                     return
 
-        await self._check_runtime()
+        await self._wait_for_runtime()
         loaded = await self._exchange.LoadUnnamedImages(chunks())
         if not all(image.name for image in loaded.images):
             raise InvalidArgument(
@@ -100,17 +99,11 @@ class ImageOperations:
             )
         await self._store(loaded.images, outbox)
 
-    async def _check_runtime(self, *, with_user_namespace: bool = False) -> None:
-        """An older runtime would ignore `is_relayed` or `user_namespace`, and build as root of this node."""
-        # After a boot, the node is ready before its runtime listens.
-        version = await runtime_pb2_grpc.RuntimeStub(self._runtime).GetVersion(
+    async def _wait_for_runtime(self) -> None:
+        """After a boot, the node is ready before its runtime listens."""
+        await runtime_pb2_grpc.RuntimeStub(self._runtime).GetVersion(
             runtime_pb2.GetVersionRequest(), timeout=_RUNTIME_START_SECONDS, wait_for_ready=True
         )
-        if not {RELAYED_BUILDS, *["user_namespace"] * with_user_namespace}.issubset(version.features):
-            raise FailedPrecondition(
-                "the runtime on the build node is an older version, which cannot build or load images for a client",
-                remedy="Restart pyswarmd on that node to finish its upgrade.",
-            )
 
     async def _run_build(
         self, request: build_pb2.BuildRequest, inputs: Inputs, outbox: Outbox, cleanup: AsyncExitStack

@@ -58,7 +58,7 @@ def container_config(
         env=(*spec.env, *_resource_variables(member.generic)),
         hostname=hostname,
         labels=labels,
-        # The agent enforces `exclusive`, and the scheduler `single_node`; an older runtime would refuse the fields.
+        # The agent enforces `exclusive`, and the scheduler `single_node`. The runtime needs neither.
         mounts=tuple(replace(mount, exclusive=False, single_node=False) for mount in (*spec.mounts, *files)),
         # The node's DNS server forwards unknown names to the service's own DNS servers.
         dns_servers=(EMBEDDED_DNS_ADDRESS,) if joined.has_embedded_dns else spec.dns_servers,

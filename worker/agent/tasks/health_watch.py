@@ -140,5 +140,5 @@ class HealthWatch:
         except Unavailable:
             raise
         except SwarmError as error:
-            # The container has just exited, or the runtime is an older version; neither harms the task.
+            # The container has just exited, which does not harm the task.
             log.debug("failed to report container health", task=self._record.task_id, reason=error.message)

@@ -57,7 +57,6 @@ class _PathCheck:
         # A raw IPv6 socket delivers no IP header.
         self._udp_offset = _IPV4_HEADER_BYTES if receiver.family == socket.AF_INET else 0
         attach_word_filter(receiver, offset=self._udp_offset + _UDP_HEADER.size, value=int.from_bytes(MAGIC[:4]))
-        # Managers do not store the local address while one of them is of an earlier release.
         address = query.own.local_address or query.own.data_address
         sender.bind((address if is_assigned(address) else "", 0))
 

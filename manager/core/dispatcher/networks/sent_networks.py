@@ -35,25 +35,15 @@ NOTHING: Final = PendingUpdate()
 class SentNetworks:
     """The network state that one session has sent. A new instance has sent nothing."""
 
-    def __init__(self, node_id: str, kinds: Collection[str], held: Mapping[str, int] | None = None) -> None:
-        """`kinds` are the assignment kinds that the agent supports. `held` are the digests of what it has from earlier
-        sessions, by `item_key`; None if it cannot resume a session.
-        """
+    def __init__(self, node_id: str, held: Mapping[str, int] = {}) -> None:
+        """`held` are the digests of what the agent has from earlier sessions, by `item_key`."""
         self._node_id = node_id
-        self._kinds = kinds
         self._sent_role: LocalNodeInfo | None = None
         self._sent: dict[str, tuple[Topic, int]] = {}
-        self._wants_digests = held is not None
         self._resume_digests = {
-            id: digest
-            for key, digest in (held or {}).items()
-            if key == item_key(_kind(id := key.partition("/")[2]), id)
+            id: digest for key, digest in held.items() if key == item_key(_kind(id := key.partition("/")[2]), id)
         }
         """The digests from earlier sessions, by topic id. Cleared by the first update."""
-
-    @property
-    def supports_networks(self) -> bool:
-        return "place" in self._kinds
 
     def must_wait(self, table: NetworkTable) -> bool:
         """Whether nothing may be sent now: the node counts as lost, so the views lack the endpoints of its own tasks.
@@ -66,7 +56,7 @@ class SentNetworks:
         """Return the part of the table's current state that the node has not received, and record it as sent."""
         node = table.snapshot.node(self._node_id)
         held, self._resume_digests = self._resume_digests, {}
-        if not self.supports_networks or node is None or (place := data_path_role_of(node, table.snapshot)) is None:
+        if node is None or (place := data_path_role_of(node, table.snapshot)) is None:
             return PendingUpdate(withdrawn=_withdrawals(held)) if held else NOTHING
         chunks: list[Chunk] = []
         digests: dict[str, int] = {}
@@ -78,7 +68,7 @@ class SentNetworks:
             else:
                 missed = topic.since_digest(held.pop(topic.id)) if topic.id in held else topic.full_state()
             chunks += missed
-            if missed and self._wants_digests:
+            if missed:
                 digests[item_key(_kind(topic.id), topic.id)] = topic.digest
             self._sent[topic.id] = (topic, topic.version)
             topic.up_to_date.add(self._node_id)
@@ -86,7 +76,7 @@ class SentNetworks:
         return PendingUpdate(place if is_new else None, tuple(chunks), _withdrawals([*sent, *held]), digests)
 
     def _topics(self, table: NetworkTable) -> list[Topic]:
-        return [topic for topic in table.topics.subscribed_by(self._node_id) if _kind(topic.id) in self._kinds]
+        return list(table.topics.subscribed_by(self._node_id))
 
 
 def _withdrawals(topic_ids: Collection[str]) -> tuple[tuple[str, str], ...]:

@@ -40,10 +40,10 @@ class Assigner:
         session_id: str,
         kinds: Collection[str],
         layers_port: int = 0,
-        held: Mapping[str, int] | None = None,
+        held: Mapping[str, int] = {},
     ) -> None:
         """`kinds` are the assignment kinds that the agent supports; `layers_port` is where it serves images to peers.
-        `held` are the digests of what it has from earlier sessions; None if it cannot resume a session.
+        `held` are the digests of what it has from earlier sessions.
         """
         self._dispatcher = dispatcher
         self._node_id = node_id
@@ -56,7 +56,7 @@ class Assigner:
         self.sent = Assignments()
         self.woken = asyncio.Event()
         """Set while there may be something to send."""
-        self._sent_networks = SentNetworks(node_id, kinds, held)
+        self._sent_networks = SentNetworks(node_id, held)
         self._resume_digests = held
         """The digests of what the agent has from earlier sessions. Cleared once the first message is built."""
         self._sequence = 0
@@ -104,18 +104,12 @@ class Assigner:
         networks, session = self._dispatcher.networks, (self._node_id, self._session_id)
         stop = self._dispatcher.listen(self._node_id, self._on_wake)
         networks.releases.opened(*session)
-        if not self._sent_networks.supports_networks:
-            networks.release(networks.releases.closed(*session))
-        if "image" in self._kinds:
-            self._images = self._dispatcher.images.opened(self._node_id, self._layers_port)
-        else:
-            self._dispatcher.images.legacy_nodes.add(self._node_id)
+        self._images = self._dispatcher.images.opened(self._node_id, self._layers_port)
         try:
             yield
         finally:
             stop()
-            if self._images is not None:
-                self._dispatcher.images.closed(self._images)
+            self._dispatcher.images.closed(self._images)
             networks.release(networks.releases.closed(*session))
 
     def next_message(self) -> PendingMessage | None:
@@ -158,7 +152,7 @@ class Assigner:
                 stored_statuses=stored_statuses(self.sent.tasks.values()),
             )
             self._resume_digests = {}
-        if self._resume_digests is not None and message.changed:
+        if message.changed:
             message = replace(message, digests=digests_of(message.changed))
         return message
 

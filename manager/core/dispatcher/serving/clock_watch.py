@@ -45,13 +45,10 @@ class ClockWatch:
         return validity[1] if validity is not None else None
 
     def opened(self, caller: Caller, time: float) -> None:
-        """A node has opened a session; `time` is 0 if its agent is too old to send one."""
+        """A node has opened a session, at `time` by its own clock."""
         self._certificates[caller.node_id] = (caller.issued_at, caller.expires_at)
         self._grace_until.pop(caller.node_id, None)
         self.note_time(caller.node_id, time)
-        if not time and caller.node_id in self._tracker.skews:  # an old agent would never clear it
-            self._tracker.forget(caller.node_id)
-            self._node_writer.observe_condition(caller.node_id, CLOCK_SKEW, None)
 
     def note_time(self, node_id: str, time: float) -> None:
         if time and math.isfinite(time):

@@ -4,6 +4,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from pyswarm.common.upgrade_paths import is_too_old, unsupported_upgrade
 from pyswarm.manager.core.dispatcher.conditions import Conditions, sanitize_conditions
 from pyswarm.manager.core.dispatcher.networks.data_paths import sanitize_data_path
 from pyswarm.manager.store.formats import SINCE, has_older_managers
@@ -21,7 +22,8 @@ _NEW_FIELDS: Final = tuple(name for name in NodeDescription.__struct_fields__ if
 
 
 def description_in(request: ca_pb2.IssueNodeCertificateRequest | dispatcher_pb2.OpenSessionRequest) -> NodeDescription:
-    """Return the description in a request. Raises InvalidArgument when the request is too large.
+    """Return the description in a request. Raises InvalidArgument when the request is too large, and
+    FailedPrecondition when the agent is too old.
 
     Of a join request, only the basic facts are kept; the node sends the rest when it opens a session. They include
     `runtime`, so that a Docker Engine node is never promoted.
@@ -34,7 +36,11 @@ def description_in(request: ca_pb2.IssueNodeCertificateRequest | dispatcher_pb2.
             f"the node description has {size:,} bytes; the limit is {DESCRIPTION_BYTES_MAX:,}",
             remedy="Give the node fewer, or shorter, labels and generic resources in its config.toml.",
         )
+
     description = from_message(request.description, NodeDescription)
+    if is_too_old(description.engine_version):
+        raise unsupported_upgrade("this node", description.engine_version)
+
     if not isinstance(request, dispatcher_pb2.OpenSessionRequest):
         return NodeDescription(
             hostname=description.hostname,

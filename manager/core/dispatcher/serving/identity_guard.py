@@ -13,7 +13,7 @@ import grpc
 import grpc.aio
 
 from pyswarm.common.clock import Clock
-from pyswarm.common.heartbeat_timing import DUPLICATE_BACKOFF, REFUSED_BACKOFF
+from pyswarm.common.heartbeat_timing import DUPLICATE_BACKOFF
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.instance import DUPLICATE_REMEDY
 from pyswarm.common.rpc.identity import Caller, current_caller, host_of
@@ -40,8 +40,6 @@ log = get_logger(__name__)
 FORGET_SECONDS: Final = 3 * DUPLICATE_BACKOFF.cap_seconds
 """A duplicate that has not retried for this long is considered gone."""
 
-FORGET_OLDER_AGENT_SECONDS: Final = REFUSED_BACKOFF.cap_seconds + FORGET_SECONDS
-"""Older agents mistake the refusal for their removal, and retry less often."""
 
 DUPLICATES_MAX: Final = 64
 """How many addresses of duplicates are remembered for one node."""
@@ -215,8 +213,7 @@ class IdentityGuard:
         is_new = machine.source not in duplicates
         if is_new and len(duplicates) >= DUPLICATES_MAX:
             return
-        seconds = FORGET_SECONDS if machine.instance_id else FORGET_OLDER_AGENT_SECONDS
-        duplicates[machine.source] = self._clock.monotonic() + seconds
+        duplicates[machine.source] = self._clock.monotonic() + FORGET_SECONDS
         self._has_duplicates.set()
         if is_new:
             log.warning("refused a machine with a duplicate node identity", node=node_id, source=machine.source)

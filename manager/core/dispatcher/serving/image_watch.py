@@ -52,8 +52,6 @@ class ImageWatch:
         self._clock = clock
         self._wake = wake
         self._sessions: dict[str, ImageSession] = {}
-        self.legacy_nodes: set[str] = set()
-        """Nodes whose last session did not support image assignments."""
         self.backup_source: pb.ImageSource | None = None
         """Where this manager serves the images in the backup targets."""
         self.images_in_backup: Collection[str] = ()
@@ -95,7 +93,6 @@ class ImageWatch:
         is_reachable = node is not None and bool(node.status.addr) and 0 < port < 1 << 16
         architecture = node.description.platform.architecture if node is not None else ""
         self._sessions[node_id] = session = ImageSession(node_id, port if is_reachable else 0, architecture)
-        self.legacy_nodes.discard(node_id)
         self.recheck_holders()
         return session
 

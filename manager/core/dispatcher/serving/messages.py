@@ -1,6 +1,6 @@
 """Encode assignment messages. A spec is encoded once for all tasks of a service, and large sets are split into parts.
 
-An agent is sent only the assignment kinds that it supports. An older agent declares none and gets the legacy fields.
+An agent is sent only the assignment kinds that it supports.
 """
 
 import zlib
@@ -11,7 +11,6 @@ from google.protobuf.message import Message
 from msgspec import Struct
 
 from pyswarm.common.specs.storage.image_mounts import merges_of
-from pyswarm.common.template.placeholders import with_newer_field_checks
 from pyswarm.common.values.required_volume import RequiredVolume
 from pyswarm.manager.core.dispatcher.assignments import AssignedTask, AssignmentDiff
 from pyswarm.manager.core.dispatcher.networks.sent_networks import NOTHING, PendingUpdate
@@ -88,9 +87,7 @@ class EncodedSpecs:
 
 
 def _payload(id: str, content: Secret | Config) -> pb.Payload:
-    if content.spec.template_driver:
-        return pb.Payload(id=id, data=with_newer_field_checks(content.spec.data), is_template=True)
-    return pb.Payload(id=id, data=content.spec.data)
+    return pb.Payload(id=id, data=content.spec.data, is_template=bool(content.spec.template_driver))
 
 
 def _volume(id: str, content: str | RequiredVolume) -> pb.RetainedVolume:
@@ -132,11 +129,8 @@ ENCODERS: Final[Mapping[str, Callable[[str, Any], Message]]] = {
 def assignments_messages(
     pending: PendingMessage, specs: EncodedSpecs, kinds: Collection[str]
 ) -> Iterator[pb.SessionResponse]:
-    """Yield the parts of a message, encoding each on demand.
-
-    `kinds` are the assignment kinds that the agent supports; empty for an older agent.
-    """
-    for part in _parts(pending, specs, _AssignmentWriter(frozenset(kinds)) if kinds else _LegacyAssignmentWriter()):
+    """Yield the parts of a message, encoding each on demand. `kinds` are those that the agent supports."""
+    for part in _parts(pending, specs, kinds):
         message = part.assignments
         message.type = pb.AssignmentsMessage.COMPLETE if pending.is_complete else pb.AssignmentsMessage.INCREMENTAL
         message.applies_to, message.results_in = pending.sequence - 1, pending.sequence
@@ -149,41 +143,15 @@ def assignments_messages(
         yield part
 
 
-def _encode_network_update(update: NetworkViewUpdate | MeshViewUpdate, *, may_pack: bool = True) -> bytes:
+def _encode_network_update(update: NetworkViewUpdate | MeshViewUpdate) -> bytes:
     """Return a serialized message with only this update. Concatenated messages parse as one with all updates."""
     if isinstance(update, MeshViewUpdate):
         assignment = pb.Assignment(mesh=to_message(update, networks_pb2.MeshViewUpdate))
     else:
         assignment = pb.Assignment(network=to_message(update, networks_pb2.NetworkViewUpdate))
-    if may_pack and len(plain := assignment.SerializeToString()) >= COMPRESS_BYTES_MIN:
+    if len(plain := assignment.SerializeToString()) >= COMPRESS_BYTES_MIN:
         assignment = pb.Assignment(packed=zlib.compress(plain))
     return pb.AssignmentsMessage(assigned=[assignment]).SerializeToString()
-
-
-class _AssignmentWriter:
-    """Writes into messages for an agent that knows `kinds`."""
-
-    def __init__(self, kinds: Collection[str]) -> None:
-        self.kinds = kinds
-
-    def add(self, message: pb.AssignmentsMessage, kind: str) -> Any:
-        """Add an entry of that kind to the message and return it, to be filled in."""
-        return getattr(message.assigned.add(), kind)
-
-    def withdraw(self, message: pb.AssignmentsMessage, kind: str, id: str) -> None:
-        message.withdrawn.add(kind=kind, id=id)
-
-
-class _LegacyAssignmentWriter:
-    """Writes into messages for an older agent that does not support `Assignment`."""
-
-    kinds: Collection[str] = ("task", "payload")
-
-    def add(self, message: pb.AssignmentsMessage, kind: str) -> Any:
-        return message.update.add() if kind == "task" else message.payloads.add()
-
-    def withdraw(self, message: pb.AssignmentsMessage, kind: str, id: str) -> None:
-        (message.remove_task_ids if kind == "task" else message.remove_payload_ids).append(id)
 
 
 def _continued(part: pb.SessionResponse) -> pb.SessionResponse:
@@ -191,14 +159,12 @@ def _continued(part: pb.SessionResponse) -> pb.SessionResponse:
     return part
 
 
-def _parts(
-    pending: PendingMessage, specs: EncodedSpecs, agent: _AssignmentWriter | _LegacyAssignmentWriter
-) -> Iterator[pb.SessionResponse]:
+def _parts(pending: PendingMessage, specs: EncodedSpecs, kinds: Collection[str]) -> Iterator[pb.SessionResponse]:
     changed, networks = pending.changed, pending.networks
     part, tasks = pb.SessionResponse(), 0
     if networks.place is not None:
-        agent.add(part.assignments, "place").CopyFrom(to_message(networks.place, networks_pb2.LocalNodeInfo))
-    may_pack, size, fresh_bytes = "packed" in agent.kinds, 0, 0
+        part.assignments.assigned.add(place=to_message(networks.place, networks_pb2.LocalNodeInfo))
+    size, fresh_bytes = 0, 0
     updates: list[bytes] = []
     for chunk in networks.chunks:
         if fresh_bytes >= NETWORK_BYTES_PER_PART or size >= DEPENDENCY_BYTES_PER_PART:
@@ -206,38 +172,34 @@ def _parts(
             updates, size, fresh_bytes = [], 0, 0
             yield _continued(part)
             part = pb.SessionResponse()
-        is_cached = may_pack and chunk.is_encoded
-        # Cache only the compressed form: every released agent that supports network updates can decompress them.
-        if may_pack:
-            update = chunk.encoded(_encode_network_update)
-        else:
-            update = _encode_network_update(chunk.build_update(), may_pack=False)
+        is_cached = chunk.is_encoded
+        update = chunk.encoded(_encode_network_update)
         updates.append(update)
         size += len(update)
         fresh_bytes += 0 if is_cached else len(update)
     part.assignments.MergeFromString(b"".join(updates))
     for dependency in changed.needs:
-        if dependency.kind not in agent.kinds:
+        if dependency.kind not in kinds:
             continue
         encoded = ENCODERS[dependency.kind](dependency.id, dependency.content)
         if size and size + encoded.ByteSize() > DEPENDENCY_BYTES_PER_PART:
             yield _continued(part)
             part, size = pb.SessionResponse(), 0
-        agent.add(part.assignments, dependency.kind).CopyFrom(encoded)
+        getattr(part.assignments.assigned.add(), dependency.kind).CopyFrom(encoded)
         size += encoded.ByteSize()
     for assigned in changed.update:
         if tasks == TASKS_PER_PART:
             yield _continued(part)
             part, tasks = pb.SessionResponse(), 0
-        assignment = agent.add(part.assignments, "task")
+        assignment = part.assignments.assigned.add().task
         assignment.CopyFrom(specs.of(assigned))
         assignment.task.CopyFrom(to_message(assigned.task, types_pb2.Task))
         tasks += 1
     for task_id in changed.remove:
-        agent.withdraw(part.assignments, "task", task_id)
+        part.assignments.withdrawn.add(kind="task", id=task_id)
     for kind, id in (*changed.remove_needs, *networks.withdrawn):
-        if kind in agent.kinds:
-            agent.withdraw(part.assignments, kind, id)
+        if kind in kinds:
+            part.assignments.withdrawn.add(kind=kind, id=id)
     yield part
 
 

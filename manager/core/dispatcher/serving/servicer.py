@@ -130,7 +130,7 @@ class _PendingSession:
         finally:
             opening.cancel()  # no effect on a finished task
         if isinstance(opening.exception(), DuplicateIdentity):
-            # Sent as a message, because an older manager that forwards the stream drops the error's type.
+            # The agent drops its tasks on this message, and on no error alone.
             yield pb.SessionResponse(session=pb.SessionMessage(is_duplicate=True))
         opening.result()
 

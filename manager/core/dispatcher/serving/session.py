@@ -41,7 +41,7 @@ class Session:
         self._holder = holder
         self._id = holder.session_id
         self._end = end
-        held = dict(opening.held.digests) if opening.HasField("held") else None
+        held = dict(opening.held.digests)
         self._assigner = Assigner(
             dispatcher, caller.node_id, self._id, frozenset(opening.kinds), opening.layers_port, held
         )

@@ -4,7 +4,8 @@ import asyncio
 import fcntl
 import os
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -34,10 +35,10 @@ class FakeSpawner:
     def _on_exit(self, container_id: str, _ended: ExitRecord | None) -> None:
         self.ended.put_nowait(container_id)
 
-    async def connect(self, *containers: str) -> None:
+    async def connect(self, *containers: str, features: Mapping[str, bool] = {"accepts_pauses": True}) -> None:
         connecting = asyncio.create_task(self.client.connect())
         self.connection, _ = await asyncio.to_thread(self._listener.accept)
-        self.send(event="hello", version=protocol.VERSION, pid=1, containers=containers)
+        self.send(event="hello", version=protocol.VERSION, pid=1, containers=containers, **features)
         await connecting
 
     def send(self, **message: object) -> None:
@@ -136,3 +137,9 @@ async def test_a_spawner_that_exits_without_accepting_counts_as_none(tmp_path: P
         await client.connect(may_start=may_start)
     assert (client.pid is not None, losses) == (may_start, [])
     client.close()
+
+
+async def test_a_spawner_that_cannot_be_taken_over_is_refused(tmp_path: Path) -> None:
+    fake = FakeSpawner(tmp_path)
+    with closing(fake), pytest.raises(Unavailable, match="Reboot this node"):
+        await fake.connect("old", features={})

@@ -195,14 +195,12 @@ async def _begin(world: StreamsWorld) -> GrpcCall:
     return (await _begin_image(world))[0]
 
 
-for _name in ("LayerExchange.AddLayer", "LayerExchange.ReceiveLayer"):
-
-    @recipe(_name)
-    async def _send_layer(world: StreamsWorld, name: str = _name) -> GrpcCall:
-        image, digest = await _begin_image(world)
-        call = GrpcCall(world, "runtime", name)
-        call.cleanup.callback(image.close)
-        return await call.start({"digest": digest}, *_upload())
+@recipe("LayerExchange.ReceiveLayer")
+async def _send_layer(world: StreamsWorld) -> GrpcCall:
+    image, digest = await _begin_image(world)
+    call = GrpcCall(world, "runtime", "LayerExchange.ReceiveLayer")
+    call.cleanup.callback(image.close)
+    return await call.start({"digest": digest}, *_upload())
 
 
 # -- the runtime: volumes

@@ -66,7 +66,7 @@ def test_unusable_addresses_are_refused(address: str, message: str) -> None:
 @pytest.mark.parametrize(
     ("nodes", "message"),
     [
-        ([a_peer_node(1)], "older version"),
+        ([a_peer_node(1)], "or there are none"),
         ([candidate(1, HOLDER), candidate(2, HOLDER)], "2 nodes hold"),
         ([candidate(1, HOLDER, state=NodeState.DOWN), candidate(2)], "no ready node holds"),
         ([candidate(1, FloatingStatus(problem="keepalived exited"))], "keepalived exited"),

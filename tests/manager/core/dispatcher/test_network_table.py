@@ -5,7 +5,6 @@ from collections.abc import Collection
 
 import pytest
 from lib.network.expected_views import (
-    ALL_KINDS,
     a_data_path,
     a_peer_node,
     a_service_on,
@@ -71,9 +70,9 @@ class Cluster:
         self.woken |= self.table.topics.take_woken() | self.table.topics.take_deferred()
         return stops
 
-    def send(self, node_id: str, kinds: Collection[str] = ALL_KINDS) -> PendingUpdate:
+    def send(self, node_id: str) -> PendingUpdate:
         is_new = node_id not in self.sessions
-        update = self.sessions.setdefault(node_id, SentNetworks(node_id, kinds)).catch_up(self.table)
+        update = self.sessions.setdefault(node_id, SentNetworks(node_id)).catch_up(self.table)
         self.views[node_id] = apply_updates(
             self.views.get(node_id, Views()), [update_from(update, is_complete=is_new)]
         )[0]
@@ -272,12 +271,6 @@ def test_startup_steps_and_tasks_without_networks_wake_no_session():
     cluster.write(in_state(T2, TaskState.STARTING), placed("p", plain, "n1"))
     assert cluster.write(placed("p", plain, "n1", desired=TaskState.SHUTDOWN)) == []
     assert not cluster.woken
-
-
-def test_an_agent_is_sent_only_the_kinds_that_it_names():
-    cluster = Cluster(WEB, FRONT, T1, T2)
-    assert not cluster.send("n1", ("task", "payload"))
-    assert [chunk.build_update().id for chunk in cluster.send("n2", ("place", "network")).chunks] == ["net"]
 
 
 def test_the_mesh_is_not_sent_while_no_port_is_published():

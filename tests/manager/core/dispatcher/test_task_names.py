@@ -6,7 +6,6 @@ from ipaddress import ip_address
 
 import pytest
 from lib.network.expected_views import (
-    ALL_KINDS,
     a_peer_node,
     a_service_on,
     an_overlay,
@@ -70,14 +69,13 @@ def waiting(number: int, *, slot: int = 1) -> Task:
 class Client:
     """A store, its leader, and a task on node n1 that looks names up."""
 
-    def __init__(self, *objects: Object, is_older_agent: bool = False) -> None:
+    def __init__(self, *objects: Object) -> None:
         own = task(99, service=CLIENT, node="n1")
         nodes = map(a_peer_node, (1, 2, 3))
         services = (CLIENT, a_revision(CLIENT), DB, a_revision(DB))
         self.snapshot = Snapshot.of(a_cluster(), an_overlay(), *nodes, *services, own, *objects, version=1)
         self.table, self.views = NetworkTable(), Views()
-        self._session, self._zone = SentNetworks("n1", ALL_KINDS), Zone()
-        self._is_older_agent = is_older_agent
+        self._session, self._zone = SentNetworks("n1"), Zone()
         list(self.table.fill(self.snapshot))
         self._receive()
 
@@ -105,17 +103,11 @@ class Client:
     def _receive(self) -> None:
         self.views, changes = apply_updates(self.views, [update_from(self._session.catch_up(self.table))])
         for record in entries.records_of_changes(changes):
-            if self._is_older_agent and isinstance(record, records.Service):
-                record = record._replace(ready_aliases=(), task_aliases=())
             self._zone.apply(records.from_line(records.to_lines([record])))
 
 
-any_agent = pytest.mark.parametrize("is_older_agent", [False, True], ids=["current agent", "older agent"])
-
-
-@any_agent
-def test_a_ready_alias_follows_the_ready_tasks_and_the_service_keeps_its_virtual_ip(is_older_agent: bool):
-    client = Client(task(2), task(3, slot=2, state=TaskState.STARTING), is_older_agent=is_older_agent)
+def test_a_ready_alias_follows_the_ready_tasks_and_the_service_keeps_its_virtual_ip():
+    client = Client(task(2), task(3, slot=2, state=TaskState.STARTING))
     assert (client.hosts("db-ready"), client.hosts("db")) == ([2], [254])
     client.write(task(3, slot=2))
     assert client.hosts("db-ready") == [2, 3]
@@ -123,20 +115,18 @@ def test_a_ready_alias_follows_the_ready_tasks_and_the_service_keeps_its_virtual
     assert client.hosts("db-ready") == [3]
 
 
-@any_agent
-def test_task_aliases_resolve_from_a_tasks_assignment_on(is_older_agent: bool):
-    client = Client(task(2), task(3, slot=2, state=TaskState.ASSIGNED), is_older_agent=is_older_agent)
+def test_task_aliases_resolve_from_a_tasks_assignment_on():
+    client = Client(task(2), task(3, slot=2, state=TaskState.ASSIGNED))
     assert (client.hosts("db-0.db"), client.hosts(f"db-1.{DOMAIN}")) == ([2], [3])
     assert client.hosts("shop_db-all") == [2, 3]
     assert client.hosts("standby") == [3]
 
 
-@any_agent
 @pytest.mark.parametrize(
     "ending", [task(2, state=TaskState.SHUTDOWN), a_peer_node(2, state=NodeState.DOWN)], ids=["stopped", "node lost"]
 )
-def test_a_slots_names_pass_to_the_waiting_replacement_when_the_old_task_is_gone(ending: Object, is_older_agent: bool):
-    client, names = Client(task(2), is_older_agent=is_older_agent), ("db-0", "db-0.db", f"db-0.{DOMAIN}")
+def test_a_slots_names_pass_to_the_waiting_replacement_when_the_old_task_is_gone(ending: Object):
+    client, names = Client(task(2)), ("db-0", "db-0.db", f"db-0.{DOMAIN}")
     client.write(task(2, desired=TaskState.SHUTDOWN), waiting(3))
     assert [client.hosts(name) for name in names] == [[2]] * 3
     assert client.hosts("shop_db-all") == [2, 3]

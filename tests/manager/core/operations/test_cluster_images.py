@@ -130,13 +130,11 @@ def test_an_image_is_not_removed_from_under_a_service() -> None:
     assert decide.remove_images(Snapshot.of(KEPT), "app:1").changes
 
 
-def test_a_push_is_rejected_by_default_with_older_nodes_or_other_architectures() -> None:
+def test_a_push_is_rejected_by_default_with_other_architectures() -> None:
     snapshot = Snapshot.of(*NODES)
-    decide.check_all_nodes_support(snapshot, "amd64", older={"gone"})
-    with pytest.raises(FailedPrecondition, match="b runs an older version"):
-        decide.check_all_nodes_support(snapshot, "amd64", older={"b"})
+    decide.check_all_nodes_support(snapshot, "amd64")
     with pytest.raises(FailedPrecondition, match="made for arm64"):
-        decide.check_all_nodes_support(snapshot, "arm64", older=())
+        decide.check_all_nodes_support(snapshot, "arm64")
 
 
 def short_of_space(node_id: str, condition: str = "DiskLow") -> Node:

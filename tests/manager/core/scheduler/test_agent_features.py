@@ -13,7 +13,6 @@ from pyswarm.common.rules.node_support.agent_features import (
     required_features,
     with_runtime_support,
 )
-from pyswarm.common.rules.node_support.runtime_features import RUNTIME_FEATURES
 from pyswarm.manager.api.explain.verdicts import node_groups, remedies
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.snapshot import Snapshot
@@ -126,18 +125,18 @@ def test_a_task_that_is_tied_to_an_older_node_waits_there() -> None:
 
 
 @pytest.mark.parametrize(
-    ("runtime_features", "lacks", "cause", "remedy"),
+    ("lacks", "cause", "remedy"),
     [
-        (RUNTIME_FEATURES, ["swap"], "", ""),
-        (RUNTIME_FEATURES, ["user-namespaces"], "need Linux 5.19", "user.max_user_namespaces"),
-        (RUNTIME_FEATURES, ["layer-limits"], "need loop devices and mkfs.ext4", "Install e2fsprogs"),
-        ((), [], "agent too old", "restart its pyswarmd"),
+        (["swap"], "", ""),
+        (["user-namespaces"], "need Linux 5.19", "user.max_user_namespaces"),
+        (["layer-limits"], "need loop devices and mkfs.ext4", "Install e2fsprogs"),
+        (None, "agent too old", "restart its pyswarmd"),
     ],
 )
 def test_a_task_waits_for_a_runtime_and_a_machine_that_can_isolate_it(
-    runtime_features: tuple[str, ...], lacks: list[str], cause: str, remedy: str
+    lacks: list[str] | None, cause: str, remedy: str
 ) -> None:
-    features = with_runtime_support(TASK_FEATURES, runtime_features, lacks)
+    features = with_runtime_support(TASK_FEATURES, lacks)
     node = replace(OLD, description=replace(OLD.description, features=features))
     service = a_service("web", container=ContainerSpec(user_namespace="auto", layer_limit_bytes=1 << 30))
     revision = a_revision(service)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -51,7 +51,6 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
         self.sessions = 0
         self.in_line = 0
         """How often a node is notified that it is queued before its session opens."""
-        self.is_older = False
         """It sends assignments like managers that have no Assignment message."""
         self.period = 60.0
         self.beats = 0
@@ -96,7 +95,7 @@ class Dispatcher(dispatcher_pb2_grpc.DispatcherServicer):
             if isinstance(message, pb.SessionMessage):
                 yield pb.SessionResponse(session=message)
             else:
-                yield pb.SessionResponse(assignments=message if self.is_older else as_today(message))
+                yield pb.SessionResponse(assignments=message)
 
     async def _answers(self, requests: AsyncIterator[pb.SessionRequest]) -> AsyncIterator[pb.SessionResponse]:
         async for request in requests:
@@ -247,47 +246,42 @@ def assigned(*ids: str) -> list[pb.TaskAssignment]:
     return [pb.TaskAssignment(task=to_message(task, types_pb2.Task), spec=spec) for task in tasks]
 
 
-def as_today(older: pb.AssignmentsMessage) -> pb.AssignmentsMessage:
-    """Return the same message as managers of this version send it to an agent of this version."""
-    needs = [pb.Assignment(payload=payload) for payload in older.payloads]
-    tasks = [pb.Assignment(task=task) for task in older.update]
-    gone = [pb.Withdrawal(kind="task", id=id) for id in older.remove_task_ids]
-    gone += [pb.Withdrawal(kind="payload", id=id) for id in older.remove_payload_ids]
-    today = pb.AssignmentsMessage(assigned=[*needs, *tasks], withdrawn=gone)
-    today.type, today.is_continued = older.type, older.is_continued
-    today.applies_to, today.results_in = older.applies_to, older.results_in
-    return today
+def assignments(ids: tuple[str, ...], payloads: tuple[str, ...]) -> list[pb.Assignment]:
+    needs = [pb.Assignment(payload=pb.Payload(id=id, data=b"x")) for id in payloads]
+    return [*needs, *(pb.Assignment(task=task) for task in assigned(*ids))]
 
 
 def complete(*ids: str, payloads: tuple[str, ...] = ()) -> pb.AssignmentsMessage:
-    return pb.AssignmentsMessage(
-        type=pb.AssignmentsMessage.COMPLETE,
-        results_in=1,
-        update=assigned(*ids),
-        payloads=[pb.Payload(id=id, data=b"x") for id in payloads],
-    )
+    return pb.AssignmentsMessage(type=pb.AssignmentsMessage.COMPLETE, results_in=1, assigned=assignments(ids, payloads))
 
 
-def incremental(after: int, *ids: str, remove: tuple[str, ...] = (), **of_payloads: Any) -> pb.AssignmentsMessage:
+def incremental(
+    after: int,
+    *ids: str,
+    remove: tuple[str, ...] = (),
+    payloads: tuple[str, ...] = (),
+    remove_payloads: tuple[str, ...] = (),
+    assigned: Sequence[pb.Assignment] = (),
+    wants_receipt: bool = False,
+) -> pb.AssignmentsMessage:
+    withdrawn = [pb.Withdrawal(kind="task", id=id) for id in remove]
+    withdrawn += [pb.Withdrawal(kind="payload", id=id) for id in remove_payloads]
     return pb.AssignmentsMessage(
         type=pb.AssignmentsMessage.INCREMENTAL,
         applies_to=after,
         results_in=after + 1,
-        update=assigned(*ids),
-        remove_task_ids=remove,
-        **of_payloads,
+        assigned=[*assigned, *assignments(ids, payloads)],
+        withdrawn=withdrawn,
+        wants_receipt=wants_receipt,
     )
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_secrets_arrive_before_their_tasks_and_are_removed_after_them(world: SessionHarness, is_older: bool):
-    """Swarm mistake 44. Also while an older manager leads."""
-    world.dispatcher.is_older = is_older
+async def test_secrets_arrive_before_their_tasks_and_are_removed_after_them(world: SessionHarness):
+    """Swarm mistake 44."""
     world.dispatcher.scripts[1].put_nowait(complete("t1", payloads=("key",)))
     await world.until_reported("t1", TaskState.RUNNING)
-    new = [pb.Payload(id="site", data=b"x")]
     world.dispatcher.scripts[1].put_nowait(
-        incremental(1, "t2", remove=("t1",), payloads=new, remove_payload_ids=["key"])
+        incremental(1, "t2", remove=("t1",), payloads=("site",), remove_payloads=("key",))
     )
     await world.until_reported("t2", TaskState.RUNNING)
     assert world.trace == ["keep key", "assign t1", "take site", "assign t2", "forget t1", "drop key"]
@@ -346,8 +340,8 @@ async def test_a_task_with_fields_from_a_newer_manager_is_rejected_without_endin
     await world.until_reported("t1", TaskState.RUNNING)
     world.dispatcher.scripts[1].put_nowait(None)
     everything = complete("t1", "t2", "t3")
-    for update in everything.update[:2]:
-        update.spec.container_spec.MergeFromString(newer_fields)
+    for assignment in everything.assigned[:2]:
+        assignment.task.spec.container_spec.MergeFromString(newer_fields)
     world.dispatcher.scripts[2].put_nowait(everything)
     await world.until_reported("t2", TaskState.REJECTED)
     await world.until_reported("t3", TaskState.RUNNING)
@@ -465,7 +459,6 @@ async def test_a_queued_node_does_not_reopen_its_session(world: SessionHarness):
 
 
 async def test_a_receipt_is_sent_once_updates_are_applied_and_no_task_waits_for_that(world: SessionHarness):
-    world.dispatcher.is_older = True  # messages go as they are written here
     world.network.is_in_force.clear()
     update = incremental(
         1, assigned=[pb.Assignment(network=networks_pb2.NetworkViewUpdate(id="front"))], wants_receipt=True
@@ -484,7 +477,6 @@ async def test_network_problems_are_reported_when_they_change_and_only_to_manage
     world: SessionHarness, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(network_reporter, "POLL_SECONDS", 0.001)
-    world.dispatcher.is_older = True
     world.problems = (NetworkTrouble("w1 does not hear m1"),)
     world.dispatcher.scripts[1].put_nowait(complete("t1"))
     await world.until_reported("t1", TaskState.RUNNING)

@@ -59,8 +59,8 @@ def has_condition(leader: Leader) -> bool:
 @on_a_virtual_clock
 @pytest.mark.parametrize(
     ("original_id", "copy_id", "address"),
-    [("a", "b", COPY), ("a", "a", COPY), ("a", "b", ORIGINAL), ("", "", COPY), ("a", "", COPY), ("", "b", COPY)],
-    ids=["a disk", "a snapshot", "behind one NAT", "older agents", "an older copy", "an older original"],
+    [("a", "b", COPY), ("a", "a", COPY), ("a", "b", ORIGINAL)],
+    ids=["a disk", "a snapshot", "behind one NAT"],
 )
 async def test_a_copy_is_refused_and_the_live_node_keeps_its_session(original_id: str, copy_id: str, address: str):
     async with running(instance_id=original_id) as (leader, original):

@@ -84,11 +84,3 @@ async def test_a_logout_withdraws_the_clusters_login():
         await leader.write(CLUSTER)
         await time_passes()
         assert agent.logins.to_try(OTHER_IMAGE) == (ANONYMOUS,)
-
-
-@on_a_virtual_clock
-async def test_an_older_agent_gets_its_task_without_the_login():
-    async with a_leader() as leader:
-        agent = await connected(leader, "n1", kinds=("task", "payload"))
-        assert agent.task_updates == 1
-        assert OWN.password.encode() not in agent.received

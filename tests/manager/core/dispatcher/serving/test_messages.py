@@ -1,4 +1,4 @@
-"""Assignment messages: current and older agents are sent the same content, each in its own format."""
+"""Assignment messages: the agent reads what the leader encodes."""
 
 import pytest
 from lib.specs.builders import a_revision, a_service, a_task
@@ -15,6 +15,7 @@ from pyswarm.manager.core.dispatcher.serving.messages import (
     assignments_messages,
 )
 from pyswarm.proto.codec.messages import to_message
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import Endpoint, NetworkViewUpdate
 from pyswarm.proto.model.objects import Config, Secret
 from pyswarm.proto.model.spec import ConfigSpec, SecretSpec
@@ -34,9 +35,6 @@ CHANGED = AssignmentDiff(
     remove_needs=(("payload", "s2"),),
 )
 
-RELEASED = {1, 2, 3, 4, 5, 6, 7, 8}
-"""The members of AssignmentsMessage that an agent knows which knows no Assignment."""
-
 
 def reassembled(changed: AssignmentDiff, kinds: tuple[str, ...]) -> pb.AssignmentsMessage:
     """Return what an agent puts together from the parts."""
@@ -51,7 +49,7 @@ def read(changed: AssignmentDiff, kinds: tuple[str, ...]) -> AssignmentUpdate:
 
 
 @pytest.mark.parametrize("tasks_in_a_part", [1, 100])
-def test_an_agent_of_either_version_is_sent_the_same(monkeypatch: pytest.MonkeyPatch, tasks_in_a_part: int):
+def test_the_parts_of_a_message_have_all_of_it(monkeypatch: pytest.MonkeyPatch, tasks_in_a_part: int):
     monkeypatch.setattr(messages, "TASKS_PER_PART", tasks_in_a_part)
     today = read(CHANGED, KINDS)
     assert [accepted.task.id for accepted in today.tasks] == ["t1", "t2", "t3"]
@@ -66,11 +64,11 @@ def test_an_agent_of_either_version_is_sent_the_same(monkeypatch: pytest.MonkeyP
         "depends_on": {},
     }
     assert today.withdrawn == (("task", "t4"), ("payload", "s2"))
-    assert read(CHANGED, ()) == today
 
 
-def test_an_older_agent_is_sent_no_field_that_it_does_not_know():
-    assert {member.number for member, _ in reassembled(CHANGED, ()).ListFields()} <= RELEASED
+def test_tasks_in_the_encoding_of_the_first_release_are_not_taken_for_an_empty_set():
+    with pytest.raises(FailedPrecondition, match="the leader is too old"):
+        read_assignments(pb.AssignmentsMessage.FromString(b"\x22\x00"))
 
 
 def test_an_agent_is_sent_only_the_kinds_that_it_supports():
@@ -85,7 +83,7 @@ def test_every_kind_of_assignment_survives_encoding_and_decoding():
     assert set(KINDS) - {"place", "network", "mesh", "packed"} == {"task", *DEPENDENCY_PARSERS} == {"task", *ENCODERS}
 
 
-def test_updates_of_many_endpoints_are_compressed_to_a_third_for_agents_that_can_unpack_them():
+def test_updates_of_many_endpoints_are_compressed_to_a_third():
     ids = [SYSTEM_ENTROPY.new_id() for _ in range(201)]
     endpoints = [Endpoint(f"10.0.0.{n}", n, id, f"web.{n}.{id}", service_id=ids[0]) for n, id in enumerate(ids[1:])]
     update = NetworkViewUpdate("net", endpoints=tuple(endpoints))
@@ -93,5 +91,3 @@ def test_updates_of_many_endpoints_are_compressed_to_a_third_for_agents_that_can
     (part,) = assignments_messages(due, EncodedSpecs(), KINDS)
     assert read_assignments(part.assignments).networks.networks == (update,)
     assert part.ByteSize() < to_message(update, networks_pb2.NetworkViewUpdate).ByteSize() / 3
-    (plain,) = assignments_messages(due, EncodedSpecs(), set(KINDS) - {"packed"})
-    assert [each.WhichOneof("what") for each in plain.assignments.assigned] == ["network"]

@@ -298,13 +298,11 @@ async def test_a_task_without_networks_and_ports_is_stopped_at_once():
 
 
 @on_a_virtual_clock
-@pytest.mark.parametrize("is_older", [False, True], ids=["its session ends", "it knows no networks"])
-async def test_no_task_waits_for_a_node_that_cannot_send_a_receipt(is_older: bool):
+async def test_no_task_waits_for_a_node_whose_session_has_ended():
     async with a_leader() as leader:
-        own, other = await connected(leader, "n1"), await connected(leader, "n2", kinds=() if is_older else ALL_KINDS)
+        own, other = await connected(leader, "n1"), await connected(leader, "n2")
         await change(leader, stopped(T1))
-        if not is_older:
-            other.line.life.cancel()
+        other.line.life.cancel()
         await own.send_receipt()
         assert own.must_stop("t1")
 

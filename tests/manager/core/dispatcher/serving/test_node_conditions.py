@@ -77,7 +77,7 @@ async def test_since_is_the_leaders_and_survives_a_new_leader_and_a_new_message(
         await time_passes(1.0)
         await connect(leader, conditions=conditions(DISK_FULL, MEMORY_PRESSURE, message="worse"))
         assert since_by_type(leader)[DISK_FULL] == first < since_by_type(leader)[MEMORY_PRESSURE] < 1e9
-        await connect(leader)  # also an older agent, which reports none
+        await connect(leader)
         assert since_by_type(leader) == {}
 
 
@@ -93,9 +93,6 @@ async def test_an_agent_neither_sets_nor_clears_what_the_leader_observes():
         assert list(since_by_type(leader)) == [CLOCK_SKEW, DISK_FULL]
         await connect(leader, time=1e9)
         assert list(since_by_type(leader)) == [CLOCK_SKEW]
-        await connect(leader)  # an older agent sends no time, so nothing else would ever clear it
-        await time_passes(0.5)
-        assert since_by_type(leader) == {}
 
 
 @on_a_virtual_clock

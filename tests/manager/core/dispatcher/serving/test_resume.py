@@ -80,7 +80,6 @@ class RecordingAgent:
         self.task_statuses: dict[str, TaskStatus] = {}
         self.updates: list[AssignmentUpdate] = []
         self.reported: list[str] = []
-        self.is_leader_older = False
         self.problems: tuple[NetworkTrouble, ...] = ()
         self.reporter = Reporter()
         self.pool = DirectPool(leader, "n1", lambda: rng.uniform(0, 0.05) if rng else 0.01)
@@ -146,8 +145,6 @@ class RecordingAgent:
 
     def _on_request(self, request: pb.SessionRequest) -> None:
         self.reported += [report.task_id for report in request.reports.reports]
-        if self.is_leader_older and request.HasField("open"):
-            request.open.ClearField("held")
 
 
 @asynccontextmanager
@@ -258,25 +255,6 @@ async def test_a_live_task_that_the_agent_has_lost_is_sent_again():
 
 
 @on_a_virtual_clock
-async def test_an_older_leader_and_the_one_after_it_exchange_everything():
-    async with after_a_session() as (_, agent):
-        for agent.is_leader_older in (True, False):
-            assert (await agent.reconnect()).is_complete
-            assert agent.reported == ["own"]
-        assert not (await agent.reconnect()).is_complete
-
-
-@on_a_virtual_clock
-async def test_an_older_agent_is_sent_no_digests():
-    async with leader_of(OBJECTS) as leader:
-        await leader.lead()
-        messages: list[pb.AssignmentsMessage] = []
-        await leader.open("n1", messages.append)
-        await time_passes()
-        assert [(message.type, len(message.digests)) for message in messages] == [(pb.AssignmentsMessage.COMPLETE, 0)]
-
-
-@on_a_virtual_clock
 async def test_after_a_gap_the_next_session_starts_with_the_complete_set():
     async with after_a_session() as (_, agent):
 
@@ -357,7 +335,6 @@ async def test_resumed_state_equals_complete_state_after_cuts_new_leaders_and_re
                     elif draw < 0.82:
                         agent.pool.cut()
                     elif draw < 0.9:
-                        agent.is_leader_older = rng.random() < 0.15
                         await leader.lead()
                     elif draw < 0.96:
                         backups.append(backup_of(leader))

@@ -26,7 +26,7 @@ from pyswarm.manager.core.dispatcher.serving.servicer import DispatcherServicer
 from pyswarm.manager.store.changes import Change, Create, Delete, Update
 from pyswarm.manager.store.store import Store
 from pyswarm.manager.store.writer import Writer
-from pyswarm.proto.errors import InvalidArgument, PermissionDenied, Unavailable
+from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, PermissionDenied, Unavailable
 from pyswarm.proto.model.objects import ManagerStatus, NodeDescription, Stack, TaskStatus
 from pyswarm.proto.model.states import NodeState, Role, TaskState
 from pyswarm.proto.v1 import dispatcher_pb2 as pb
@@ -51,8 +51,13 @@ class AgentStream:
         while (request := await self._outgoing.get()) is not None:
             yield request
 
-    async def open(self) -> None:
-        self.send(pb.SessionRequest(open=pb.OpenSessionRequest()))
+    def resume(self, previous: "AgentStream | None") -> None:
+        """Ask for a session, as the agent of `previous` and not as its clone."""
+        opening = pb.OpenSessionRequest(previous_session_id=previous and previous.session_id, previous_requests=2**32)
+        self.send(pb.SessionRequest(open=opening))
+
+    async def open(self, previous: "AgentStream | None" = None) -> None:
+        self.resume(previous)
         self.session_id = (await self.read()).session.session_id
 
     def send(self, *requests: pb.SessionRequest) -> None:
@@ -150,7 +155,7 @@ async def test_each_heartbeat_response_carries_the_heartbeat_period(leader: Lead
 async def test_a_session_ends_when_another_one_of_the_node_opens_and_its_requests_no_longer_count(leader: Leader):
     await leader.agent.read_next("assignments")
     following = AgentStream(leader.servicer)
-    await following.open()
+    await following.open(leader.agent)
     with pytest.raises(SessionOver):
         leader.edge.count_heartbeat(current_caller(), leader.agent.session_id)
     leader.agent.report(TaskState.RUNNING, "t01")
@@ -202,6 +207,15 @@ async def test_only_the_first_message_opens_a_session(leader: Leader):
     leader.agent.send(pb.SessionRequest(open=pb.OpenSessionRequest()))
     with pytest.raises(InvalidArgument, match="unexpected message"):
         await leader.agent.read_to_the_end()
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.6.0+20270101.gabc"])
+async def test_an_agent_from_before_the_previous_release_opens_no_session(leader: Leader, version: str):
+    old = AgentStream(leader.servicer)
+    old.send(pb.SessionRequest(open=pb.OpenSessionRequest(description={"engine_version": version})))
+    with pytest.raises(FailedPrecondition, match="too old for a rolling upgrade"):
+        await old.read()
+    assert leader.store.view.node("n1").description.engine_version != version
 
 
 async def test_an_oversized_node_description_opens_no_session(leader: Leader):
@@ -266,15 +280,15 @@ async def test_answers_overtake_the_assignments_of_an_agent_that_reads_slowly(
 ):
     monkeypatch.setattr(assignments, "TASKS_PER_PART", 1)
     slow = AgentStream(leader.servicer)
-    await slow.open()
+    await slow.open(leader.agent)
     slow.send(HEARTBEAT)
     read = [await slow.read()]
     while read[-1].WhichOneof("what") != "assignments" or read[-1].assignments.is_continued:
         read.append(await slow.read())
     assert "heartbeat" in [response.WhichOneof("what") for response in read[:3]]
     parts = [response.assignments for response in read if response.HasField("assignments")]
-    assert [len(part.update) for part in parts] == [1] * TASKS
-    assert [assignment.task.id for part in parts for assignment in part.update] == TASK_IDS
+    assert [len(part.assigned) for part in parts] == [1] * TASKS
+    assert [assignment.task.task.id for part in parts for assignment in part.assigned] == TASK_IDS
     assert {(part.type, part.applies_to, part.results_in) for part in parts} == {(pb.AssignmentsMessage.COMPLETE, 0, 1)}
     await slow.vanish()
 
@@ -354,18 +368,18 @@ async def test_tasks_placed_one_after_the_other_on_a_node_of_a_large_cluster_tra
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr(edge, "ASSIGNMENTS_PER_SECOND_MAX", 1)  # one node: a second apart
-    assert len((await leader.agent.read()).assignments.update) == TASKS
+    assert len((await leader.agent.read()).assignments.assigned) == TASKS
     following = asyncio.ensure_future(leader.agent.read())
     for number in range(5):
         await leader.write(Create(a_task(f"new{number}", service=WEB, node="n1", state=TaskState.ASSIGNED, version=0)))
-    assert len((await following).assignments.update) == 5
+    assert len((await following).assignments.assigned) == 5
 
 
 async def test_a_node_gets_keepalives_while_others_open_their_sessions(leader: Leader, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(dispatcher, "QUEUED_NOTICE_SECONDS", 0.01)
     leader.edge.nodes._openings = others = asyncio.Semaphore(0)
     agent = AgentStream(leader.servicer)
-    agent.send(pb.SessionRequest(open=pb.OpenSessionRequest()))
+    agent.resume(leader.agent)
     assert [(await agent.read()).session for _ in range(3)] == [pb.SessionMessage()] * 3
     others.release()
     while not (await agent.read()).session.session_id:
