@@ -42,8 +42,6 @@ class Restarts(Struct, frozen=True):
     """How many times in a row a live task's slot was restarted, and why. overview.proto describes the fields."""
 
     count: int = 0
-    is_minimum: bool = False
-    attempt: int = 0
     cause: str = ""
     ended_task_id: str = ""
     is_running: bool = False

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from pyswarm.cli.progress.convergence import UNPLACED_SECONDS_MAX
 from pyswarm.cli.progress.convergence_model import Convergence, Observation, ServiceProgress, Verdict
 from pyswarm.cli.progress.slots import is_stopping, slot_name
-from pyswarm.common.rules.tasks.restart_tracker import replayed_tracker
+from pyswarm.common.rules.tasks.restart_tracker import tracker_of
 from pyswarm.common.rules.tasks.served_ports import is_awaiting_ports
 from pyswarm.common.rules.tasks.task_waits import (
     PORT_STALL_SECONDS_MIN,
@@ -192,7 +192,7 @@ def _may_run_long(service: Service, tasks: Sequence[Task]) -> bool:
     """Whether a task's run time is exempt from the deadline: a job's is, unless it has failed and retries forever."""
     if not service.spec.mode.is_job:
         return False
-    has_failed = replayed_tracker(service, tasks).restarts > 0
+    has_failed = tracker_of(tasks[-1]).restarts > 0
     return not (has_failed and _retries_forever(service))
 
 

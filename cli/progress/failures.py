@@ -202,9 +202,7 @@ def _awaits_restart_in_crash_loop(slot: SlotHealth) -> bool:
 
 
 def _exits_since_request(service: Service, slot: SlotHealth, goal: Goal) -> int:
-    """Count those in a row. Up to 0.6.0, managers store no count, so only the history shows them."""
-    if slot.task.earlier is None:
-        return sum(task.id not in goal.previously_ended_ids for task in slot.restarts.exits)
+    """Count those in a row."""
     previous = goal.previous_exits.get((slot_key(service, slot.task), slot.task.spec_version), 0)
     return min(slot.restarts.count, slot.restarts.tracker.restarts - previous)
 

@@ -215,16 +215,6 @@ def _storage_written(service: Service) -> frozenset[str]:
     return frozenset([claim.key for claim in claims_of(mounts, slot_values(service.spec.name))]) if mounts else _NO_KEYS
 
 
-def _volumes_at_home(location: VolumeHome) -> frozenset[str]:
-    """Return the volumes' names both with and without the node's placeholders filled in."""
-    service_name, _, slot = location.id.rpartition(".")
-    for_slot = {".Service.Name": service_name, ".Task.Slot": slot}
-    on_node = for_slot | {".Node.ID": location.node_id, ".Node.Hostname": location.hostname}
-    return frozenset(
-        [expand_placeholders(volume, values) for volume in location.volumes for values in (for_slot, on_node)]
-    )
-
-
 def _volume_names(location: DataLocation) -> frozenset[str]:
     is_volume = location.storage.kind in (StorageKind.VOLUME, StorageKind.SHARED_VOLUME)
     return frozenset([location.storage.name, location.name_on_node]) if is_volume else _NO_KEYS
@@ -408,12 +398,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
     StoredKind("secret", Secret, name_of=_spec_name, indexes=(Index("base", _base_name_key), _BY_STACK)),
     StoredKind("config", Config, name_of=_spec_name, indexes=(Index("base", _base_name_key), _BY_STACK)),
     StoredKind("stack", Stack, indexes=(Index("stack", attrgetter("id")),)),
-    StoredKind(
-        "home",
-        VolumeHome,
-        indexes=(Index("node", attrgetter("node_id")),),
-        multi_indexes=(MultiIndex("volume", _volumes_at_home),),
-    ),
+    StoredKind("home", VolumeHome),
     StoredKind(
         "attachment",
         Attachment,
@@ -465,7 +450,7 @@ KINDS: Final[tuple[StoredKind, ...]] = (
     StoredKind("reboots", Reboots, is_single=True),
     StoredKind("incident", Incident),
     StoredKind("silence", Silence),
-    StoredKind("folders", FolderHome, indexes=(Index("project", attrgetter("stack")),)),
+    StoredKind("folders", FolderHome),
     StoredKind(
         "location",
         DataLocation,

@@ -4,6 +4,7 @@ import math
 from typing import NamedTuple
 
 import pytest
+from lib.managers.migration import with_attempts
 from lib.routes.route_api import routed
 from lib.specs.builders import a_revision, a_service_spec, a_task
 from lib.worlds.alert_world import START, AlertWorld
@@ -27,7 +28,6 @@ from pyswarm.manager.core.orchestrator.moves.drain import decide_moves
 from pyswarm.manager.core.orchestrator.slots import slots_of
 from pyswarm.manager.features.reboots.checks import degraded_service_ids
 from pyswarm.manager.features.routes.task_pools import seconds_until_stable
-from pyswarm.manager.migrations.format_7.task_history import with_earlier_attempts
 from pyswarm.manager.store.store import Store
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.model.objects import Move, Task
@@ -86,7 +86,7 @@ def world_with(history: History, *, is_routed: bool = False, replicas: int = 1) 
         task = a_task("live", node=node, state=history.state, since=last_at, created_at=last_at)
         status = replace(task.status, running_at=last_at * (history.state is TaskState.RUNNING))
         world.put(replace(task, attempt=len(history.exits), status=status))
-    world.put(*with_earlier_attempts(world.objects["web"], world.view.tasks_of_service("web")))
+    world.put(*with_attempts(world.objects["web"], world.view.tasks_of_service("web")))
     return world
 
 

@@ -106,11 +106,8 @@ def task_status(task: Task, node: Node | None, restarts: Restarts | None = None)
 
 
 def _restart_status(tone: Tone, label: str, restarts: Restarts, wait: str = "") -> Status:
-    """Describe a restart loop. Older managers cap the restart count, so long loops also show the attempt number."""
     summary = plural(restarts.count, "restart")
-    if restarts.is_minimum:
-        summary = f"{restarts.count}+ restarts in a row, attempt {restarts.attempt + 1:,}"
-    elif restarts.count > 1:
+    if restarts.count > 1:
         summary += " in a row"
     return Status(tone, label, " · ".join(filter(None, (restarts.cause, summary, wait))), restarts.ended_task_id)
 

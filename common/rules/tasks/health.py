@@ -319,7 +319,7 @@ def _complete_health(service: Service, facts: Assessment, serving: int, now: flo
 def _count_failures(service: Service, facts: Assessment, now: float) -> tuple[int, TaskExit]:
     """Return how many tasks of the current version have failed within the window, and the last known failure.
 
-    Each slot's newest task remembers the earlier failures. Only under older managers is the history counted instead.
+    Each slot's newest task remembers the earlier failures.
     """
     newest: dict[int | str, Task] = {}
     for task in chain(facts.steady, (slot.task for slot in facts.slots), facts.recent_failures):

@@ -3,8 +3,6 @@
 The restart policy and the health assessment read the counts. Neither looks at earlier tasks.
 """
 
-from collections.abc import Sequence
-from itertools import pairwise
 from typing import Final
 
 from msgspec.structs import replace
@@ -63,31 +61,6 @@ def tracker_after(service: Service, tracker: RestartTracker, task: Task, *, now:
     if has_exited(task):
         return _after_exit(service, tracker, task, now)
     return _after_stop(tracker, task, now)
-
-
-def replayed_tracker(service: Service, attempts: Sequence[Task]) -> RestartTracker:
-    """Return the stored tracker of the last of a slot's tasks. The others are read only if it has none."""
-    stored = attempts[-1].earlier
-    return _legacy_tracker(service, attempts) if stored is None else stored.tracker
-
-
-def _legacy_tracker(service: Service, attempts: Sequence[Task]) -> RestartTracker:
-    """Infer the tracker from the task history, as formats 1 to 6 require.
-
-    In format 7, only a slot's first task has no stored tracker, and it has no history. This is not in
-    manager/core/legacy, because clients of older managers need it too.
-    """
-    last, oldest = attempts[-1], attempts[0]
-
-    # Earlier tasks may have been deleted, but only the successor of an exited task has a start delay.
-    follows_crash = oldest.spec_version == last.spec_version and oldest.start_after > oldest.created_at > 0
-    tracker = NO_ATTEMPTS.tracker
-    if follows_crash and not is_periodic(service):
-        tracker = RestartTracker(crashes=1, crashing_since=oldest.created_at)
-    for task, successor in pairwise(attempts):
-        if task.spec_version == last.spec_version:
-            tracker = tracker_after(service, tracker, task, now=successor.created_at)
-    return tracker
 
 
 def quick_exits_after(tracker: RestartTracker, exited: Task, policy: RestartPolicy) -> int:

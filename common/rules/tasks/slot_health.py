@@ -13,9 +13,9 @@ from pyswarm.common.rules.tasks.restart_tracker import (
     STABLE_SECONDS,
     is_periodic,
     is_unplanned_exit,
-    replayed_tracker,
     restarts_after_success,
     tracker_after,
+    tracker_of,
 )
 from pyswarm.common.rules.tasks.served_ports import PORT_WAIT_SECONDS, PortCheck
 from pyswarm.common.rules.tasks.servers import has_failed_for_good
@@ -47,13 +47,11 @@ _ENDED_UPDATES: Final = (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
 class Restarts(Struct, frozen=True, gc=False):
     """The tasks of one version that ended by themselves, in a row, up to a slot's newest task.
 
-    `exits` are those that the task history still has, newest first, and are only for display. `is_minimum` means that
-    an older manager has stored no count, and the history does not reach further back.
+    `exits` are those that the task history still has, newest first, and are only for display.
     """
 
     tracker: RestartTracker = RestartTracker()
     exits: tuple[Task, ...] = ()
-    is_minimum: bool = False
 
     @property
     def count(self) -> int:
@@ -125,7 +123,7 @@ def stable_at(task: Task) -> float:
 def _restarts(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
     """Return the exits that led to `task`, which is one of a slot's `tasks`, including its own if it has ended."""
     attempts = tasks[: tasks.index(task) + 1]
-    tracker = replayed_tracker(service, attempts)
+    tracker = tracker_of(task)
     if has_exited(task):
         tracker = tracker_after(service, tracker, task, now=task.status.timestamp)
     elif not (task.is_live or is_node_fault(task)):
@@ -133,11 +131,7 @@ def _restarts(service: Service, tasks: Sequence[Task], task: Task) -> Restarts:
 
     exits = [t for t in reversed(attempts) if t.spec_version == task.spec_version and is_unplanned_exit(service, t)]
     exits = exits[: tracker.unplanned_exits]
-    oldest = exits[-1] if exits else task
-    may_be_cut_off = (
-        task.earlier is None and oldest is tasks[0] and (oldest.attempt > 0 or tracker.crashes > len(exits))
-    )
-    return Restarts(tracker, tuple(exits), is_minimum=may_be_cut_off)
+    return Restarts(tracker, tuple(exits))
 
 
 def _final_state(service: Service, last: Task) -> tuple[HealthState, HealthReason] | None:

@@ -68,8 +68,6 @@ class TaskCounter:
         return {
             slot.task.id: pb.Restarts(
                 count=slot.restarts.count,
-                is_minimum=slot.restarts.is_minimum,
-                attempt=slot.task.attempt,
                 cause=self._rights.mask(slot.restarts.last.cause),
                 ended_task_id=slot.restarts.last.task_id,
                 is_running=slot.task.state is _RUNNING,

@@ -4,10 +4,11 @@ A store of format 7 can lack them too: its first leader derived them only before
 """
 
 from collections.abc import Collection, Iterator, Sequence
+from itertools import pairwise
 
 from msgspec.structs import replace
 
-from pyswarm.common.rules.tasks.restart_tracker import replayed_tracker
+from pyswarm.common.rules.tasks.restart_tracker import NO_ATTEMPTS, is_periodic, tracker_after
 from pyswarm.common.rules.tasks.served_ports import UNFINISHED_UPDATES
 from pyswarm.common.rules.tasks.slot_history import attempts_by_slot, without_history
 from pyswarm.common.rules.tasks.task_ends import was_stopped_with_service
@@ -15,6 +16,7 @@ from pyswarm.manager.core.tasks.attempts import earlier_attempts
 from pyswarm.manager.migrations.format_7.reason_codes import with_task_codes
 from pyswarm.manager.store.changes import Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.attempts import RestartTracker
 from pyswarm.proto.model.objects import Service, Task
 
 REPLAYED_TASKS_MAX = 100
@@ -63,7 +65,7 @@ def _replay(service: Service, attempts: Sequence[Task]) -> list[Task]:
         earlier = earlier_attempts(service, replayed, task)
         earlier = replace(
             earlier,
-            tracker=replayed_tracker(service, [*replayed, task]),
+            tracker=task.earlier.tracker if task.earlier else _replayed_tracker(service, [*replayed, task]),
             overlaps=any(other.is_live or _has_outlived(other, task) for other in replayed),
         )
         replayed.append(replace(task, earlier=earlier))
@@ -73,6 +75,21 @@ def _replay(service: Service, attempts: Sequence[Task]) -> list[Task]:
     if last_written is not attempts[-1] and was_stopped_with_service(last_written) and not attempts[-1].is_wanted:
         replayed[-1] = replace(replayed[-1], stop_why=last_written.stop_why, stop_reason=last_written.stop_reason)
     return replayed
+
+
+def _replayed_tracker(service: Service, attempts: Sequence[Task]) -> RestartTracker:
+    """Return the tracker with which the last of a slot's tasks would have been created."""
+    last, oldest = attempts[-1], attempts[0]
+
+    # Earlier tasks may have been deleted, but only the successor of an exited task has a start delay.
+    follows_crash = oldest.spec_version == last.spec_version and oldest.start_after > oldest.created_at > 0
+    tracker = NO_ATTEMPTS.tracker
+    if follows_crash and not is_periodic(service):
+        tracker = RestartTracker(crashes=1, crashing_since=oldest.created_at)
+    for task, successor in pairwise(attempts):
+        if task.spec_version == last.spec_version:
+            tracker = tracker_after(service, tracker, task, now=successor.created_at)
+    return tracker
 
 
 def _has_outlived(task: Task, successor: Task) -> bool:

@@ -3,11 +3,12 @@
 from typing import Any
 
 import pytest
+from lib.managers.migration import with_attempts
 from lib.specs.builders import a_node, a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
 from pyswarm.cli.progress.bars import bars, change_lines
-from pyswarm.cli.progress.convergence import UNPLACED_SECONDS_MAX, evaluate
+from pyswarm.cli.progress.convergence import UNPLACED_SECONDS_MAX, evaluate, exit_counts
 from pyswarm.cli.progress.convergence_model import (
     Convergence,
     Goal,
@@ -37,7 +38,9 @@ def evaluate_at(
     timers: Timers = NOTHING,
     goal: Goal = GOAL,
 ) -> Verdict:
-    return evaluate(goal, Observation(service, desired, tasks), timers, now)
+    return evaluate(
+        goal, Observation(service, desired, with_attempts(service, tasks) if service else tasks), timers, now
+    )
 
 
 def running(*slots: int, **of_task: Any) -> list[Task]:
@@ -178,7 +181,7 @@ def test_earlier_failures_and_those_of_an_older_version_do_not_count() -> None:
     old = failed(1, 3, spec_version=1)
     assert evaluate_at(web, *old, desired=1).progress.outcome is Convergence.WORKING
     before = failed(1, 3, service=web)
-    goal = Goal("web", "web", previously_ended_ids=frozenset(task.id for task in before))
+    goal = Goal("web", "web", previous_exits=exit_counts(web, with_attempts(web, before)))
     assert (
         evaluate_at(web, *before, replacement(1, service=web), desired=1, goal=goal).progress.outcome
         is Convergence.WORKING

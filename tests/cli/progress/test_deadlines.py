@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 from lib.fakes.control import FakeControl
+from lib.managers.migration import with_attempts
 from lib.specs.builders import a_node, a_revision, a_service, a_task
 from msgspec.structs import replace
 
@@ -35,7 +36,9 @@ class Follower:
         self.clocks: Clocks | None = None
 
     def at(self, now: float, *tasks: Task, unfinished: frozenset[str] = frozenset()) -> ServiceProgress:
-        observation = Observation(self.service, self.desired, tasks, {"n1": "w1", "n2": "w2"})
+        observation = Observation(
+            self.service, self.desired, with_attempts(self.service, tasks), {"n1": "w1", "n2": "w2"}
+        )
         finding = evaluate(Goal("web", "web"), observation, self.finding.timers, now)
         self.finding, self.clocks = apply_deadline(finding, observation, self.clocks, now, unfinished=unfinished)
         return self.finding.progress

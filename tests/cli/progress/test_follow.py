@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from lib.fakes.control import FakeControl, Step
+from lib.managers.migration import with_attempts
 from lib.specs.builders import a_node, a_task
 from msgspec.structs import replace
 
@@ -29,6 +30,7 @@ def task_becomes(slot: int, state: TaskState, *, name: str = "", err: str = "", 
                 desired=TaskState(desired),
             )
         )
+        control.add(*with_attempts(service, [task for task in control.tasks.values() if task.slot == slot]))
 
     return step
 

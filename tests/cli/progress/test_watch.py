@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from lib.managers.migration import with_attempts
 from lib.specs.builders import a_node, a_service, a_task
 from msgspec.structs import replace
 
@@ -81,7 +82,7 @@ def observed(service: Service, history: History, now: float, *, is_update: bool 
         service = replace(
             service, update_status=status, previous_spec=a_service("web", image="registry.lab/web:0").spec
         )
-    return Observation(service, 1, tuple(history(now)), assessed_at=START + now)
+    return Observation(service, 1, with_attempts(service, history(now)), assessed_at=START + now)
 
 
 def follow(

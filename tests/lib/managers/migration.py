@@ -1,14 +1,16 @@
 """Migrate snapshots as a leader migrates its store."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from lib.specs.builders import a_cluster
 from msgspec.structs import replace
 
 from pyswarm.manager.migrations.format_7.data_locations import store_locations
+from pyswarm.manager.migrations.format_7.task_history import with_earlier_attempts
 from pyswarm.manager.migrations.steps import changes_of, pending_steps
 from pyswarm.manager.store.changes import Change, Create, Update
 from pyswarm.manager.store.snapshot import Snapshot
+from pyswarm.proto.model.objects import Service, Task
 
 
 def next_migration_write(snapshot: Snapshot, *, now: float = 1.0) -> tuple[Change, ...]:
@@ -31,3 +33,8 @@ def with_locations(snapshot: Snapshot) -> Snapshot:
     lacking = [Create(cluster) if snapshot.cluster is None else Update(cluster)]
     changes = store_locations(snapshot.with_changes(lacking, version=snapshot.version))
     return snapshot.with_changes(list(changes), version=snapshot.version)
+
+
+def with_attempts(service: Service, tasks: Iterable[Task]) -> tuple[Task, ...]:
+    """Let each task of a hand-built history remember those before it, as `Task.earlier` does."""
+    return tuple(with_earlier_attempts(service, [replace(task, earlier=None) for task in tasks]))

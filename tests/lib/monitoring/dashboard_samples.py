@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
+from lib.managers.migration import with_attempts
 from lib.monitoring.health import with_health
 from msgspec import Struct
 from msgspec.structs import replace
@@ -31,7 +32,9 @@ from pyswarm.proto.v1 import alerts_pb2, control_pb2, layers_pb2, raft_pb2, usag
 
 NOW = 1_800_000_000.0
 MIB, GIB = 2**20, 2**30
-NO_ROOM = "no suitable node (insufficient resources on 4 nodes; 1 node is down; 1 node is draining)"
+NO_ROOM = ReasonCode.NO_SUITABLE_NODE.of(
+    refusals="insufficient resources on 4 nodes; 1 node is down; 1 node is draining"
+)
 DIGEST = f"sha256:{'5e' * 32}"
 _VOLUME = {"Name": "shop_data", "NodeID": "n", "Node": "w1", "Status": "in use", "Driver": "local", "Size": "2GB"}
 
@@ -211,12 +214,18 @@ def broken_cluster() -> SampleCluster:
         if task.service_id == by_name["shop_worker"].id:
             failed = TaskStatus(TaskState.FAILED, NOW - 20, container_status=crash, running_at=NOW - 80)
             waiting = replace(replacement, status=TaskStatus(TaskState.READY, NOW - 19), node_id=nodes[0].id)
-            restarts[waiting.id] = records.Restarts(3, False, 3, "task: non-zero exit (137): out of memory", task.id)
-            tasks += [waiting, replace(task, status=failed, desired_state=TaskState.SHUTDOWN)]
+            ended = replace(task, status=failed, desired_state=TaskState.SHUTDOWN)
+            waiting, ended = with_attempts(by_name["shop_worker"], [waiting, ended])
+            restarts[waiting.id] = records.Restarts(3, "task: non-zero exit (137): out of memory", task.id)
+            tasks += [waiting, ended]
         elif task.node_id == nodes[5].id:
             if task.service_id == by_name["shop_web"].id:
                 tasks.append(
-                    replace(replacement, node_id="", status=TaskStatus(TaskState.PENDING, NOW - 250, err=NO_ROOM))
+                    replace(
+                        replacement,
+                        node_id="",
+                        status=TaskStatus(TaskState.PENDING, NOW - 250, err=str(NO_ROOM), reason=NO_ROOM),
+                    )
                 )
             elif task.slot:
                 tasks.append(replace(replacement, node_id=nodes[1].id))

@@ -21,6 +21,7 @@ from pyswarm.common.rules.storage.layer_usage import fullest
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.core.ca.root import new_key, self_signed_root
 from pyswarm.manager.core.leader.failures import FailureLog
+from pyswarm.manager.core.tasks.attempts import earlier_attempts
 from pyswarm.manager.core.tasks.managed_objects import proxy_service
 from pyswarm.manager.features.alerts.detection import detect_problems
 from pyswarm.manager.features.alerts.sources import AlertSources
@@ -161,7 +162,9 @@ class AlertWorld:
         attempt = max(task.attempt for task in self.view.tasks_of_service("web")) + 1
         task = a_task(f"t{attempt}", service=self.objects["web"], node=node, state=state, slot=slot)
         running_at = self.now if state is TaskState.RUNNING else 0.0
-        self.put(replace(task, attempt=attempt, status=replace(task.status, running_at=running_at)))
+        predecessors = [other for other in self.view.tasks_of_service("web") if other.slot == slot]
+        earlier = earlier_attempts(self.objects["web"], predecessors, task) if predecessors else None
+        self.put(replace(task, attempt=attempt, earlier=earlier, status=replace(task.status, running_at=running_at)))
 
     def add_proxy(self, spec: ServiceSpec, *, nodes: int) -> None:
         """Add a routed service, and the proxy with the running tasks proxy0, proxy1 and so on.

@@ -47,7 +47,7 @@ def test_service_status(state: str, reason: str, serving: int, update: UpdateSta
     ("state", "restarts", "expected"),
     [
         (TaskState.READY, Restarts(1, cause="exit 3"), "bad Restarting exit 3 · 1 restart · waiting for the restart"),
-        (TaskState.READY, Restarts(4, True, 56, "exit 3"), "bad Restarting exit 3 · 4+ restarts in a row, attempt 57"),
+        (TaskState.READY, Restarts(4, "exit 3"), "bad Restarting exit 3 · 4 restarts in a row"),
         (TaskState.READY, None, "warn Restarting waiting for the restart"),  # as from an older manager
         (TaskState.RUNNING, Restarts(1, cause="exit 3"), "ok Running exit 3 · 1 restart"),
         (

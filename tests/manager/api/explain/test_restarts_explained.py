@@ -3,13 +3,13 @@
 from typing import Any
 
 import pytest
+from lib.managers.migration import with_attempts
 from lib.specs.builders import a_node, a_revision, a_service, a_service_spec, a_task
 from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.common.values.human import iso_time
 from pyswarm.manager.api.control.explain import explain
-from pyswarm.manager.migrations.format_7.task_history import with_earlier_attempts
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Node, Service, Task, UpdateStatus
 from pyswarm.proto.model.reasons import ReasonCode
@@ -84,7 +84,7 @@ def test_a_job_shows_when_it_retries_and_when_it_has_given_up():
         snapshot_of(job, dead()), "web"
     )
     assert "1 given up: --restart-max-attempts 1 is used up" in facts(
-        snapshot_of(job, *with_earlier_attempts(job, [dead(), dead("t2")])), "web"
+        snapshot_of(job, *with_attempts(job, [dead(), dead("t2")])), "web"
     )
 
 

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 from lib.managers.access_api import OPERATOR, SHOP_OPERATOR, AccessApi, in_stack, label_of
+from lib.managers.migration import with_attempts
 from lib.managers.still_cluster import running
 from lib.raft.single_node import SingleNodeConsensus
 from lib.specs.builders import GIB, FakeClock, a_node, a_revision, a_service, a_task
@@ -58,13 +59,13 @@ async def api() -> Any:
     [
         (
             {0: TaskState.FAILED, 1: TaskState.FAILED, 2: TaskState.FAILED},
-            Restarts(3, False, 3, "exit 1", "t2", **LOOP),
+            Restarts(3, "exit 1", "t2", **LOOP),
         ),
         (
             {1: TaskState.FAILED, 2: TaskState.FAILED},
-            Restarts(2, True, 3, "exit 1", "t2", **LOOP),
+            Restarts(2, "exit 1", "t2", **LOOP),
         ),
-        ({1: TaskState.SHUTDOWN, 2: TaskState.COMPLETE}, Restarts(1, False, 3, "task: exited with status 0", "t2")),
+        ({1: TaskState.SHUTDOWN, 2: TaskState.COMPLETE}, Restarts(1, "task: exited with status 0", "t2")),
         ({1: TaskState.FAILED, 2: TaskState.SHUTDOWN}, None),
     ],
 )
@@ -72,13 +73,14 @@ async def test_restarts_in_a_row_are_counted_until_the_task_has_run_for_a_while(
     api: Api, history: dict[int, TaskState], expected: Restarts | None
 ):
     web = a_service("web")
-    await api.add(web, a_revision(web), replace(a_task("live", node="n1", state=TaskState.READY), attempt=3))
+    tasks = [replace(a_task("live", node="n1", state=TaskState.READY), attempt=3, created_at=NOW)]
     for attempt, state in history.items():
         err = "exit 1" if state.is_failure else ""
         ended = a_task(f"t{attempt}", node="n2", state=state, desired=TaskState.SHUTDOWN, since=NOW, err=err)
         if state is TaskState.SHUTDOWN:  # one that is moved away soon after its start does not end a row of exits
             ended = replace(ended, status=replace(ended.status, running_at=NOW - 3600))
-        await api.add(replace(ended, attempt=attempt))
+        tasks.append(replace(ended, attempt=attempt))
+    await api.add(web, a_revision(web), *with_attempts(web, tasks))
     api.clock.advance(301)
     assert (await api.state()).service_tasks["web"].restarts == expected
     encoded = await api.overview.ListTaskPage(pb.ListTaskPageRequest(node_id="n1"), None)

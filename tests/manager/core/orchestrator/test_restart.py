@@ -1,13 +1,13 @@
 """When a dead task's slot gets a new one, from what is stored alone."""
 
 import pytest
+from lib.managers.migration import with_attempts
 from lib.specs.builders import a_service, a_service_spec, a_task
 from lib.worlds.world import World
 from msgspec.structs import replace
 
 from pyswarm.manager.core.orchestrator.restart import delay_of, restart_after_exit
 from pyswarm.manager.core.orchestrator.slots import slots_of
-from pyswarm.manager.migrations.format_7.task_history import with_earlier_attempts
 from pyswarm.proto.model.objects import FIRST_START_LABEL, Task, TaskStatus
 from pyswarm.proto.model.spec import GlobalMode, RestartPolicy, ServiceMode
 from pyswarm.proto.model.states import RestartCondition, TaskState
@@ -26,7 +26,7 @@ def waits(policy: RestartPolicy, *tasks: Task) -> float | None:
     last = tasks[-1]
     service = replace(WEB, spec=replace(WEB.spec, task_template=replace(WEB.spec.task_template, restart_policy=policy)))
     verdict = restart_after_exit(
-        service, slots_of(service, with_earlier_attempts(service, tasks))[1].newest, now=last.status.timestamp
+        service, slots_of(service, with_attempts(service, tasks))[1].newest, now=last.status.timestamp
     )
     return None if verdict.start_after is None else verdict.start_after - last.status.timestamp
 

@@ -155,7 +155,7 @@ def test_a_local_volume_is_converted_on_its_node(name: str) -> None:
     world.run(mounting(cluster(name)))
     assert world.nodes_of("db") == ["n3"]
     assert world.operations()[0].volumes[0].is_conversion
-    assert not world.snapshot.count("home")
+    assert not world.snapshot.count("location")
 
 
 @pytest.mark.parametrize("name", ["pg", PER_SLOT])
