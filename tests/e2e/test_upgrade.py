@@ -1,7 +1,6 @@
 """The two ways to upgrade, under load: rolling from the previous release, and cold from older ones."""
 
 import json
-import re
 import subprocess
 import sys
 import threading
@@ -206,7 +205,8 @@ def test_a_cold_upgrade_restarts_no_container(walk: UpgradeScenario) -> None:
     rows = _append_row(walk, walk.old, "released")
     clients = [routes.client(name) for name in HOSTS]
     assert [routes.wait_for(client, ROWS_URL).body for client in clients] == [rows] * len(HOSTS)
-    before = _all_containers(cluster)
+    before = _users_containers(cluster, walk.old)
+    assert len(before) == 7
 
     with walk.under_load(), _under_route_load(clients, rows):
         release.upgrade_cold(walk.new, cluster)
@@ -216,8 +216,8 @@ def test_a_cold_upgrade_restarts_no_container(walk: UpgradeScenario) -> None:
         cluster.until(lambda: bool(walk.typed(NEW, *NEEDS_NEW_FORMAT)), "the migration")
         walk.use(NEW, "m2")
 
-    cluster.until(lambda: _all_containers(cluster).keys() <= before.keys(), "the brief service to be gone")
-    assert _all_containers(cluster) == before
+    cluster.until(lambda: _users_containers(cluster).keys() <= before.keys(), "the brief service to be gone")
+    assert _users_containers(cluster) == before
     assert _package_refusal(cluster, "m1") == ""
 
 
@@ -283,11 +283,16 @@ def _all_containers(cluster: Cluster) -> dict[str, int]:
     return {task_id: pid for host in cluster.up() for task_id, pid in cluster.containers(host).items()}
 
 
+def _users_containers(cluster: Cluster, command_line: Sequence[str] = NEW) -> dict[str, int]:
+    """Leave out the proxy, which a new release may replace start-first."""
+    proxies = cluster.lab.host("m1").run(*command_line, "service", "ps", "-q", "--no-trunc", "pyswarm-proxy").stdout
+    return {task_id: pid for task_id, pid in _all_containers(cluster).items() if task_id not in proxies}
+
+
 def _package_refusal(cluster: Cluster, name: str) -> str:
-    """Return what the package's first script says on a host, whose state is below its own root."""
+    """Return what the package's first script says on a host, whose sockets are below its own root."""
     host = cluster.lab.host(name)
-    script = shell_scripts.script("preinst").replace("state=/var", f"state={host.state}/var")
-    script = re.sub(r"(?m)^unset PYSWARM_ROOT.*", "", script)
+    script = shell_scripts.script("preinst").replace("=/run/pyswarm/", f"={host.state}/run/pyswarm/")
     done = host.run("sh", "-s", "upgrade", input=script, check=False)
     assert (done.returncode != 0) == bool(done.stderr)
     return done.stderr

@@ -8,6 +8,7 @@ dnf_config=/etc/dnf/protected.d/pyswarm.conf
 state=/var/lib/pyswarm
 config=/etc/pyswarm/config.toml
 backups=/var/backups/pyswarm
+docker_socket=/run/pyswarm/docker.sock
 units='pyswarmd.service pyswarm-containers.service pyswarm-cgroup.service pyswarm-metrics.service'
 # These scripts always act on the machine's own node, whatever the caller's environment selects.
 unset PYSWARM_ROOT PYSWARM_HOST PYSWARM_CREDENTIALS PYTHONPATH PYTHONHOME
@@ -20,16 +21,29 @@ has_systemd() { command -v systemctl > /dev/null; }
 is_deb() { dpkg-query --search "$home/bin/pyswarmd" > /dev/null 2>&1; }
 node() { "$home/bin/python3" -I -m pyswarm.deploy.package.node "$1"; }
 
-# Ask the installed release whether a node that is older than the previous release still works with its managers. In a
-# cold upgrade, no manager answers, or the upgraded ones have refused that node. A single node has no peer to consider.
+# Fail if a node that is older than the previous release still works with its managers. In a cold upgrade, no manager
+# answers, or the upgraded ones have refused that node. A single node has no peer to consider.
 refuse_unsupported_upgrade() {
-  [ -e "$state/node.json" ] || return 0
-  nodes=$(PATH=$PATH:/usr/local/bin timeout 20 pyswarm node ls --format '{{.Status}} {{.EngineVersion}}' 2> /dev/null) ||
-    return 0
-  [ "$(printf '%s\n' "$nodes" | wc -l)" -gt 1 ] || return 0
-  releases=$(printf '%s\n' "$nodes" | sed -n 's/^Ready \([0-9]*\.[0-9]*\).*/\1/p'; echo "$previous_release")
-  oldest=$(printf '%s\n' "$releases" | sort --version-sort | head -n 1)
+  releases=$(ready_releases 2> /dev/null) || return 0
+  oldest=$(printf '%s\n' "$previous_release" $releases | sort --version-sort | head -n 1)
   [ "$oldest" = "$previous_release" ] || fail "nothing was changed: $too_old"
+}
+
+# Docker's API is the only way in which the workers of all releases can list the nodes. The new files are not there yet.
+ready_releases() {
+  PATH=$home/bin:$PATH python3 -I - "$docker_socket" << 'PYTHON'
+import http.client, json, socket, sys
+
+api = http.client.HTTPConnection("localhost")
+api.sock = socket.socket(socket.AF_UNIX)
+api.sock.settimeout(20)
+api.sock.connect(sys.argv[1])
+api.request("GET", "/nodes")
+nodes = json.load(api.getresponse())
+for node in nodes if len(nodes) > 1 else ():
+    if node["Status"]["State"] == "ready":
+        print(*node["Description"]["Engine"]["EngineVersion"].split(".")[:2], sep=".")
+PYTHON
 }
 
 # An installation from a clone has links and units that would hide the installed ones.
@@ -121,7 +135,7 @@ unload_units() {
       systemctl reset-failed "$unit" 2> /dev/null || true
     done
   fi
-  if [ "$(readlink /run/docker.sock || true)" = /run/pyswarm/docker.sock ]; then rm /run/docker.sock; fi
+  if [ "$(readlink /run/docker.sock || true)" = "$docker_socket" ]; then rm /run/docker.sock; fi
   if is_unmounted /run/pyswarm; then rm -rf /run/pyswarm; fi
 }
 
