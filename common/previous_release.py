@@ -30,6 +30,7 @@ def managers_ignore_port_labels(labels: Collection[str]) -> bool:
 
 AGENTS_REPORT_POWER_LOSS_AS: Final = "the machine went down "
 """The start of the error with which they end such a task. They send no reason code with it."""
+
 AGENTS_BIND_ENCRYPTED_TUNNEL: Final = True
 """They leave behind a tunnel inside WireGuard that has a fixed source address, which a key rotation must change."""
 

@@ -53,6 +53,7 @@ services:
     ports: ["vault.test:8000/https"]
     volumes: [data:/data]
     deploy:
+      labels: {{com.pyswarm.metadata-access: "false"}}  # or the first deploy after the upgrade would bring that default
       placement: {{constraints: [node.hostname != m2, node.hostname != m3]}}
       update_config: {{monitor: 100ms}}
 volumes:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from pyswarm.common.rules.storage.persistence import decide_keeps
 from pyswarm.common.rules.tasks.servers import SERVERS_ONLY, has_served
 from pyswarm.common.specs.inferred_settings import RESTART_LABEL, is_inferred
+from pyswarm.common.specs.metadata_access import requested_access
 from pyswarm.manager.core.tasks.deferred_defaults import BACKUPS, METADATA
 from pyswarm.manager.migrations.format_8.default_backups import gains_backups
 from pyswarm.manager.store.changes import Update
@@ -44,7 +45,8 @@ def _may_lose_restarts(snapshot: Snapshot, service: Service) -> bool:
 def _loses_metadata_access(_: Snapshot, service: Service) -> bool:
     """The proxy has no use for it. On the built-in networks `host` and `none`, nothing changes."""
     networks = {network.network_id for network in service.spec.task_template.networks}
-    return service.spec.name != PROXY_NAME and networks.isdisjoint((HOST, NONE))
+    is_on_bridge = networks.isdisjoint((HOST, NONE))
+    return is_on_bridge and service.spec.name != PROXY_NAME and requested_access(service.spec) is None
 
 
 _DEFERRED: Final[Mapping[str, Callable[[Snapshot, Service], bool]]] = {

@@ -140,6 +140,7 @@ def test_the_host_folder_of_a_project_of_release_0_4_is_protected_after_the_upgr
         (task,) = cluster.running("shop_db")
         release.upgrade_cold(new, cluster)
         cluster.recover()
+        assert "cannot reach a cloud's metadata service" in admin.ok("up")
         assert "is unchanged" in admin.ok("up")
         assert [replica.id for replica in cluster.running("shop_db")] == [task.id]
         admin.ok("node", "update", "--availability=drain", task.host)

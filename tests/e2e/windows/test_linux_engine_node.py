@@ -115,6 +115,16 @@ def test_step(scenario: Scenario, node: LinuxNode, step):
     assert traces_of_pyswarm(node) == []
 
 
+def test_the_rule_against_the_metadata_service_names_only_tasks(scenario: Scenario, node: LinuxNode):
+    """It only reads the rule, and sends nothing to a metadata address."""
+    with scenario.service("guarded"):
+        (task,) = scenario.until_running("guarded", 1)
+        hardware_address = scenario.docker("exec", task.id, "cat", "/sys/class/net/eth0/address").strip()
+        blocked = node.host.run("nft", "list", "set", "inet", "pyswarm_metadata", "blocked").stdout
+        assert f"elements = {{ {hardware_address} }}" in blocked
+    scenario.until(lambda: "pyswarm" not in node.host.run("nft", "list", "tables").stdout, "the table to go")
+
+
 def test_a_secret_is_replaced_in_place(scenario: Scenario):
     scenario.manager.run("pyswarm", "secret", "create", "key", "-", input="first")
     script = "trap 'cat /run/secrets/key; echo' HUP; trap exit TERM; echo started; while :; do sleep 0.1; done"
