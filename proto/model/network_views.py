@@ -13,7 +13,7 @@ class LocalNodeInfo(Struct, frozen=True, omit_defaults=True, gc=False):
     """The receiving node's role. If `is_entry` is set, it accepts ingress connections for tasks on other nodes.
 
     `encrypts` is the cluster's setting. `plain_until` is that of `Cluster`, or 0 if this node has joined later. The
-    node rotates its WireGuard key when `key_generation` rises.
+    node rotates its WireGuard key when `key_generation` changes.
     """
 
     number: int = 0

@@ -161,7 +161,7 @@ class Networks:
         return sorted(self._connected.standalone_endpoints)
 
     def problems(self) -> tuple[NetworkTrouble, ...]:
-        parts = (self._view_sync, self.host, self.standalone, self._prober)
+        parts = (self._view_sync, self._overlay, self.host, self.standalone, self._prober)
         return (*(problem for part in parts for problem in part.problems()), *self.key_rotation.problems)
 
     def conditions(self) -> tuple[NodeCondition, ...]:

@@ -212,8 +212,8 @@ def _check_encryption(snapshot: Snapshot, service: Service) -> None:
         return
     if (network := encrypted_network_of(snapshot, service)) is not None:
         raise FailedPrecondition(
-            f"service {service.spec.name} is on the encrypted network {network.spec.name}, but the proxy would send "
-            "it requests unencrypted",
+            f"service {service.spec.name} is on the encrypted network {network.spec.name}, but the proxy could send "
+            "it requests unencrypted, on a plain path between two nodes",
             remedy="Encrypt the proxy's network first, as an admin: `pyswarm proxy update --encrypted`.",
         )
 

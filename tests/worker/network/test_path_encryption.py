@@ -7,13 +7,16 @@ import socket
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from lib.network.cluster import wait_until
 from lib.network.encrypted_pair import MARKER, UPGRADED, WAYS, EncryptedPair, encrypted_pair
-from lib.network.overlay_nodes import PORT
+from lib.network.overlay_nodes import PORT, PlainCable
 
+from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.worker.network.datapath import key_rotation, rounds
+from pyswarm.worker.network.mesh import mesh
 from pyswarm.worker.network.model.peer_paths import PathState
 from pyswarm.worker.network.model.tunnel_addressing import OVERLAY_VNI
 from pyswarm.worker.network.node.changeover_file import read_changeover
@@ -85,6 +88,27 @@ def test_a_plain_path_stays_while_the_port_is_blocked_and_names_it(
         assert pair.states() == {PathState.TRIAL}
         assert readable_ways(pair) == list(WAYS)
     assert wait_until(lambda: pair.states() == {PathState.ENCRYPTED} and not pair.problems())
+
+
+def test_a_node_that_cannot_set_up_wireguard_stays_in_service_and_says_why(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with encrypted_pair(tmp_path, has_wireguard=False) as pair:
+        pair.start()
+        with monkeypatch.context() as patch:
+            patch.setattr(PlainCable, "converge", Mock(side_effect=FailedPrecondition("udp 4790 is in use")))
+            pair.announce(**UPGRADED)
+            assert readable_ways(pair) == list(WAYS)
+            assert [problem.keeps_path_plain for problem in pair[1].networks.problems()] == [True]
+            assert pair[1].networks.conditions() == ()
+        assert wait_until(lambda: pair.states() == {PathState.ENCRYPTED} and not pair.problems())
+
+
+def test_a_rootless_node_encrypts_its_mesh_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mesh, "in_user_namespace", lambda: True)
+    with encrypted_pair(tmp_path, has_wireguard=False) as pair:
+        pair.start(encrypts=True)
+        assert readable_ways(pair) == []
 
 
 def test_a_path_that_has_changed_over_never_falls_back(pair: EncryptedPair, monkeypatch: pytest.MonkeyPatch) -> None:

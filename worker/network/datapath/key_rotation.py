@@ -71,13 +71,17 @@ class KeyRotation:
         self._apply_key = apply_key
         self._clock = clock
         self._views = Views()
-        self._finished_generation = 0
+        self._finished_generation: int | None = None
         self._is_due = asyncio.Event()
         self._waiting_since: float | None = None
 
     async def converge(self, views: Views) -> None:
         self._views = views
-        if self._data_path.public_key and views.place.key_generation > self._finished_generation:
+        if (
+            self._data_path.public_key
+            and views.place.number
+            and views.place.key_generation != self._finished_generation
+        ):
             self._is_due.set()
 
     async def follow(self, views: Views, _changes: Changes) -> None:
@@ -96,7 +100,7 @@ class KeyRotation:
         generation = self._views.place.key_generation
         if stored.next:
             await self._switch_if_accepted(stored)
-        elif stored.generation < generation:
+        elif stored.generation != generation:  # it is lower after the managers were restored from a backup
             await asyncio.to_thread(self._store_next_key, stored, generation)
             self.has_new_keys.set()
         else:

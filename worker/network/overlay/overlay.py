@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.values.standalone_ids import is_standalone_id
 from pyswarm.proto.errors import InvalidArgument, NotFound
-from pyswarm.proto.model.networks import DataPath
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.proto.paths import NodePaths
 from pyswarm.worker.kernel import namespaces
 from pyswarm.worker.kernel.conntrack import Conntrack
@@ -61,7 +61,7 @@ class Overlay:
         """Until the node has a network or the namespace, the overlay starts no thread and no timer."""
         if namespaces.is_pinned(self._path):
             self._is_in_use.set()
-        # Only used by the overlay's thread:
+        # Only changed by the overlay's thread:
         self._views = Views()
         self._is_needed = False
         self._router: Router | None = None
@@ -110,6 +110,9 @@ class Overlay:
     async def attached_networks(self) -> Mapping[str, Collection[str]]:
         """Return the ids of the networks that each container has a link to, also from before a restart."""
         return await self._with_router(Router.attached_networks) or {}
+
+    def problems(self) -> tuple[NetworkTrouble, ...]:
+        return router.problems() if (router := self._router) is not None else ()
 
     async def run(self) -> None:
         """Repair changes by other programs, and delete the conntrack entries of removed endpoints, until cancelled."""

@@ -8,10 +8,9 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Protocol
 
-from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.network_views import LocalNodeInfo, Peer
-from pyswarm.proto.model.networks import DataPath
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.worker.kernel import rtnetlink
 from pyswarm.worker.kernel.rtnetlink import NOT_FOUND, Route, RtnetlinkSocket
 from pyswarm.worker.network.datapath.tunnel import ANY_ADDRESS, Tunnel, TunnelEnd, inside_wireguard, tunnel_address6
@@ -25,8 +24,6 @@ from pyswarm.worker.network.model.views import Changes, Delta, Views
 from pyswarm.worker.network.overlay import layout
 from pyswarm.worker.network.overlay.namespace import OverlayNamespace
 from pyswarm.worker.network.overlay.remotes import Hop, Remotes
-
-log = get_logger(__name__)
 
 
 class EncryptionDevice(Protocol):
@@ -52,6 +49,8 @@ class RemotePath:
     """The plain tunnel."""
 
     _is_encrypted = False
+    problems: tuple[NetworkTrouble, ...] = ()
+    """Replaced atomically, so that other threads may read it."""
 
     def __init__(self, netns: OverlayNamespace, data_path: DataPath, tunnel: Tunnel) -> None:
         self._netns = netns
@@ -134,10 +133,10 @@ class EncryptedRemotePath(RemotePath):
         super().__init__(netns, data_path, tunnel)
         self._encryption = encryption
         self._place = LocalNodeInfo()
-        self._failure = ""
 
     def remove(self) -> None:
         super().remove()
+        self.problems = ()
         self._encryption.remove(self._netns.path)
 
     def restore_unwatched_settings(self) -> None:
@@ -155,11 +154,11 @@ class EncryptedRemotePath(RemotePath):
         except FailedPrecondition as error:
             if self._remotes.is_relied_on():
                 raise
-            # The node's traffic still flows, so its network must not count as broken. Its peers report the port.
-            if error.message != self._failure:
-                log.warning(f"the paths to other nodes stay unencrypted: {error.message}", remedy=error.remedy)
-            self._failure = error.message
+            # The node's traffic still flows, so its network must not count as broken.
+            remedy = f"Its traffic to other nodes stays unencrypted until WireGuard works. {error.remedy}"
+            self.problems = (NetworkTrouble(error.message, remedy, keeps_path_plain=True),)
             return
+        self.problems = ()
         self._set_up_tunnel(place, ANY_ADDRESS, [inside_wireguard(peer) for peer in self._remotes.peers.values()])
 
     def _set_up_encryption(self, place: LocalNodeInfo) -> None:

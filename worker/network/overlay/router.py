@@ -11,7 +11,7 @@ from pathlib import Path
 from pyswarm.common.log import get_logger
 from pyswarm.proto.errors import FailedPrecondition, SwarmError, Unavailable
 from pyswarm.proto.model.network_views import NetworkSettings
-from pyswarm.proto.model.networks import DataPath
+from pyswarm.proto.model.networks import DataPath, NetworkTrouble
 from pyswarm.worker.kernel import namespaces, rtnetlink
 from pyswarm.worker.kernel.rtnetlink import KERNEL_PROTOCOL, NOT_FOUND, Route, RtnetlinkSocket, Watch
 from pyswarm.worker.network.model.peer_paths import PathStates
@@ -135,6 +135,10 @@ class Router:
 
     def attached_networks(self) -> dict[str, frozenset[str]]:
         return self._veths.networks_by_container()
+
+    def problems(self) -> tuple[NetworkTrouble, ...]:
+        """Any thread may call this."""
+        return tuple(problem for remote_path in self._remote_paths for problem in remote_path.problems)
 
     def remove(self) -> None:
         for remote_path in self._remote_paths:
