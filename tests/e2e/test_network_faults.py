@@ -42,6 +42,7 @@ def app() -> Iterator[ConnectivityProbe]:
     """A lab of its own: `web` on w1 is published, `db` is on w2, and the manager runs nothing."""
     with formed_lab(managers=1, workers=2) as lab:
         made = ConnectivityProbe(Cluster(lab))
+        made.cluster.pyswarm("update", "--data-path-encryption=false")  # the same tunnels on every kernel
         talker.push(lab)
         lab.host("m1").run("pyswarm", "stack", "deploy", "-d", "-c", "-", "app", input=APP)
         for service in ("app_web", "app_db"):

@@ -121,7 +121,7 @@ FAULTS = (
     _network("sysctl-overlay-forwarding", "overlay sh -c 'echo 0 > /proc/sys/net/ipv4/ip_forward'"),
     _network("link-bridge", "ip link delete pyswarm0"),
     _network("link-mesh", "ip link delete pswmesh"),
-    _network("link-tunnel", "overlay ip link delete pswplain"),
+    _network("link-tunnel", "overlay ip link delete pswplain || overlay ip link delete pswcrypt"),
     _network("route-bridge", "ip route flush dev pyswarm0"),
     _network("route-overlay", "overlay ip route flush proto static"),
     _clock("clock-leader", 100, "leader"),
