@@ -237,6 +237,7 @@ $(VENV)/.ready-for-docs: $(VENV)/pyvenv.cfg requirements.lock | $(VENV)/.ready
 # Each prints a table, and as its last line one JSON object of named figures. Its script describes its peer and options.
 BENCH_PACKAGES_volumes = rsync
 BENCH_PACKAGES_sync-volumes = mmdebstrap qemu-system-x86
+BENCH_PACKAGES_encryption = mmdebstrap qemu-system-x86 wireguard-tools
 BENCH_PACKAGES_routes = wrk
 BENCH_PACKAGES_consensus = golang-go golang-etcd-server-dev
 BENCH_PACKAGES_scheduler = golang-go golang-google-grpc-dev $(patsubst %,golang-github-%-dev,docker-go-events docker-go-metrics \

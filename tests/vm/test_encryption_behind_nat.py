@@ -20,31 +20,32 @@ def clouds() -> Iterator[TwoClouds]:
         yield made
 
 
-def test_a_join_without_wireguard_is_refused_until_the_remedy_is_followed(clouds: TwoClouds) -> None:
-    join = clouds.init()
-    clouds.worker.shell(f"modprobe -r wireguard; echo install wireguard /bin/false > {NO_WIREGUARD}")
-    refusal = pyswarm(clouds.worker, *join, status=1)
-    assert "would cross public addresses unencrypted" in refusal
-    assert "`modprobe wireguard`" in refusal
+class TestByDefault:
+    """CI runs these."""
 
-    clouds.worker.shell(f"rm {NO_WIREGUARD}; modprobe wireguard; systemctl restart pyswarmd")
-    assert "unencrypted" not in pyswarm(clouds.worker, *join)
-    listing = pyswarm(clouds.manager, "node", "ls")
-    assert (listing.count("vm2"), "UNENCRYPTED" in listing) == (1, False)
+    def test_a_join_without_wireguard_is_refused_until_the_remedy_is_followed(self, clouds: TwoClouds) -> None:
+        join = clouds.init()
+        clouds.worker.shell(f"modprobe -r wireguard; echo install wireguard /bin/false > {NO_WIREGUARD}")
+        refusal = pyswarm(clouds.worker, *join, status=1)
+        assert "would cross public addresses unencrypted" in refusal
+        assert "`modprobe wireguard`" in refusal
 
+        clouds.worker.shell(f"rm {NO_WIREGUARD}; modprobe wireguard; systemctl restart pyswarmd")
+        assert "unencrypted" not in pyswarm(clouds.worker, *join)
+        listing = pyswarm(clouds.manager, "node", "ls")
+        assert (listing.count("vm2"), "UNENCRYPTED" in listing) == (1, False)
 
-def test_nothing_is_readable_from_the_first_packet_on(clouds: TwoClouds) -> None:
-    with clouds.capturing() as readable:
-        clouds.deploy()
-        assert clouds.readable_ways() == set()
-    assert readable == set()
+    def test_nothing_is_readable_from_the_first_packet_on(self, clouds: TwoClouds) -> None:
+        with clouds.capturing() as readable:
+            clouds.deploy()
+            assert clouds.readable_ways() == set()
+        assert readable == set()
 
-
-def test_everything_is_readable_with_the_setting_off(clouds: TwoClouds) -> None:
-    with clouds.under_load():
-        pyswarm(clouds.manager, "update", "--data-path-encryption=false")
-        until("every way is plain", lambda: clouds.readable_ways() == WAYS)
-    assert "crosses public addresses unencrypted" in pyswarm(clouds.worker, "doctor")
+    def test_everything_is_readable_with_the_setting_off(self, clouds: TwoClouds) -> None:
+        with clouds.under_load():
+            pyswarm(clouds.manager, "update", "--data-path-encryption=false")
+            until("every way is plain", lambda: clouds.readable_ways() == WAYS)
+        assert "crosses public addresses unencrypted" in pyswarm(clouds.worker, "doctor")
 
 
 def test_the_flag_of_the_proxy_encrypts_its_requests_with_the_setting_off(clouds: TwoClouds) -> None:
