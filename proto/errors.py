@@ -42,7 +42,8 @@ CLOCK_REMEDY: Final = (
 
 DISK_FULL_REMEDY: Final = (
     "Free disk space on that node: `pyswarm system prune --safe` there removes only what can be built or fetched "
-    "again, and `pyswarm system df` shows what else pyswarm uses. With --nodes, both cover the whole cluster."
+    "again, and `pyswarm system df` shows what else pyswarm uses. With --nodes, both cover the whole cluster. "
+    "If it is a task's files outside volumes, `pyswarm service update --force SERVICE` discards them."
 )
 
 

@@ -75,6 +75,7 @@ from pyswarm.manager.core.orchestrator.updates.pending_revision import (
 )
 from pyswarm.manager.core.orchestrator.updates.port_waits import PortWaits
 from pyswarm.manager.core.orchestrator.updates.prefetch import PrefetchPolicy, predecessor_in
+from pyswarm.manager.core.orchestrator.updates.restarts import is_recreated_to_free_disk
 from pyswarm.manager.core.orchestrator.updates.retry import (
     keep_old_task_until,
     next_attempt_at,
@@ -821,7 +822,8 @@ class _Pass:
             return "the last attempt has ended, and the restart delay is not over"
 
         volume_wait = why_update_awaits_move(self.snapshot, self.service, slot) if self.has_cluster_volumes else ""
-        return volume_wait or self.conditions.why_update_waits(slot)
+        frees_disk = any(is_recreated_to_free_disk(self.snapshot, self.service, task) for task in slot.live)
+        return volume_wait or ("" if frees_disk else self.conditions.why_update_waits(slot))
 
     # -- what new tasks wait for and take over
 

@@ -31,6 +31,10 @@ def is_short_of_space(node: Node | None) -> bool:
     return node is not None and any(c.type in (DISK_LOW, DISK_FULL, INODES_EXHAUSTED) for c in node.status.conditions)
 
 
+def has_full_disk(node: Node | None) -> bool:
+    return node is not None and any(c.type in (DISK_FULL, INODES_EXHAUSTED) for c in node.status.conditions)
+
+
 def worst_condition(node: Node, networks: Sequence[NetworkReference]) -> NodeCondition | None:
     """Return the most severe of the node's conditions that affect a task on these networks."""
     affecting = (c for c in node.status.conditions if c.severity and _affects(c, networks))

@@ -36,7 +36,10 @@ def site() -> Iterator[Site]:
         site = Site(lab)
         for name in lab.hosts:
             site.switch_on_with_a_small_disk(name)
-        lab.form_cluster()
+        # The lab cannot see from outside what is on these disks, and so whether a host has joined.
+        site.do("m1", "init", "--advertise-addr", lab.host("m1").address)
+        token = site.do("m1", "join-token", "-q", "worker").strip()
+        site.do("w1", "join", "--token", token, f"{lab.host('m1').address}:2377")
         push_to_lab(lab, busybox_image(), "busybox:1")
         site.do("m1", "update", "--task-history-limit=1")
         yield site
@@ -136,3 +139,27 @@ def test_deploys_succeed_while_another_node_has_room_and_spare_copies_leave_the_
         "3",
         "mine",
     )
+
+
+@pytest.mark.parametrize("volumes", [[], ["/data"]], ids=["start-first", "with a volume"])
+def test_a_recreation_frees_a_disk_that_a_containers_files_have_filled(
+    site: Site, developer: Developer, volumes: list[str]
+) -> None:
+    service = {
+        "image": BUSYBOX,
+        "command": ["httpd", "-f"],
+        "stop_signal": "SIGKILL",
+        "healthcheck": {"test": ["CMD", "true"], "interval": "1s"},
+        "ports": ["8000:80"],
+        "volumes": volumes,
+        "deploy": {"placement": {"constraints": ["node.hostname==w1"]}},
+    }
+    developer.write({"compose.yaml": json.dumps({"services": {"web": service}})})
+    developer.ok("up")
+    before = free_bytes(site, "w1")
+    developer.run("compose", "exec", "-T", "web", "dd", "if=/dev/zero", "of=/ballast", "bs=4k")
+    site.until(lambda: any("Disk" in node["Conditions"] for node in site.nodes()), "w1 to report its disk", 90)
+
+    developer.ok("up", "--force-recreate", "--wait-timeout=60s")
+    site.until(lambda: free_bytes(site, "w1") > before - 5 * MB, "the files to be discarded")
+    assert "ballast" not in developer.ok("compose", "exec", "-T", "web", "ls", "/")

@@ -103,9 +103,21 @@ def test_a_folder_with_content_is_found_and_no_task_starts_on_an_empty_one(
     admin.ok("node", "update", "--availability=drain", "w1")
     cluster.until(lambda: "mount it on m1" in admin.ok("why", db), "the task has tried m1")
     assert hosts_with(cluster, f"{disk}/starts") == ["w1"]
+
     m1.run("touch", f"{disk}/rows")
-    admin.ok("service", "update", "--force", db)
+    admin.ok("service", "update", "--detach", "--force", db)
+    cluster.until(lambda: "a separate copy" in admin.ok("why", db), "m1 to turn the task away")
+    assert hosts_with(cluster, f"{disk}/starts") == ["w1"]
+    admin.ok("service", "update", "--constraint-add=node.hostname==m1", db)
     assert hosts_of(cluster, db) == ["m1"]
+
+
+@pytest.mark.parametrize("home", ["m1", "w1"])
+def test_a_stack_starts_on_the_node_that_has_the_content(admin: Developer, cluster: Cluster, disk: str, home: str):
+    cluster.lab.host(home).run("touch", f"{disk}/rows")
+    write_project(admin, db=[f"{disk}:/data"])
+    admin.ok("stack", "deploy", "-c", "compose.yaml", admin.name)
+    assert hosts_with(cluster, f"{disk}/starts") == [home]
 
 
 @pytest.fixture

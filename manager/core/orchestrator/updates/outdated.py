@@ -7,7 +7,7 @@ from pyswarm.common.rules.storage.mount_claims import has_exclusive_mount
 from pyswarm.common.rules.tasks.task_waits import current_update_config
 from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
-from pyswarm.manager.core.orchestrator.updates.restarts import is_restarted_with_files
+from pyswarm.manager.core.orchestrator.updates.restarts import is_recreated_to_free_disk, is_restarted_with_files
 from pyswarm.manager.core.tasks.overlap import must_run_alone
 from pyswarm.manager.core.tasks.placement import satisfies
 from pyswarm.manager.store.snapshot import Snapshot
@@ -67,12 +67,14 @@ def updates_start_first(snapshot: Snapshot, service: Service, slot: Slot) -> boo
     """Whether a slot's old task runs on until the new one does.
 
     If either has an exclusive mount the new task could never start, so the slot is updated stop-first. So is the
-    restart of a persistent replica, whose new task needs the old one's files.
+    restart of a persistent replica, whose new task needs the old one's files, and a recreation on a full disk.
     """
     is_start_first = current_update_config(service).order is UpdateOrder.START_FIRST
     if service.spec.stable_slots or not is_start_first or has_exclusive_mount(service.spec.task_template):
         return False
     if must_run_alone(snapshot, service) or any(is_restarted_with_files(snapshot, service, task) for task in slot.live):
+        return False
+    if any(is_recreated_to_free_disk(snapshot, service, task) for task in slot.live):
         return False
     revisions = (snapshot.revision_of(task) for task in slot.live)
     return not any(revision is not None and has_exclusive_mount(revision.task_template) for revision in revisions)

@@ -24,6 +24,7 @@ from pyswarm.manager.core.orchestrator.slots import Slot
 from pyswarm.manager.core.orchestrator.updates.capacity import ReplacementCapacity
 from pyswarm.manager.core.orchestrator.updates.outdated import Outdated
 from pyswarm.manager.core.orchestrator.updates.progress import progress_of
+from pyswarm.manager.core.orchestrator.updates.restarts import is_recreated_to_free_disk
 from pyswarm.manager.core.orchestrator.updates.working_version import VersionPolicy
 from pyswarm.manager.core.tasks.conditions import worst_condition
 from pyswarm.manager.core.tasks.placement import is_drained, is_eligible
@@ -68,7 +69,7 @@ class PrefetchPolicy:
     def task_to_keep(self, slot: Slot) -> Task | None:
         """Return the task that stays while the slot's next one prefetches; None if there is no need for a prefetch."""
         task = self._most_useful_task(slot)
-        if task is None or self._is_stranded(task):
+        if task is None or self._is_stranded(task) or is_recreated_to_free_disk(self._snapshot, self._service, task):
             return None
 
         is_sure_to_start = not self._may_lack_images(slot) and self._capacity.is_sure_to_fit(task)

@@ -2,7 +2,9 @@
 
 from msgspec.structs import replace
 
+from pyswarm.common.rules.tasks.renewal import was_only_renewed
 from pyswarm.manager.core.orchestrator.updates.pending_revision import differs_only_in_placement
+from pyswarm.manager.core.tasks.conditions import has_full_disk
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.objects import Revision, Service, Task, revision_id
 
@@ -15,6 +17,14 @@ def is_restarted_with_files(snapshot: Snapshot, service: Service, task: Task) ->
     if old is None or new is None:
         return False
     return old.task_template.restarts != new.task_template.restarts and runs_same_containers(service, old, new)
+
+
+def is_recreated_to_free_disk(snapshot: Snapshot, service: Service, task: Task) -> bool:
+    """Whether a user has asked to discard the files of a task on a full disk. Its successor may need their space."""
+    if task.spec_version == service.spec_version or not has_full_disk(snapshot.node(task.node_id)):
+        return False
+    old, new = snapshot.revision_of(task), snapshot.revision(revision_id(service.id, service.spec_version))
+    return old is not None and new is not None and is_recreation(old, new) and was_only_renewed(service)
 
 
 def is_recreation(old: Revision, new: Revision) -> bool:

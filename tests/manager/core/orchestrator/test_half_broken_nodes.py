@@ -8,6 +8,7 @@ from lib.specs.builders import GIB, a_node, a_port, a_service_spec
 from lib.worlds.node_conditions import GrayWorld
 from msgspec.structs import replace
 
+from pyswarm.manager.core.operations.renewals import recreated
 from pyswarm.manager.core.orchestrator.moves.overcommit import evict_overcommitted
 from pyswarm.manager.core.orchestrator.moves.rebalance import rebalance
 from pyswarm.manager.core.scheduler.node_table import NodeTable
@@ -23,6 +24,7 @@ from pyswarm.proto.model.conditions import (
 )
 from pyswarm.proto.model.spec import ContainerSpec, Mount, ReplicatedJob, RestartPolicy, ServiceSpec, UpdateConfig
 from pyswarm.proto.model.states import (
+    FilesFate,
     JobState,
     MountType,
     PlacementStrategy,
@@ -370,3 +372,21 @@ def test_start_first_does_not_stop_a_task_to_free_capacity_on_a_node_that_takes_
     update_image(world, spec)
     world.run_for(60)
     assert world.nodes_running("web") == ["n1", "n2"]
+
+
+@pytest.mark.parametrize("order", ORDERS)
+@pytest.mark.parametrize("container", [ContainerSpec(), WITH_VOLUME], ids=["plain", "volume"])
+def test_a_recreation_on_a_full_disk_discards_the_old_files_first(order: UpdateOrder, container: ContainerSpec) -> None:
+    world = GrayWorld(1)
+    spec = deploy(world, update=UpdateConfig(order=order), container=container)
+    (old,) = world.running("web")
+    world.set_conditions("n1", DISK_FULL)
+    world.rejecting["n1"] = DISK_FULL
+    world.update(recreated(spec))
+    world.run_for(1)
+    assert world.snapshot.task(old.id).files_fate is FilesFate.DISCARD
+
+    world.set_conditions("n1")
+    world.rejecting.clear()
+    world.settle()
+    assert update_state(world) is UpdateState.COMPLETED
