@@ -17,6 +17,10 @@ MANAGERS_NEED_CLIENT_FLAGS: Final = True
 which does not know those features. This release's managers ignore the flags.
 """
 
+PEERS_NEED_CAPABILITY_FLAGS: Final = True
+"""Its managers share Raft addresses, and its nodes a folder's merge state, only with a peer that asks for them."""
+
+
 MANAGERS_MAY_LACK_TICKET_KEY: Final = True
 """In a cluster that was created before 0.3.0, they sign image tickets only with the root's key."""
 
@@ -55,6 +59,9 @@ SETTLES_FILES: Final = "settles_files"
 """Its runtimes lack SettleFiles, and this feature. An ended task's files then stay until its containers are removed."""
 
 # Its clients, as this release's daemons meet them.
+
+RESTART_STEP: Final = 1_000_000
+"""They restart a service that keeps its files by adding this to its `force_update`."""
 
 CLIENTS_NEED_SUPPORT_FLAGS: Final = True
 """They take a response without `can_store`, `is_retainable` or `keeps_all` for that of a daemon which lacks the

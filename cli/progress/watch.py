@@ -89,7 +89,7 @@ def crash_seconds(facts: Assessment) -> float:
 
 
 def is_checked(service: Service, task: Task) -> bool:
-    """Whether a running task has passed a check. Up to 0.4.0, neither agents nor managers report that."""
+    """Whether a running task has passed a check. One that has a check runs only once it has passed it."""
     container = service.spec.task_template.container_spec
     tests = (container.healthcheck.test, container.readiness.test)
     return task.status.is_checked or any(test not in ((), ("NONE",)) for test in tests)

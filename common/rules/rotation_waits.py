@@ -5,7 +5,6 @@ from enum import Enum
 from typing import Final
 
 from pyswarm.common.pki.join_token import root_digest
-from pyswarm.common.rules.node_support.agent_features import ROOT_ROTATION
 from pyswarm.proto.model.objects import Node, NodeTrust, RootCA
 from pyswarm.proto.model.states import NodeState, Role, RotationPhase
 
@@ -23,7 +22,6 @@ class Wait(Enum):
     MANAGER = "its manager has not reported yet", "If a manager is locked, run `pyswarm unlock` on it."
     WORKER_DOWN = "down", "Start the workers that are down, or continue without them: `pyswarm ca --force`."
     MANAGER_DOWN = "down (a manager)", "Start the managers that are down, or demote them: `pyswarm node demote NODE`."
-    OLD_VERSION = "runs an older version", "Upgrade or remove the nodes that run an older version."
 
     def __init__(self, reason: str, remedy: str) -> None:
         self.reason = reason
@@ -86,7 +84,7 @@ def _wait_of(node: Node, phase: RotationPhase, *, bundle_digest: str, issuer_dig
         return Wait.MANAGER_DOWN if runs_manager else Wait.WORKER_DOWN
     if node.status.state is not NodeState.READY:
         return Wait.CONNECTION
-    return wait if ROOT_ROTATION in node.description.features else Wait.OLD_VERSION
+    return wait
 
 
 def _runs_manager(node: Node) -> bool:

@@ -18,7 +18,7 @@ from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.model.spec import ContainerSpec, Mount, TaskSpec, containers_of
 
 NO_GPUS: Final = "no GPUs"
-TOO_OLD: Final = "pyswarm too old for these settings"
+NO_POLICY: Final = "has not reported its policy yet"
 
 
 class Privilege(NamedTuple):
@@ -70,7 +70,7 @@ def denial_reason(privileges: Sequence[Privilege], node: NodeDescription) -> str
     if not denied:
         return ""
     if node.allowance is None:
-        return TOO_OLD
+        return NO_POLICY
     forbidden = [str(privilege) for privilege in denied if not _allows(node.allowance, privilege)]
     return f"{', '.join(forbidden)} not allowed" if forbidden else NO_GPUS
 
@@ -79,7 +79,7 @@ def remedy_for(privileges: Sequence[Privilege], node: NodeDescription, name: str
     """Return what to change on the node `name`, which denies some of these privileges."""
     policy = node.allowance
     if policy is None:
-        return f"Upgrade pyswarm on {name} and on all managers."
+        return f"Start pyswarmd on {name}, and check that it reaches the managers."
     entries: dict[str, list[str]] = {}
     for privilege in privileges:
         if not _allows(policy, privilege):
@@ -155,6 +155,6 @@ def _confinement_privileges(spec: Confinement) -> Iterator[Privilege]:
 
 
 def _has_new_fields(mount: Mount) -> bool:
-    """Whether the mount has options that an older agent would silently ignore."""
+    """Whether the mount has options that only a node with a policy applies."""
     recursion = mount.non_recursive or mount.read_only_non_recursive
     return bool(mount.propagation or recursion or mount.create_source or mount.subpath or mount.tmpfs_options)

@@ -1,8 +1,8 @@
 """Expand placeholders such as `{{.Service.Name}}` in a container's environment, hostname and mounts (pure).
 
 These are Swarm's placeholders (SwarmKit template/context.go) and three more, expanded on the node that runs the task. A
-text with only plain names between double braces is expanded by substitution, as in every release. Any other is a Go
-template, which engine.py evaluates; it is imported on first use, because most clusters have no such text.
+text with only plain names between double braces is expanded by substitution. Any other is a Go template, which
+engine.py evaluates; it is imported on first use, because most clusters have no such text.
 
 `.Task.Ordinal` is derived here from `.Task.Slot`, so callers need not supply it.
 """
@@ -77,7 +77,7 @@ def placeholder_problems(what: str, text: str, *, needs_full_names: bool = False
 
 
 def is_template(text: str) -> bool:
-    """Whether `text` needs the template engine, which agents of earlier releases do not use for specs."""
+    """Whether `text` needs the template engine."""
     return "{{" in text and not all(_NAME.fullmatch(name.strip()) for name in _inside_braces(text))
 
 

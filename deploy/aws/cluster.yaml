@@ -947,7 +947,6 @@ Resources:
 
                   ETC = Path("/etc/pyswarm")
                   OUTCOME = Path("/var/lib/pyswarm-boot/outcome")
-                  RESTIC = Path("/opt/pyswarm/libexec/restic")
                   METADATA = "http://169.254.169.254"
                   STATE, LABEL = "/var/lib/pyswarm", "pyswarm-data"
                   APT = ("apt-get", "-qy", "--no-install-recommends", "-oDPkg::Lock::Timeout=300", "-oDpkg::Options::=--force-confold")
@@ -1089,8 +1088,6 @@ Resources:
                                   add_packages(*(("libnftables1", "libseccomp2") if has_apt else ("nftables", "libseccomp")))
                               run("tar", "-xzf", str(file), "-C", folder)
                               run(f"{folder}/pyswarm/install")
-                      if not RESTIC.exists():  # earlier releases do not bundle it
-                          add_optional("restic")
 
 
                   def data_device(patterns: list[str]) -> tuple[str, bool]:
@@ -1235,7 +1232,6 @@ Resources:
 
                   ETC = Path("/etc/pyswarm")
                   OUTCOME = Path("/var/lib/pyswarm-boot/outcome")
-                  RESTIC = Path("/opt/pyswarm/libexec/restic")
                   METADATA = "http://169.254.169.254"
                   STATE, LABEL = "/var/lib/pyswarm", "pyswarm-data"
                   APT = ("apt-get", "-qy", "--no-install-recommends", "-oDPkg::Lock::Timeout=300", "-oDpkg::Options::=--force-confold")
@@ -1377,8 +1373,6 @@ Resources:
                                   add_packages(*(("libnftables1", "libseccomp2") if has_apt else ("nftables", "libseccomp")))
                               run("tar", "-xzf", str(file), "-C", folder)
                               run(f"{folder}/pyswarm/install")
-                      if not RESTIC.exists():  # earlier releases do not bundle it
-                          add_optional("restic")
 
 
                   def data_device(patterns: list[str]) -> tuple[str, bool]:

@@ -13,11 +13,9 @@ from pyswarm.deploy.machines.cloud_options import (
     access_of,
     auto_replaces,
     check_key_type,
-    check_system,
     os_of,
     parse_ports,
     registries_of,
-    required_system,
     stop_after_seconds,
 )
 from pyswarm.deploy.machines.interface import Artefact, DeployError, DesiredCluster, Options
@@ -200,10 +198,9 @@ def _registry(host: str) -> CloudRegistry:
 
 
 def _system(name: str, artefact: Artefact) -> System:
-    name = name or required_system(artefact) or DEFAULT_SYSTEM
+    name = name or DEFAULT_SYSTEM
     if name not in SYSTEMS:
         raise DeployError(f"unknown --system {name[:80]!r}", remedy=f"Use one of {', '.join(SYSTEMS)}.")
-    check_system(artefact, name)
     if artefact.is_deb and not SYSTEMS[name].has_apt:
         raise DeployError(f"{name} has no apt, so it cannot install a .deb", remedy="Pass the tarball as --package.")
     return SYSTEMS[name]

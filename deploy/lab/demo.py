@@ -99,7 +99,7 @@ def prepare_routes(lab: Lab, warn: Report) -> None:
     try:
         _replace_defaults(lab)
     except CommandFailed as error:
-        # A lab from an earlier release may lack routes. That is harmless: it cannot reach the public defaults.
+        # The lab works without routes, and cannot reach the public defaults.
         warn(f"routes are not set up in this lab: {error}")
 
 

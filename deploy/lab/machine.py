@@ -60,7 +60,7 @@ class LabHost:
     extra_config: str = ""
     """Sections appended to the host's config.toml, from its next boot on."""
     can_reboot: bool = False
-    """Whether `pyswarm node reboot` restarts the host, from its next boot on. Earlier releases reject the setting."""
+    """Whether `pyswarm node reboot` restarts the host, from its next boot on."""
 
     @property
     def name(self) -> str:

@@ -10,7 +10,7 @@ from pathlib import Path
 from pyswarm.common.values.firewall_ports import EVERYONE, FirewallPorts, FirewallRule
 from pyswarm.common.values.units import parse_long_duration
 from pyswarm.deploy.machines.caller import DETECTED
-from pyswarm.deploy.machines.interface import Artefact, DeployError, Option, Options, ProviderContext
+from pyswarm.deploy.machines.interface import DeployError, Option, Options, ProviderContext
 from pyswarm.deploy.machines.shells import SshShell
 from pyswarm.proto.errors import InvalidArgument
 
@@ -232,17 +232,3 @@ def cloud_shell(context: ProviderContext, *, user: str, address: str, machine_id
     if "admin-from" in context.options.texts(DETECTED):
         remedy = f"If your address has changed, `pyswarm deploy start --name {context.name}` admits the new one."
     return SshShell(f"{user}@{address}", flags, firewall_remedy=remedy)
-
-
-def required_system(artefact: Artefact) -> str:
-    """Return the only system that can run a package of an earlier release; "" for a current package."""
-    systems = {"3.11": "debian-12", "3.12": "ubuntu-24.04", "3.13": "debian-13", "3.14": "ubuntu-26.04"}
-    return systems.get(artefact.system_python, "")
-
-
-def check_system(artefact: Artefact, system: str) -> None:
-    if artefact.system_python and required_system(artefact) != system:
-        raise DeployError(
-            f"the package needs Python {artefact.system_python}, which {system} does not have",
-            remedy="Pass a current package, which includes Python.",
-        )

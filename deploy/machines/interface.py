@@ -12,7 +12,6 @@ Failures are raised as `DeployError`, with a cause and a remedy.
    down      destroy, leftovers
 """
 
-import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -59,6 +58,11 @@ class Artefact:
     url: str = ""
 
     @property
+    def version(self) -> str:
+        """The rest of its file name, which begins with the version unless the file was renamed."""
+        return self.name.removeprefix("pyswarm")[1:]
+
+    @property
     def is_deb(self) -> bool:
         return self.name.endswith(".deb")
 
@@ -66,11 +70,6 @@ class Artefact:
     def architecture(self) -> str:
         """`amd64` or `arm64`; empty if the file was renamed."""
         return next((architecture for word, architecture in ARCHITECTURES.items() if word in self.name), "")
-
-    @property
-    def system_python(self) -> str:
-        """The Python version that a package of an earlier release needs. Current packages bundle their own."""
-        return match[1] if (match := re.search(r"-py(3\.[0-9]{1,3})[-_]", self.name)) else ""
 
     @property
     def file(self) -> Path | None:

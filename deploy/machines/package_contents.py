@@ -24,12 +24,6 @@ _DECOMPRESSORS: dict[bytes, Callable[[BinaryIO], Readable]] = {
 }
 
 
-def lacks_module(artefact: Artefact, module: str) -> bool:
-    """Return whether a local package lacks this pyswarm module. Always False for a URL, which is not inspected."""
-    paths = {name.partition("/site-packages/")[2] for name in file_names(artefact)}
-    return f"{module.replace('.', '/')}.py" not in paths and any(path.startswith("pyswarm/") for path in paths)
-
-
 def file_names(artefact: Artefact) -> list[str]:
     """Return the paths in a local package, and none for a URL. Raises DeployError if the archive is damaged."""
     if artefact.file is None or not artefact.file.is_file():

@@ -121,7 +121,7 @@ def node_response(node: Node, tls_info: Json) -> Json:
     result = without(node_json(node), ("Role", "Spec.DrainTimeout"))
     result["Description"]["TLSInfo"] = tls_info
     _escape_messages(result["Status"])
-    # An agent of the first release reports no data path, and has fewer drivers.
+    # A node without a data path has fewer drivers.
     if node.description.data_path is not None:
         plugins = [{"Type": kind, "Name": name} for kind, names in DRIVERS.items() for name in names]
         result["Description"]["Engine"]["Plugins"] = plugins

@@ -132,7 +132,7 @@ class LogBroker:
         self._subscriptions: dict[str, _Subscription] = {}
         self._listeners: dict[str, asyncio.Queue[pb.LogSubscription | None]] = {}
         self._path_query_nodes: set[str] = set()
-        """Listeners that support path queries. An older node would mistake one for a subscription."""
+        """Listeners that support path queries."""
         self._relay_nodes: set[str] = set()
         """Listeners that support relayed streams."""
         self.questions = PathQueries(self._send_path_query, entropy)
@@ -184,7 +184,7 @@ class LogBroker:
             is_too_early = task.state < TaskState.READY and not subscription.options.follow
             has_run = task.node_id and task.state is not TaskState.REJECTED and not is_too_early
             if (container := subscription.options.container) and not _has_container(snapshot, task, container):
-                continue  # an older agent would ignore the option
+                continue
             if has_run and task.id not in subscription.task_ids:
                 subscription.task_ids.add(task.id)
                 by_node.setdefault(task.node_id, []).append(task.id)
@@ -238,9 +238,6 @@ class LogBroker:
 
     def _send_path_query(self, node_id: str, query: needs_pb2.PathQuery) -> bool:
         return node_id in self._path_query_nodes and self._send(node_id, pb.LogSubscription(question=query))
-
-    def is_listening(self, node_id: str) -> bool:
-        return node_id in self._listeners
 
     def can_relay(self, node_id: str) -> bool:
         return node_id in self._relay_nodes

@@ -1,7 +1,7 @@
 """Ask nodes which host paths they have, for the Needs service (needs.py).
 
 Queries a few nodes first, and stops once one has all the paths. The log broker's streams carry the queries. The result
-for an older, disconnected or slow node stays unknown.
+for a disconnected or slow node stays unknown.
 """
 
 import asyncio

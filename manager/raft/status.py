@@ -63,7 +63,7 @@ class MemberReport(Struct, frozen=True, kw_only=True):
     peers: tuple[PeerReport, ...] = ()
     election_seconds_min: float | None = None
     election_seconds_max: float | None = None
-    """The current range of its election timeout; None for a manager of an older version."""
+    """The current range of its election timeout."""
     join_failures: tuple[JoinFailure, ...] = ()
 
 

@@ -212,7 +212,7 @@ class TlsTransport:
         while True:
             await asyncio.sleep(CLOCK_SAMPLE_SECONDS)
             sample = clocks.sample()
-            for raft_id in {i.sender.raft_id for i in self._accepted if i.sender and i.takes_clock_samples}:
+            for raft_id in {i.sender.raft_id for i in self._accepted if i.sender}:
                 self.send(raft_id, sample)
 
     def close(self) -> None:
@@ -317,7 +317,7 @@ class TlsTransport:
         return [peer.member for peer in self._peers.values() if peer.is_linked]
 
     def share_addresses(self, addresses: PeerAddresses) -> None:
-        for raft_id in {i.sender.raft_id for i in self._accepted if i.sender and i.takes_addresses}:
+        for raft_id in {i.sender.raft_id for i in self._accepted if i.sender}:
             self.send(raft_id, addresses)
 
     def introduce(self, raft_addr: str) -> None:
@@ -546,9 +546,7 @@ class TlsTransport:
 
     def _hello(self, receiver_raft_id: str, *, is_introduction: bool = False) -> bytes:
         clock = self._clocks.sample() if self._clocks is not None else None
-        return encode_frame(
-            Hello(PROTOCOL, self._self, receiver_raft_id, clock, takes_addresses=True, is_introduction=is_introduction)
-        )
+        return encode_frame(Hello(PROTOCOL, self._self, receiver_raft_id, clock, is_introduction=is_introduction))
 
     async def _replace_link(self, peer: "_Peer", old: "_Outgoing") -> tuple[asyncio.Transport, "_Outgoing"]:
         """Move a link to a new connection. The old one carries its messages until then."""
@@ -732,8 +730,6 @@ class _Incoming(asyncio.BufferedProtocol):
         self.source = host_of(self.remote)
         self.certificate = b""
         self.sender: Member | None = None
-        self.takes_clock_samples = False
-        self.takes_addresses = False
         self._is_introduction = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -773,8 +769,7 @@ class _Incoming(asyncio.BufferedProtocol):
         if not isinstance(hello, Hello):
             raise BadMessage("the stream does not begin with a handshake")
         self._owner.handle_hello(hello, self._identity, self.source)
-        self.sender, self.takes_clock_samples = hello.sender, hello.clock is not None
-        self.takes_addresses, self._is_introduction = hello.takes_addresses, hello.is_introduction
+        self.sender, self._is_introduction = hello.sender, hello.is_introduction
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002
         self._owner.closed(self)

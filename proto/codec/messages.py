@@ -7,7 +7,7 @@ classes do not match (`check_match`).
 
 Defaults: a message that is set is taken verbatim, so a 0 in it stays 0 even if the model's default is another number.
 A sub-message that is not set means the model's default (None where the record allows it). `to_message` therefore sets
-every sub-message, except an empty `Route.options`, which older versions would refuse as an unknown field.
+every sub-message, except an empty `Route.options`.
 
 A release cannot decode a message with an enum value that it does not know, so one such value would break all its
 listings. New values are therefore never added to a released protobuf enum: see FLAGGED_VALUES.

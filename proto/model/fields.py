@@ -29,8 +29,8 @@ class AdminOnly(NamedTuple):
 
 class SpecField(NamedTuple):
     access: Literal["operator", "by-value"] | AdminOnly
-    since: int = 1
-    """The store format that added the field to its record (manager/store/formats.py)."""
+    since: int = 0
+    """The store format that adds the field, while the previous release cannot read it (manager/store/formats.py)."""
     agent: str = ""
     """The feature that a node must announce to get a task that sets the field. Native agents announce all of them."""
     switch: str = ""
@@ -42,7 +42,7 @@ class SpecField(NamedTuple):
 
 Ordinary = Annotated[T, SpecField(OPERATOR)]
 ByValue = Annotated[T, SpecField(BY_VALUE)]
-"""Shorthand for fields that have existed since their record was introduced, and that need no node feature."""
+"""Shorthand for fields that every manager can store, and that need no node feature."""
 
 
 def declarations(record: type[Struct]) -> Mapping[str, SpecField]:

@@ -91,7 +91,7 @@ class NetworkService(Struct, frozen=True, omit_defaults=True, gc=False):
     """A service on a network, identified by its id, even while it has no task. In dnsrr mode it has no virtual IP.
 
     `ready_aliases` and `task_aliases` reserve those names for the service while no endpoint has them. The latter have
-    `SLOT_WILDCARD` for whatever depends on the task. Older agents ignore both.
+    `SLOT_WILDCARD` for whatever depends on the task.
 
     `routed_ports` are the target ports of its routes, on the proxy's network only. With a `replica_address`, the
     service's names resolve to that instead of the virtual IP, whether or not its task serves.
@@ -134,7 +134,6 @@ class Share(Struct, frozen=True, omit_defaults=True, gc=False):
     `accepts_ipv6` means that their node serves the port on IPv6 in any case; each entry node decides whether to use it.
 
     A node that uses Docker Engine has no tunnel or `Peer`: it takes connections at `engine_address` and `port`.
-    Older agents do not know `engine_address`, and so ignore such a share.
     """
 
     protocol: str = ""

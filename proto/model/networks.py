@@ -101,11 +101,11 @@ class NetworkReference(Struct, frozen=True, omit_defaults=True, gc=False):
     aliases: Ordinary[tuple[str, ...]] = ()
     options: Ordinary[Mapping[str, str]] = {}
     """Nodes ignore these options, so an operator may set any of them."""
-    ready_aliases: Annotated[tuple[str, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()
+    ready_aliases: Annotated[tuple[str, ...], SpecField(OPERATOR, agent="task-names")] = ()
     """Names that resolve to the ready tasks, even if the service has a virtual IP."""
-    task_aliases: Annotated[tuple[str, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()
+    task_aliases: Annotated[tuple[str, ...], SpecField(OPERATOR, agent="task-names")] = ()
     """Names of each placed task, ready or not, with their placeholders filled in."""
-    port_map: Annotated[tuple[PortMapping, ...], SpecField(OPERATOR, since=3, agent="task-names")] = ()
+    port_map: Annotated[tuple[PortMapping, ...], SpecField(OPERATOR, agent="task-names")] = ()
 
 
 class VirtualAddress(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -184,7 +184,7 @@ class FloatingStatus(Struct, frozen=True, omit_defaults=True, gc=False):
     `lan_address` is the node's own address for VRRP; it is empty if the node cannot hold the floating address.
     `has_conflict` means that the address is already in use, by this node or by another machine.
     `interfaces` are its LAN addresses with their prefix lengths, against which the next floating address is checked.
-    Nodes with a hook, which can hold any address, and those up to 0.4.0 report none.
+    Nodes with a hook, which can hold any address, report none.
     """
 
     address: str = ""

@@ -469,11 +469,11 @@ class NodeDescription(Struct, frozen=True, omit_defaults=True, gc=False):
     engine_labels: Mapping[str, str] = {}
     data_path: DataPath | None = None
     allowance: Allowance | None = None
-    """The node policy for services; None for an agent that predates it."""
+    """The node policy for services; None until its first session."""
     allocatable: Resources | None = None
     """The part of `resources` that tasks may reserve; None if the agent holds nothing back for the system."""
     features: tuple[str, ...] = ()
-    """What the agent can do that older agents cannot."""
+    """What the node can do that not every node can."""
     instance_id: str = ""
     """Random, and the same until the machine reboots: distinguishes a node from a machine with a copy of its disk."""
     runtime: str = ""

@@ -4,9 +4,9 @@ Times are seconds since the epoch.
 """
 
 import re
-from typing import Annotated, Final
+from typing import Final
 
-from pyswarm.proto.model.fields import OPERATOR, Ordinary, SpecField
+from pyswarm.proto.model.fields import Ordinary
 from pyswarm.proto.model.strict import Struct
 
 PROXY_NAME: Final = "pyswarm-proxy"
@@ -83,12 +83,12 @@ class RouteOptions(Struct, frozen=True, omit_defaults=True, gc=False):
     max_body_bytes: Ordinary[int] = 0
     backend: Ordinary[str] = ""
     """What the tasks speak: "https", "h2c", "h2", or empty for plain HTTP/1.1."""
-    inherit: Annotated[str, SpecField(OPERATOR, since=5)] = ""
+    inherit: Ordinary[str] = ""
     """The path of the enclosing route whose protection and headers also apply, "/" for the host's, or NO_INHERITANCE.
 
     An update may not just leave it out, which could open the route (common/validation/route_inheritance.py).
     """
-    cors_preflight: Annotated[bool, SpecField(OPERATOR, since=5)] = False
+    cors_preflight: Ordinary[bool] = False
     """Whether CORS preflights, which never have credentials, pass `basic_auth`."""
 
     @property
@@ -117,7 +117,7 @@ class Route(Struct, frozen=True, omit_defaults=True, gc=False):
     protocol: Ordinary[str] = "https"
     certificate: Ordinary[str] = ""
     is_exact_path: Ordinary[bool] = False
-    options: Annotated[RouteOptions, SpecField(OPERATOR, since=4)] = NO_OPTIONS
+    options: Ordinary[RouteOptions] = NO_OPTIONS
 
 
 class ProxySpec(Struct, frozen=True, omit_defaults=True, gc=False):

@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from pyswarm.proto.model.confinement import Confinement, Tuning
 from pyswarm.proto.model.fields import (
-    BY_VALUE,
     OPERATOR,
     AdminOnly,
     ByValue,
@@ -81,33 +80,33 @@ class Mount(Struct, frozen=True, omit_defaults=True, gc=False):
     tmpfs_size_bytes: Ordinary[int] = 0
     no_copy: Ordinary[bool] = False
     rslave: Annotated[bool, SpecField(_BIND_OPTION)] = False
-    volume: Annotated[VolumeSpec | None, SpecField(OPERATOR, since=2)] = None
-    propagation: Annotated[str, SpecField(_BIND_OPTION, since=2)] = ""
+    volume: Ordinary[VolumeSpec | None] = None
+    propagation: Annotated[str, SpecField(_BIND_OPTION)] = ""
     """For a bind mount, modes other than `rslave` and the default rprivate: private, slave, shared or rshared."""
-    non_recursive: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
-    read_only_non_recursive: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
+    non_recursive: Annotated[bool, SpecField(_BIND_OPTION)] = False
+    read_only_non_recursive: Annotated[bool, SpecField(_BIND_OPTION)] = False
     """`non_recursive` leaves submounts out. `read_only_non_recursive` keeps them writable in a read-only mount."""
-    create_source: Annotated[bool, SpecField(_BIND_OPTION, since=2)] = False
+    create_source: Annotated[bool, SpecField(_BIND_OPTION)] = False
     """Create the source directory if it is missing, as `-v` does."""
-    subpath: Annotated[str, SpecField(OPERATOR, since=2)] = ""
+    subpath: Ordinary[str] = ""
     """A directory or file of the volume or image to mount instead of its root."""
-    tmpfs_options: Annotated[tuple[str, ...], SpecField(BY_VALUE, since=2)] = ()
+    tmpfs_options: ByValue[tuple[str, ...]] = ()
     """In the syntax of mount(8): "mode=1777", "exec"."""
-    exclusive: Annotated[bool, SpecField(OPERATOR, since=3)] = False
+    exclusive: Ordinary[bool] = False
     """At most one task at a time has the source mounted for writing, whatever the update order."""
-    create_subpath: Annotated[bool, SpecField(OPERATOR, since=3, agent="task-volumes")] = False
+    create_subpath: Annotated[bool, SpecField(OPERATOR, agent="task-volumes")] = False
     """Create `subpath` if the volume lacks it."""
-    in_memory: Annotated[bool, SpecField(OPERATOR, since=3)] = False
+    in_memory: Ordinary[bool] = False
     """Make a task volume a tmpfs, limited to `tmpfs_size_bytes` if that is set."""
-    writable: Annotated[bool, SpecField(OPERATOR, since=4, agent="image-mounts")] = False
+    writable: Annotated[bool, SpecField(OPERATOR, agent="image-mounts")] = False
     """Give an image mount a copy-on-write layer, which is removed with the container."""
-    seed_image: Annotated[str, SpecField(OPERATOR, since=4, agent="volume-seeds")] = ""
+    seed_image: Annotated[str, SpecField(OPERATOR, agent="volume-seeds")] = ""
     """The image whose files a `local` volume gets if it is created for this mount. Changing it restarts no task."""
-    single_node: Annotated[bool, SpecField(OPERATOR, since=4, agent="single-node-volumes")] = False
+    single_node: Annotated[bool, SpecField(OPERATOR, agent="single-node-volumes")] = False
     """The `local` volume has one copy in the cluster: all tasks with such a mount of it run on the same node."""
-    merge_image: Annotated[str, SpecField(OPERATOR, since=5, agent="merged-folders")] = ""
+    merge_image: Annotated[str, SpecField(OPERATOR, agent="merged-folders")] = ""
     """The pinned image whose files the node merges into the `local` volume, at `subpath`, before a task starts."""
-    merge_path: Annotated[str, SpecField(OPERATOR, since=5, agent="merged-folders")] = ""
+    merge_path: Annotated[str, SpecField(OPERATOR, agent="merged-folders")] = ""
     """The absolute path of the files in a `merge_image` without a manifest: that of a former writable image mount.
 
     The volume also gets what the replica's last task has written in that mount.
@@ -147,10 +146,7 @@ class SecretReference(Struct, frozen=True, omit_defaults=True, gc=False):
     secret_id: Ordinary[str] = ""
     secret_name: Ordinary[str] = ""
     file: Ordinary[FileTarget] = FileTarget()
-    variable: Annotated[
-        str,
-        SpecField(OPERATOR, since=3, agent="container-variables"),
-    ] = ""
+    variable: Annotated[str, SpecField(OPERATOR, agent="container-variables")] = ""
 
     @property
     def path(self) -> str:
@@ -185,7 +181,7 @@ class HealthConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     retries: Ordinary[int] = 0
     start_period_seconds: Ordinary[float] = 0.0
     start_interval_seconds: Ordinary[float] = 0.0
-    headers: Annotated[tuple[str, ...], SpecField(OPERATOR, since=3, agent="extended-probes")] = ()
+    headers: Annotated[tuple[str, ...], SpecField(OPERATOR, agent="extended-probes")] = ()
 
 
 def without_unused_headers(probe: HealthConfig) -> HealthConfig:
@@ -249,40 +245,36 @@ class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     open_stdin: Ordinary[bool] = False
     groups: Ordinary[tuple[str, ...]] = ()
     oom_score_adj: ByValue[int] = 0
-    new_privileges: Annotated[bool, SpecField(OPERATOR, since=2)] = False
+    new_privileges: Ordinary[bool] = False
     """Whether programs may gain rights that their user does not have, as sudo does.
 
     An operator may set it: it leads at most to root in the container, which `user` gives anyway.
     """
-    domainname: Annotated[str, SpecField(OPERATOR, since=2)] = ""
-    confinement: Annotated[Confinement | None, SpecField(OPERATOR, since=2)] = None
-    tuning: Annotated[Tuning | None, SpecField(OPERATOR, since=2)] = None
-    """`confinement` and `tuning` are None rather than empty when unused, or older agents would refuse the task."""
-    expand_variables: Annotated[
-        bool,
-        SpecField(OPERATOR, since=3, agent="container-variables", switch="Expand Variables"),
-    ] = False
+    domainname: Ordinary[str] = ""
+    confinement: Ordinary[Confinement | None] = None
+    tuning: Ordinary[Tuning | None] = None
+    """`confinement` and `tuning` are None rather than empty when unused, so that equal specs compare equal."""
+    expand_variables: Annotated[bool, SpecField(OPERATOR, agent="container-variables", switch="Expand Variables")] = (
+        False
+    )
     """`$(NAME)` in variables, command and arguments is replaced by that variable's value, as in Kubernetes."""
-    run_as_non_root: Annotated[
-        bool, SpecField(OPERATOR, since=3, agent="run-as-non-root", switch="Run As Non-Root")
-    ] = False
+    run_as_non_root: Annotated[bool, SpecField(OPERATOR, agent="run-as-non-root", switch="Run As Non-Root")] = False
     """The container does not start if its user, or else the image's, is root."""
-    isolation: Annotated[str, SpecField(OPERATOR, since=3, agent="isolation")] = ""
+    isolation: Annotated[str, SpecField(OPERATOR, agent="isolation")] = ""
     """For Windows containers: one of ISOLATION_MODES. Empty is the Engine's default."""
     credential_spec: Annotated[
         str,
         SpecField(
             AdminOnly("a credential spec gives access to a domain account that the node may use"),
-            since=3,
             agent="credential-spec",
         ),
     ] = ""
     """For Windows containers: the location of the gMSA credential spec on the node, "file:NAME" or "registry:NAME"."""
-    post_start: Annotated[tuple[Hook, ...], SpecField(OPERATOR, since=5, agent="post-start-hooks")] = ()
+    post_start: Annotated[tuple[Hook, ...], SpecField(OPERATOR, agent="post-start-hooks")] = ()
     """For a task's main container: run in this order after its start. The task runs once all have succeeded."""
-    user_namespace: Annotated[str, SpecField(OPERATOR, since=5, agent="user-namespaces")] = ""
+    user_namespace: Annotated[str, SpecField(OPERATOR, agent="user-namespaces")] = ""
     """With AUTO, the container's users, root included, have unprivileged IDs on the node."""
-    layer_limit_bytes: Annotated[int, SpecField(OPERATOR, since=5, agent="layer-limits")] = 0
+    layer_limit_bytes: Annotated[int, SpecField(OPERATOR, agent="layer-limits")] = 0
     """The most that the container's writable layer may hold; 0 means no limit."""
 
 
@@ -388,15 +380,15 @@ class TaskSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     placement: Ordinary[Placement] = Placement()
     force_update: Ordinary[int] = 0
     log_driver: Ordinary[LogDriver] = LogDriver()
-    networks: Annotated[tuple[NetworkReference, ...], SpecField(OPERATOR, since=2)] = ()
+    networks: Ordinary[tuple[NetworkReference, ...]] = ()
     """Sorted by name: the first is the container's eth0."""
-    companions: Annotated[tuple[Companion, ...], SpecField(OPERATOR, since=3, agent="companions")] = ()
+    companions: Annotated[tuple[Companion, ...], SpecField(OPERATOR, agent="companions")] = ()
     """In the order in which they start, all before the main container. `resources` is the main container's alone."""
-    main_container: Annotated[str, SpecField(OPERATOR, since=3, agent="companions")] = ""
+    main_container: Annotated[str, SpecField(OPERATOR, agent="companions")] = ""
     """A name for the main container among its companions."""
-    fs_group: Annotated[str, SpecField(OPERATOR, since=3, agent="task-volumes")] = ""
+    fs_group: Annotated[str, SpecField(OPERATOR, agent="task-volumes")] = ""
     """The id of a group that all containers join and that may write the volumes. A string, to tell 0 from unset."""
-    one_off: Annotated[OneOff | None, SpecField(OPERATOR, since=5, agent="one-off-tasks")] = None
+    one_off: Annotated[OneOff | None, SpecField(OPERATOR, agent="one-off-tasks")] = None
     restarts: Annotated[int, SpecField(OPERATOR, since=8)] = 0
     """Counts restarts, as `force_update` counts recreations. Only the managers see it."""
 
@@ -638,7 +630,7 @@ class PortConfig(Struct, frozen=True, omit_defaults=True, gc=False):
     target_port: Ordinary[int] = 0
     published_port: ByValue[int] = 0
     publish_mode: Ordinary[PublishMode] = PublishMode.INGRESS
-    host_ip: Annotated[str, SpecField(OPERATOR, since=4)] = ""
+    host_ip: Ordinary[str] = ""
     is_private: Annotated[bool, SpecField(OPERATOR, since=8)] = False
 
     @property
@@ -674,7 +666,7 @@ def split_bound_protocol(bound_protocol: str) -> tuple[str, str]:
 class EndpointSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     mode: Ordinary[str] = "vip"
     ports: Ordinary[tuple[PortConfig, ...]] = ()
-    routes: Annotated[tuple[Route, ...], SpecField(OPERATOR, since=3)] = ()
+    routes: Ordinary[tuple[Route, ...]] = ()
 
 
 class Dependency(Struct, frozen=True, omit_defaults=True, gc=False):
@@ -698,15 +690,15 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
     endpoint_spec: Ordinary[EndpointSpec] = EndpointSpec()
     move_config: Ordinary[MoveConfig] = MoveConfig()
     schedule: Ordinary[CronSchedule | None] = None
-    volume_policy: Annotated[VolumePolicy, SpecField(OPERATOR, since=2)] = VolumePolicy.UNSET
-    depends_on: Annotated[tuple[Dependency, ...], SpecField(OPERATOR, since=2)] = ()
-    autoscale: Annotated[Autoscale | None, SpecField(OPERATOR, since=3)] = None
+    volume_policy: Ordinary[VolumePolicy] = VolumePolicy.UNSET
+    depends_on: Ordinary[tuple[Dependency, ...]] = ()
+    autoscale: Ordinary[Autoscale | None] = None
     """If set, the mode's `replicas` is only the initial count."""
-    stable_slots: Annotated[StableSlots, SpecField(OPERATOR, since=3)] = StableSlots.UNSET
-    time_limit_seconds: Annotated[float, SpecField(OPERATOR, since=5)] = 0.0
+    stable_slots: Ordinary[StableSlots] = StableSlots.UNSET
+    time_limit_seconds: Ordinary[float] = 0.0
     """How long one run of a job may last, including its waits and retries; 0 for no limit."""
-    persistence: Annotated[Persistence, SpecField(OPERATOR, since=7)] = Persistence.UNSET
-    member_group: Annotated[str, SpecField(OPERATOR, since=7)] = ""
+    persistence: Ordinary[Persistence] = Persistence.UNSET
+    member_group: Ordinary[str] = ""
     """Names the services of a stack that form one clustered program. Empty leaves that to a guess; "none" opts out."""
 
     @property
@@ -718,9 +710,9 @@ class ServiceSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 _NEWER_VALUES: Final = {
-    "FailureAction.RETRY": SpecField(OPERATOR, since=3),
-    "MountType.TASK": SpecField(OPERATOR, since=3, agent="task-volumes"),
-    "MountType.IMAGE": SpecField(OPERATOR, since=4, agent="image-mounts"),
+    "FailureAction.RETRY": SpecField(OPERATOR),
+    "MountType.TASK": SpecField(OPERATOR, agent="task-volumes"),
+    "MountType.IMAGE": SpecField(OPERATOR, agent="image-mounts"),
 }
 """Enum values that are newer than their field. The field's own declaration decides who may set them."""
 

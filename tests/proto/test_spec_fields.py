@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from msgspec import Struct
 
+from pyswarm.manager.store.formats import FORMAT
 from pyswarm.proto.model.fields import AdminOnly, names_used, nested_types, plain_fields
 from pyswarm.proto.model.spec import (
     SWITCHES,
@@ -17,81 +18,71 @@ from pyswarm.proto.model.spec import (
 from pyswarm.proto.model.states import MountType
 from pyswarm.proto.v1 import runtime_pb2, types_pb2
 
-RELEASED = {
-    1: """
-        Autoscale: min_replicas max_replicas nano_cpus cpu_percent memory_bytes memory_percent cpu_pressure_percent
-        Autoscale: scale_down_after_seconds
-        Companion: name kind container_spec resources blocks_start
-        ConfigReference: config_id config_name file
-        Confinement: privileged devices device_rules device_requests shm_size_bytes pid_namespace ipc_namespace
-        Confinement: uts_namespace cgroup_namespace seccomp apparmor own_paths masked_paths read_only_paths
-        ContainerSpec: image command args env dir user hostname labels mounts stop_signal stop_grace_period_seconds
-        ContainerSpec: capability_add capability_drop read_only init tty secrets configs healthcheck readiness pre_stop
-        ContainerSpec: drain_delay_seconds dns_servers dns_search dns_options extra_hosts sysctls ulimits open_stdin
-        ContainerSpec: groups oom_score_adj
-        CronSchedule: expression time_zone concurrency missed_run_window_seconds keep_completed keep_failed suspended
-        Dependency: service condition is_optional
-        Device: source target permissions
-        DeviceLimits: path weight read_bytes written_bytes reads writes
-        DeviceRequest: driver count ids capabilities options
-        EndpointSpec: mode ports
-        FileTarget: name uid gid mode in_place signal
-        GenericResource: kind count name
-        HealthConfig: test interval_seconds timeout_seconds retries start_period_seconds start_interval_seconds
-        LogDriver: name options
-        Mount: type source target read_only tmpfs_size_bytes no_copy rslave
-        MoveConfig: parallelism order rebalances
-        NetworkReference: network_id network_name aliases options
-        Placement: constraints preferences max_replicas platforms affinities strategy priority
-        Platform: architecture os
-        PortConfig: name protocol target_port published_port publish_mode
-        PortMapping: port target_port protocol
-        ReplicatedJob: max_concurrent total_completions
-        ReplicatedMode: replicas
-        ResourceRequirements: limits reservations
-        Resources: nano_cpus memory_bytes pids generic swap_bytes
-        RestartPolicy: condition delay_seconds max_attempts window_seconds max_delay_seconds
-        Route: host path target_port protocol certificate is_exact_path
-        SecretReference: secret_id secret_name file
-        ServiceMode: replicated global_mode replicated_job global_job
-        ServiceSpec: name labels task_template mode update_config rollback_config endpoint_spec move_config schedule
-        TaskSpec: container_spec resources restart_policy placement force_update log_driver
-        Tuning: cpu_shares cpu_quota_us cpu_period_us cpu_realtime_runtime_us cpu_realtime_period_us cpuset_cpus
-        Tuning: cpuset_mems memory_reservation_bytes swappiness oom_kill_disable blkio_weight device_limits
-        Tuning: cgroup_parent
-        Ulimit: name soft hard
-        UpdateConfig: parallelism delay_seconds failure_action monitor_seconds max_failure_ratio order
-        UpdateConfig: progress_deadline_seconds canary
-        VolumeSpec: driver options labels
-    """,
-    2: """
-        ContainerSpec: new_privileges domainname confinement tuning
-        Mount: volume propagation non_recursive read_only_non_recursive create_source subpath tmpfs_options
-        ServiceSpec: volume_policy depends_on
-        TaskSpec: networks
-    """,
-    3: """
-        ContainerSpec: expand_variables run_as_non_root isolation credential_spec
-        EndpointSpec: routes
-        FailureAction: RETRY
-        HealthConfig: headers
-        Mount: exclusive create_subpath in_memory
-        MountType: TASK
-        NetworkReference: ready_aliases task_aliases port_map
-        SecretReference: variable
-        ServiceSpec: autoscale stable_slots
-        TaskSpec: companions main_container fs_group
-    """,
-}
-"""The fields and enum values that each released format added. Never edit a format's list after its release."""
+RELEASED = """
+    Autoscale: min_replicas max_replicas nano_cpus cpu_percent memory_bytes memory_percent cpu_pressure_percent
+    Autoscale: scale_down_after_seconds
+    Companion: name kind container_spec resources blocks_start
+    ConfigReference: config_id config_name file
+    Confinement: privileged devices device_rules device_requests shm_size_bytes pid_namespace ipc_namespace
+    Confinement: uts_namespace cgroup_namespace seccomp apparmor own_paths masked_paths read_only_paths
+    ContainerSpec: image command args env dir user hostname labels mounts stop_signal stop_grace_period_seconds
+    ContainerSpec: capability_add capability_drop read_only init tty secrets configs healthcheck readiness pre_stop
+    ContainerSpec: drain_delay_seconds dns_servers dns_search dns_options extra_hosts sysctls ulimits open_stdin
+    ContainerSpec: groups oom_score_adj new_privileges domainname confinement tuning expand_variables run_as_non_root
+    ContainerSpec: isolation credential_spec post_start user_namespace layer_limit_bytes
+    CronSchedule: expression time_zone concurrency missed_run_window_seconds keep_completed keep_failed suspended
+    Dependency: service condition is_optional
+    Device: source target permissions
+    DeviceLimits: path weight read_bytes written_bytes reads writes
+    DeviceRequest: driver count ids capabilities options
+    EndpointSpec: mode ports routes
+    FailureAction: RETRY
+    FileTarget: name uid gid mode in_place signal
+    GenericResource: kind count name
+    HealthConfig: test interval_seconds timeout_seconds retries start_period_seconds start_interval_seconds headers
+    Hook: command env dir user privileged
+    LogDriver: name options
+    Mount: type source target read_only tmpfs_size_bytes no_copy rslave volume propagation non_recursive
+    Mount: read_only_non_recursive create_source subpath tmpfs_options exclusive create_subpath in_memory writable
+    Mount: seed_image single_node merge_image merge_path
+    MountType: TASK IMAGE
+    MoveConfig: parallelism order rebalances
+    NetworkReference: network_id network_name aliases options ready_aliases task_aliases port_map
+    OneOff: service is_attached auto_remove
+    Placement: constraints preferences max_replicas platforms affinities strategy priority
+    Platform: architecture os
+    PortConfig: name protocol target_port published_port publish_mode host_ip
+    PortMapping: port target_port protocol
+    ReplicatedJob: max_concurrent total_completions
+    ReplicatedMode: replicas
+    ResourceRequirements: limits reservations
+    Resources: nano_cpus memory_bytes pids generic swap_bytes
+    ResponseHeader: name value
+    RestartPolicy: condition delay_seconds max_attempts window_seconds max_delay_seconds
+    Route: host path target_port protocol certificate is_exact_path options
+    RouteOptions: redirect basic_auth allow strip_prefix sticky hsts_seconds response_headers compress timeout_seconds
+    RouteOptions: websocket_timeout_seconds max_body_bytes backend inherit cors_preflight
+    SecretReference: secret_id secret_name file variable
+    ServiceMode: replicated global_mode replicated_job global_job
+    ServiceSpec: name labels task_template mode update_config rollback_config endpoint_spec move_config schedule
+    ServiceSpec: volume_policy depends_on autoscale stable_slots time_limit_seconds persistence member_group
+    TaskSpec: container_spec resources restart_policy placement force_update log_driver networks companions
+    TaskSpec: main_container fs_group one_off
+    Tuning: cpu_shares cpu_quota_us cpu_period_us cpu_realtime_runtime_us cpu_realtime_period_us cpuset_cpus
+    Tuning: cpuset_mems memory_reservation_bytes swappiness oom_kill_disable blkio_weight device_limits cgroup_parent
+    Ulimit: name soft hard
+    UpdateConfig: parallelism delay_seconds failure_action monitor_seconds max_failure_ratio order
+    UpdateConfig: progress_deadline_seconds canary
+    VolumeSpec: driver options labels
+"""
+"""The fields and enum values of the previous release. Add the new ones at each release, and remove their `since`."""
 
-RELEASED_SINCE = {
-    f"{record}.{name}": since
-    for since, text in RELEASED.items()
-    for record, _, names in (line.strip().partition(":") for line in text.splitlines())
+RELEASED_NAMES = {
+    f"{record}.{name}"
+    for record, _, names in (line.strip().partition(":") for line in RELEASED.splitlines())
     for name in names.split()
 }
-UNRELEASED = {name: field for name, field in spec_fields().items() if name not in RELEASED_SINCE}
+UNRELEASED = {name: field for name, field in spec_fields().items() if name not in RELEASED_NAMES}
 RUNTIME_FIELDS = {*runtime_pb2.ContainerConfig.DESCRIPTOR.fields_by_name, *types_pb2.Mount.DESCRIPTOR.fields_by_name}
 
 
@@ -106,7 +97,7 @@ def defaults_in(root: type[Struct]) -> dict[str, object]:
 
 def in_released_records(names: Iterable[str]) -> list[str]:
     """The fields of a new record are covered by the new field that holds it."""
-    records = {name.partition(".")[0] for name in RELEASED_SINCE}
+    records = {name.partition(".")[0] for name in RELEASED_NAMES}
     return [name for name in names if name.partition(".")[0] in records]
 
 
@@ -114,17 +105,17 @@ def test_every_field_is_declared() -> None:
     assert defaults_in(ServiceSpec).keys() - spec_fields().keys() == set(), "add a SpecField to its annotation"
 
 
-def test_released_fields_keep_their_format() -> None:
-    assert {name: spec_fields()[name].since for name in RELEASED_SINCE} == RELEASED_SINCE
+def test_every_manager_can_store_the_released_fields() -> None:
+    assert [name for name in RELEASED_NAMES if spec_fields()[name].since] == []
 
 
-def test_a_new_field_declares_an_unreleased_format() -> None:
-    assert [name for name in in_released_records(UNRELEASED) if UNRELEASED[name].since in RELEASED] == []
+def test_a_new_field_declares_the_unreleased_format() -> None:
+    assert [name for name in in_released_records(UNRELEASED) if UNRELEASED[name].since != FORMAT] == []
 
 
 def test_a_new_field_of_a_task_declares_a_new_agent_feature() -> None:
     """An older agent refuses a task with a field that it does not know, so the scheduler must choose another node."""
-    released = {spec_fields()[name].agent for name in RELEASED_SINCE}
+    released = {spec_fields()[name].agent for name in RELEASED_NAMES}
     new = in_released_records(UNRELEASED.keys() & defaults_in(TaskSpec).keys())
     new.remove("TaskSpec.restarts")  # it is not sent
     assert [name for name in new if UNRELEASED[name].agent in released] == []

@@ -189,9 +189,6 @@ class SecretFiles(PayloadStore):
             self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
             if not self._directory.is_mount():
                 await self._mount()
-            elif os.statvfs(self._directory).f_flag & os.ST_NOEXEC:
-                # An earlier release mounted it noexec. Containers inherit that flag, and a config may be a script.
-                await run_command("mount", "-o", "remount,bind,nosuid,nodev,exec", str(self._directory))
             self._is_ready = True
 
     async def _mount(self) -> None:

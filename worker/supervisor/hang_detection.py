@@ -63,7 +63,7 @@ class Probe(enum.Enum):
     STARTING = "starting"
     """A daemon that this supervisor started: it is still importing, or older code was installed in the meantime."""
     ADOPTED = "adopted"
-    """An adopted daemon, perhaps of an older release: only a main thread that does not run at all counts as silent."""
+    """An adopted daemon: only a main thread that does not run at all counts as silent."""
     SPAWNER = "spawner"
     """The spawner has one thread and no timers: it is alive while it polls or goes from one wait to the next."""
 

@@ -1,7 +1,7 @@
 """Rotate the daemons' log files while they run, so that they do not fill the disk.
 
 This is logrotate's `copytruncate`: a log that is too large is copied over the previous copy, then truncated. It is not
-renamed, because the daemon holds it open, and one started by an earlier release would write to the old file forever.
+renamed, because the daemon holds it open, and would write to the old file forever.
 All daemons open it for appending, so they continue at its start. A line written between copy and truncation is lost.
 """
 

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
 
+from pyswarm.common import previous_release
 from pyswarm.common.log import get_logger
 from pyswarm.common.node.addresses import with_port
 from pyswarm.common.rpc.client import open_node_channel
@@ -77,7 +78,11 @@ class VolumeReceiver:
             self._address(), channel_credentials(self._certificates), job.peer_node_id
         ) as channel:
             source: pb_grpc.VolumePeerAsyncStub = pb_grpc.VolumePeerStub(channel)
-            request = pb.ExportVolumeRequest(operation_id=job.operation_id, name=volume.name, accepts_merge_state=True)
+            request = pb.ExportVolumeRequest(
+                operation_id=job.operation_id,
+                name=volume.name,
+                accepts_merge_state=previous_release.PEERS_NEED_CAPABILITY_FLAGS,
+            )
             call = source.ReadVolume(request)
             try:
                 return await self._import(volume, aiter(call))

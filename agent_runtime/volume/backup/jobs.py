@@ -177,7 +177,7 @@ class VolumeBackups:
         return pb.VolumeJobResult(job_id=job.id, volumes=[await self._fetch(job, volume) for volume in job.volumes])
 
     async def _open_source(self, job: pb.VolumeJob, volume: pb.JobVolume, cleanup: AsyncExitStack) -> _Source:
-        retention = volume.retention or volume.keep
+        retention = volume.retention
         restic, keep = self._restic(job, volume), parse_keep(retention) if retention else {}
         if not volume.HasField("pool"):
             path = await asyncio.to_thread(layout.local_directory, self._volumes, volume.name)

@@ -77,12 +77,6 @@ class CopyJobs:
             async for chunk in chunks:
                 if chunk.HasField("digest"):
                     await self._check_sealed(name, operation_id)
-                elif chunk.HasField("merge_state") and not request.accepts_merge_state:
-                    raise FailedPrecondition(
-                        f"volume {name} holds a project's folder, and the destination node is too old to receive the "
-                        "record of its deployed files",
-                        remedy="Upgrade pyswarm on the destination node, or move the volume to another one.",
-                    )
                 yield chunk
 
     async def receive(self, chunks: AsyncIterator[pb.VolumeChunk]) -> pb.JobVolumeResult:

@@ -1,7 +1,4 @@
-"""Read the state of all backups, for `doctor`, the metrics, the dashboard and `volume ls --nodes`.
-
-Those commands show other things too, so managers that are too old for backups are treated as having no backups.
-"""
+"""Read the state of all backups, for `doctor`, the metrics, the dashboard and `volume ls --nodes`."""
 
 from pyswarm.cli.client.control import CALL_TIMEOUT_SECONDS, ControlClient
 from pyswarm.cli.client.storage.volumes import volume_reports

@@ -1,6 +1,6 @@
 """Ask the nodes which files a service's running tasks have written in their writable image mounts.
 
-No later task gets those files. Nodes keep them for a time, except those of release 0.4.
+No later task gets those files. Nodes keep them for a time.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Validate and interpret the options and mounts of the volume driver `cluster` (pure).
 
 A mount with this driver creates its volume. Docker's `type: cluster`, which mounts an existing one, is the same mount
-with the single option `external`: older releases pass an option on unchanged, but would lose a new mount type.
+with the single option `external`.
 """
 
 from collections.abc import Iterator, Mapping

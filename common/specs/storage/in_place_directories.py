@@ -36,7 +36,7 @@ def in_place_directories(spec: ContainerSpec) -> set[str]:
 
 
 def has_mounts_in_place(spec: ContainerSpec) -> bool:
-    """Return whether anything is mounted inside such a directory, which older runtimes cannot do."""
+    """Return whether anything is mounted inside such a directory, which Docker Engine cannot do."""
     directories = in_place_directories(spec)
     if not directories:
         return False

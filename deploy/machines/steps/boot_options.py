@@ -2,29 +2,12 @@
 
 from pyswarm.deploy.boot.settings import REMOVE_DOWN_NODES_AFTER
 from pyswarm.deploy.machines.cloud_options import auto_replaces, registries_of, stop_after_seconds
-from pyswarm.deploy.machines.interface import DeployError, Machine
-from pyswarm.deploy.machines.package_contents import lacks_module
-from pyswarm.deploy.machines.records import DeploymentRecord
+from pyswarm.deploy.machines.interface import Machine
 from pyswarm.deploy.machines.shells import run_script
-from pyswarm.deploy.machines.steps.cluster import last_line
 from pyswarm.deploy.machines.steps.cluster_state import ClusterState
 from pyswarm.deploy.machines.steps.deployment import Deployment, checked_output, run_parallel
 from pyswarm.deploy.machines.steps.polling import Pending, wait_until
 from pyswarm.proto.errors import Unreachable
-
-
-def check_package_support(record: DeploymentRecord) -> None:
-    """Raise if the package is too old for an option. For a package URL, the machines check this instead."""
-    artefact = record.desired.artefact
-    for flag, value, module in (
-        ("--registry", registries_of(record.options), "pyswarm.deploy.boot.registries"),
-        ("--stop-after", stop_after_seconds(record.options), "pyswarm.deploy.boot.options"),
-    ):
-        if artefact and value and lacks_module(artefact, module):
-            raise DeployError(
-                f"the package {artefact.name} is too old for {flag}",
-                remedy="Use a newer --package. For an existing deployment, run `pyswarm deploy upgrade` with it first.",
-            )
 
 
 def set_registries(deployment: Deployment, cluster_state: ClusterState) -> None:
@@ -41,7 +24,7 @@ def set_power_options(deployment: Deployment, cluster_state: ClusterState, *, ma
     """Set --stop-after and --auto-replace. Waits for logins: after a start, nodes are listed as ready too early."""
     seconds, is_automatic = stop_after_seconds(deployment.record.options), auto_replaces(deployment.record.options)
     removal_limit = REMOVE_DOWN_NODES_AFTER if is_automatic else "0"
-    outputs: dict[str, str] = {}
+    done_ids: set[str] = set()
 
     def set_on(machine: Machine) -> Pending:
         arguments = (str(seconds), str(is_automatic).lower(), *([removal_limit] if machine.id == manager.id else []))
@@ -49,17 +32,12 @@ def set_power_options(deployment: Deployment, cluster_state: ClusterState, *, ma
             result = run_script(deployment.provider.shell(machine), "options", *arguments)
         except Unreachable as error:
             return {machine.id: error.message}
-        outputs[machine.id] = checked_output(result, f"failed to set --stop-after and --auto-replace on {machine.id}")
+        checked_output(result, f"failed to set --stop-after and --auto-replace on {machine.id}")
+        done_ids.add(machine.id)
         return {}
 
     def get_pending() -> Pending:
-        machines = [m.machine for m in cluster_state.members if m.is_ready and m.machine.id not in outputs]
+        machines = [m.machine for m in cluster_state.members if m.is_ready and m.machine.id not in done_ids]
         return {name: reason for pending in run_parallel(machines, set_on) for name, reason in pending.items()}
 
     wait_until(deployment, get_pending)
-    outdated = ", ".join(sorted(name for name, output in outputs.items() if last_line(output) == "outdated"))
-    remedy = "Install a newer one with `pyswarm deploy upgrade`, and run this command again."
-    if outdated and seconds:
-        raise DeployError(f"the package of {outdated} is too old for --stop-after", remedy=remedy)
-    if outdated and not is_automatic:
-        deployment.report(f"Warning: the package of {outdated} may remove the node of a stopped machine. {remedy}")

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from pyswarm.common.rules.quorum import is_majority
+from pyswarm.common.upgrade_paths import is_too_old
 from pyswarm.deploy.machines import artefacts, records
 from pyswarm.deploy.machines.cloud_options import AUTO_REPLACE_OPTION, auto_replaces, registries_of
 from pyswarm.deploy.machines.interface import (
@@ -102,8 +103,12 @@ def _validate_and_warn(deployment: Deployment, before: DeploymentRecord | None) 
     """Raise if the new record cannot be applied, and report the warnings about it."""
     desired = deployment.record.desired
     validate_counts(desired)
+    if desired.artefact and is_too_old(desired.artefact.version):
+        raise DeployError(
+            f"the package {desired.artefact.name} is too old for this version of pyswarm",
+            remedy="Use a newer --package. For an existing deployment, run `pyswarm deploy upgrade` with it first.",
+        )
     provider_warnings = deployment.provider.check(desired)
-    boot_options.check_package_support(deployment.record)
 
     wider_access = wider_access_warnings(deployment) if before else []
     closed_ports = closed_port_warnings(deployment, before) if before else []

@@ -84,13 +84,7 @@ def check_package_fits(machine: str, info: MachineInfo, artefact: Artefact) -> N
             f"the package is for {artefact.architecture}, and {machine} is {processor}",
             remedy="There are packages for amd64 (x86_64) and arm64 (aarch64). All machines of a deployment use one.",
         )
-    if python := artefact.system_python:
-        if f"/usr/bin/python{python}" not in info.pythons:
-            raise DeployError(
-                f"the package needs Python {python}, which {machine} does not have",
-                remedy="Pass a current package, which includes Python.",
-            )
-    elif _version_key(info.glibc) < _version_key(MIN_GLIBC):
+    if _version_key(info.glibc) < _version_key(MIN_GLIBC):
         raise DeployError(
             f"the package needs glibc {MIN_GLIBC} or later, but {machine} has {info.glibc or 'another C library'}",
             remedy="Use Debian 12, Ubuntu 22.04, Amazon Linux 2023, the RHEL 9 family, or a later release.",

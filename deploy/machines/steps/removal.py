@@ -5,7 +5,6 @@ from dataclasses import dataclass
 
 from google.protobuf.json_format import ParseDict
 
-from pyswarm.cli.failure import EXIT_BAD_FLAG
 from pyswarm.cli.view.cluster.node_loss import cost_warnings
 from pyswarm.common.printable import escape_line
 from pyswarm.deploy.machines.interface import DeployError, Machine, MachineState, Role, StoppableProvider
@@ -120,8 +119,6 @@ def _cost_notices(cluster: Cluster, members: Sequence[Member]) -> list[str]:
     if not flags:
         return []
     result = cluster.attempt("why", "--drained", "--format", "json", *flags)
-    if result.status == EXIT_BAD_FLAG:  # an earlier release
-        return []
     reports = parse_json_lines(result.output)
     if not reports:
         return [f"Warning: the effect on services is unknown. {escape_line(' '.join(result.errors.split()))}"]

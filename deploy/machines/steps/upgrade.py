@@ -90,7 +90,7 @@ def upgrade(
 
 def _check_rolling_upgrade(infos: Mapping[Member, MachineInfo], artefact: Artefact) -> None:
     """A single machine has no peer, and a package of an earlier release has its own rules."""
-    release = release_of(artefact.name.removeprefix("pyswarm")[1:])
+    release = release_of(artefact.version)
     if len(infos) == 1 or (release is not None and release <= PREVIOUS_RELEASE):
         return
 

@@ -38,7 +38,7 @@ def read_volumes(deployment: Deployment, cluster: Cluster, members: Sequence[Mem
 
 
 def _ask_machine(deployment: Deployment, machine: Machine) -> list[str]:
-    """Return what a machine lists by itself. It may be cut off from the managers, or they may be too old to ask it."""
+    """Return what a machine lists by itself. It may be cut off from the managers."""
     if machine.state is not MachineState.RUNNING:
         return []
     try:

@@ -218,7 +218,7 @@ async def _pin_image(request: Request, spec: ServiceSpec, stored: ServiceSpec | 
 
 
 async def _manager_warnings(request: Request, spec: ServiceSpec) -> list[str]:
-    """Fetch the managers' warnings. Errors are ignored: the managers are too old, or the write will fail too."""
+    """Fetch the managers' warnings. Errors are ignored: the write will fail too."""
     has_ports = spec.endpoint_spec.ports or spec.endpoint_spec.routes
     if not (mounts_of(spec.task_template) or spec.mode.is_per_node or has_ports):
         return []

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from pyswarm.common.values.human import iso_time
 from pyswarm.manager.api.audit.merge import Gap, merge_copies, merge_sorted
-from pyswarm.proto.errors import Reason, SwarmError
+from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.v1 import audit_pb2 as pb
 
 ANSWER_SECONDS: Final = 3.0
@@ -106,7 +106,7 @@ class AuditQuery:
         except TimeoutError:
             cause = f"no answer within {ANSWER_SECONDS:g} s"
         except SwarmError as error:
-            cause = "it runs an older version" if error.reason == Reason.UNKNOWN_METHOD else error.message
+            cause = error.message
         self.warn(
             f"cannot read the audit log of manager {source.name}, so the requests that it refused are missing: {cause}",
             subject=source.raft_id,

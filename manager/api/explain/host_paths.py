@@ -136,7 +136,7 @@ def _mount_path(mount: Mount) -> RequiredPath | None:
     if mount.source in DOCKER_SOCKETS:
         remedy = "Set `enabled = true` below [docker-api] in /etc/pyswarm/config.toml there, and restart pyswarmd."
     elif is_docker_volume_path(host_path(mount)) and mount.type is MountType.BIND:
-        remedy = "Do not create it: nodes newer than 0.4.0 mount their volumes there. Upgrade, or correct the path."
+        remedy = "Do not create it: the node mounts its volumes there. Correct the path."
     if mount.type is MountType.BIND and not mount.create_source:
         return RequiredPath((mount.source,), f"which is to be mounted on {mount.target}", remedy)
     if mount.type is not MountType.VOLUME or mount.volume is None or is_cluster_mount(mount):

@@ -23,7 +23,6 @@ from pyswarm.manager.core.scheduler.node_index import NodeIndex
 from pyswarm.manager.core.scheduler.node_info import NodeInfo
 from pyswarm.proto.model.objects import Node, Revision
 from pyswarm.proto.model.spec import ContainerSpec, ServiceSpec, TaskSpec, mounts_of
-from pyswarm.proto.model.states import NodeState
 
 _NAMES_MAX = 5
 
@@ -106,9 +105,6 @@ class NodePolicies:
         self, spec: ServiceSpec, eligible: list[list[Node]], node_ids: Collection[str]
     ) -> list[list[Node]]:
         """Return the nodes on which the service must still be able to run; none if it may move."""
-        # A ready agent of the first release may be running this service's tasks.
-        if legacy_groups := [group for group in eligible if _is_ready_without_policy(group[0])]:
-            return legacy_groups
         if spec.mode.is_per_node:
             return [group for group in eligible if group[0].description.allowance is not None]
         if mounts_of(spec.task_template):
@@ -133,15 +129,11 @@ class NodePolicies:
             info = NodeInfo(node, description.resources)
             if all(admits(info, revision) for _, admits in (CONSTRAINTS, PLATFORM)):
                 denied_gpus = denied_privileges([Privilege("gpus")], description)
-                policy = description.allowance, _is_ready_without_policy(node), denied_gpus
+                policy = description.allowance, denied_gpus
                 groups.setdefault(policy, []).append(node)
 
         self._group_cache[key] = list(groups.values())
         return self._group_cache[key]
-
-
-def _is_ready_without_policy(node: Node) -> bool:
-    return node.description.allowance is None and node.status.state is NodeState.READY
 
 
 def _advice(privileges: Sequence[Privilege], group: list[Node]) -> str:

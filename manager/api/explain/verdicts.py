@@ -48,7 +48,7 @@ from pyswarm.manager.core.scheduler.node_table import NodeTable
 from pyswarm.manager.core.scheduler.prefetch import active_predecessor
 from pyswarm.manager.core.tasks.constraints import matches
 from pyswarm.manager.core.tasks.names import node_reference
-from pyswarm.manager.core.tasks.network_support import ENGINE_NO_OVERLAY, NO_ENCRYPTION, TOO_OLD
+from pyswarm.manager.core.tasks.network_support import ENGINE_NO_OVERLAY, NO_ENCRYPTION, NOT_REPORTED
 from pyswarm.manager.core.tasks.node_support import CLUSTER_IMAGES, is_fixed_by_upgrade
 from pyswarm.manager.core.tasks.placement import is_lost
 from pyswarm.manager.core.tasks.prefetch import fits_nowhere
@@ -269,7 +269,7 @@ def _remedy(verdict: Verdict, revision: Revision, node: Node, name: str) -> str:
     if verdict.filter == SINGLE_NODE:
         return single_node_remedy(verdict.refusal, name)
     if verdict.filter == EXCLUSIVE_MOUNT:
-        return exclusive_mount_remedy(verdict.refusal, name, revision)
+        return exclusive_mount_remedy(verdict.refusal, revision)
     if verdict.filter == NAMES[HOST_PORT[0]]:
         return f"Publish another port, or free it on {name}: {verdict.refusal}."
     if verdict.filter == NAMES[MAX_REPLICAS[0]]:
@@ -316,8 +316,8 @@ def _network_remedy(refusal: str, node: str) -> str:
             "In a stack file, write `network_mode: bridge`; for `docker stack deploy`, which ignores that key, "
             "`networks: [bridge]`, with `bridge: {external: true}` under the top-level networks."
         )
-    if refusal == TOO_OLD:
-        return f"Upgrade node {node}: it takes tasks with networks once its pyswarmd has been restarted."
+    if refusal == NOT_REPORTED:
+        return f"Start pyswarmd on node {node}, and check that it reaches the managers."
     if refusal == NO_ENCRYPTION:
         return f"Give node {node} a kernel with WireGuard (Linux 5.6 or later), and restart its pyswarmd."
     return f"Install what node {node} lacks, and restart its pyswarmd: {refusal}."

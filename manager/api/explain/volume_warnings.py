@@ -8,12 +8,10 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.node_support.agent_features import CLUSTER_VOLUMES
 from pyswarm.common.rules.node_support.rootless import is_rootless_cluster
 from pyswarm.common.rules.storage.anonymous_volumes import volumes_to_name
 from pyswarm.common.rules.storage.mount_claims import (
-    EXCLUSIVE_MOUNTS,
     Claim,
     Scope,
     claims_of,
@@ -24,7 +22,7 @@ from pyswarm.common.rules.storage.mount_claims import (
 from pyswarm.common.rules.storage.persistence import PERSISTENT_LABEL, keeps_anonymous_volumes, requested_persistence
 from pyswarm.common.specs.storage.cluster_volumes import INSTALL_REMEDY, cluster_mounts
 from pyswarm.common.template.placeholders import SLOT_PLACEHOLDERS, fields_used
-from pyswarm.manager.api.explain.data_warnings import data_warnings, next_destination
+from pyswarm.manager.api.explain.data_warnings import data_warnings
 from pyswarm.manager.core.operations.shared_volumes import with_shared_volumes
 from pyswarm.manager.core.orchestrator.named_volumes import with_named_volumes
 from pyswarm.manager.core.scheduler.mounts.single_node import VolumeGroups
@@ -34,7 +32,7 @@ from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.locations import VolumeLocations, name_list
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import InvalidArgument
-from pyswarm.proto.model.objects import Node, Service
+from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec, container_names, mounts_of
 from pyswarm.proto.model.states import Concurrency, UpdateOrder
 
@@ -68,7 +66,6 @@ def volume_warnings(snapshot: Snapshot, specs: Sequence[ServiceSpec]) -> list[st
         warnings += writers.warnings(spec)
         warnings += data_warnings(locations, spec)
         warnings += _cluster_warnings(locations, spec)
-        warnings += _agent_warnings(locations, spec)
         warnings += _anonymous_volume_warnings(snapshot, spec)
     return list(dict.fromkeys(warnings))
 
@@ -249,30 +246,6 @@ def _cluster_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator
         yield f"{service}: the order start-first has no effect, because one task at a time uses a cluster volume."
     if spec.move_config.rebalances:
         yield f"{service}: cluster volumes are not rebalanced automatically. Run `pyswarm service rebalance`."
-
-
-def _agent_warnings(locations: VolumeLocations, spec: ServiceSpec) -> Iterator[str]:
-    if not any(mount.exclusive for mount in mounts_of(spec.task_template)):
-        return
-    snapshot, constraints = locations.snapshot, spec.task_template.placement.constraints
-    volume_nodes = [
-        snapshot.node(volume_node.node_id) for volume_node in next_destination(locations, spec).volume_nodes
-    ]
-    nodes = (
-        filter(None, volume_nodes)
-        if volume_nodes
-        else (node for node in snapshot.nodes() if satisfies(node, constraints))
-    )
-    too_old: list[Node] = []
-    for node in nodes:
-        if EXCLUSIVE_MOUNTS in node.description.features:
-            return
-        too_old.append(node)
-    if too_old:
-        yield (
-            f"service {spec.name}: its task will wait, because the agent of node "
-            f"{name_list([node_name(node) for node in too_old])} is too old for exclusive mounts. Upgrade it first."
-        )
 
 
 def _claims(spec: ServiceSpec) -> tuple[Claim, ...]:

@@ -123,12 +123,6 @@ class Authorizer:
                     f"node {node_name(node)} uses Docker Engine, which cannot be reached through a manager",
                     remedy=f"Use the `docker` command on {node_name(node)}.",
                 )
-            if self._broker.is_listening(node_id):
-                raise FailedPrecondition(
-                    f"node {node_name(node)} runs pyswarm {node.description.engine_version}, which cannot be "
-                    "reached through a manager",
-                    remedy=f"Upgrade pyswarm on {node_name(node)}, or run the command on that node.",
-                )
             if loop.time() >= deadline:
                 raise _not_connected(node)
             await asyncio.sleep(_POLL_SECONDS)

@@ -46,7 +46,7 @@ def choose_build_node(
         raise FailedPrecondition(
             "no node can build or load images: "
             + "; ".join(f"{obstacle} ({count} node{'s' * (count != 1)})" for obstacle, count in counts),
-            remedy="`pyswarm node ls` shows the nodes. Add or upgrade a Linux node, or use an image from a registry.",
+            remedy="`pyswarm node ls` shows the nodes. Add a Linux node, or use an image from a registry.",
         )
     built = (image for image in snapshot.all(ClusterImage) if image.stack == stack and image.built_on)
     last = max(built, key=lambda image: image.pushed_at, default=ClusterImage(""))
@@ -83,7 +83,7 @@ def _obstacle(node: Node, architecture: str, not_serving: Container[str], needs_
     if description.runtime:
         return "uses Docker Engine"
     if REMOTE_BUILDS not in description.features:
-        return "runs an older version of pyswarm"
+        return "has not reported its features yet"
     if needs_user_namespace and USER_NAMESPACES not in description.features:
         return "cannot run user namespaces"
     if architecture not in ("", _architecture(node)):

@@ -25,7 +25,7 @@ from pyswarm.manager.api.relay.images import RelayedImages
 from pyswarm.manager.api.relay.relay import Relay
 from pyswarm.manager.api.servicer import StoreAccess
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
-from pyswarm.proto.errors import FailedPrecondition, NoLeader, OutcomeUnknown, PermissionDenied, Reason, Unavailable
+from pyswarm.proto.errors import NoLeader, OutcomeUnknown, PermissionDenied, Unavailable
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.v1 import layers_pb2
 from pyswarm.proto.v1 import relay_pb2 as pb
@@ -99,7 +99,7 @@ class RelayServicer:
     async def query_storage(self, node_id: str, query: bytes) -> bytes:
         """Return a node's answer to a request of node_storage.proto. For leader-only methods, which check the rights.
 
-        Raises NotFound, Unavailable (the node is down), FailedPrecondition (it is too old), or the node's own error.
+        Raises NotFound, Unavailable (the node is down), FailedPrecondition (Docker Engine), or the node's own error.
         """
         request = pb.RelayRequest(storage_query=query)
         return await self._relay.query_node(request, lambda id: self._authorizer.invite_node(id, node_id))
@@ -187,13 +187,6 @@ class RelayServicer:
         encoded = pb.AuthorizeRelayRequest(stream_id=stream_id, request=request).SerializeToString()
         try:
             response = await self._forwarder.call_leader(_AUTHORIZE, self._authorize_handler, encoded, context)
-        except ReportedRefusal as refusal:
-            if refusal.error.reason != Reason.UNKNOWN_METHOD:
-                raise
-            raise FailedPrecondition(
-                "the leader runs an older version of pyswarm, which cannot reach tasks on other nodes",
-                remedy="Upgrade all managers. Until then, run the command on the task's node.",
-            ) from refusal.error
         except NoLeader as error:
             if not request.target:
                 raise

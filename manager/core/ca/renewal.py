@@ -66,7 +66,7 @@ def certified_role(node: Node, requested: Role, *, presented: Role) -> Role:
     joining the group: afterwards it is readable on the disk of a manager that may be locked.
 
     Args:
-        requested: the role that the node requests; unset by older nodes, which have a single certificate.
+        requested: the role that the node requests; by default its own.
         presented: the role of the certificate that the node presents.
 
     Raises:

@@ -14,11 +14,9 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from pyswarm.common.pki.join_token import root_digest
-from pyswarm.common.rules.node_support.agent_features import ROOT_ROTATION
 from pyswarm.common.rules.rotation_waits import can_skip, describe_phase, display_name, is_down, rotation_waits
 from pyswarm.manager.core.ca.tokens import make_join_tokens, tokens_for_digest
 from pyswarm.manager.store.changes import Plan, Update
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import Cluster, Node, RootCA, RootRotation
@@ -33,15 +31,12 @@ def start(snapshot: Snapshot, new_ca: RootCA, *, force: bool, now: float) -> Roo
     If `new_ca` has the same certificate as the current or the next CA, only that CA's key or external CAs change.
 
     Raises:
-        NotUpgradedYet: a node could not take part.
         FailedPrecondition: another rotation is in progress.
         InvalidArgument: `new_ca` is another certificate for the current key.
     """
     root_ca = _cluster(snapshot).root_ca
     rotation = root_ca.rotation
     skipped_ids = _down_workers(snapshot) if force else ()
-    if rotation is None:
-        _check_upgraded(snapshot, skipped_ids)
     if new_ca.certificate_pem == root_ca.certificate_pem:
         return replace(root_ca, key_pem=new_ca.key_pem, external_cas=new_ca.external_cas)
     if rotation is not None:
@@ -135,20 +130,6 @@ def abort(root_ca: RootCA, *, force: bool) -> RootCA:
 def target_certificate(root_ca: RootCA) -> str:
     """Return the root that the cluster has once the rotation, if any, is over."""
     return root_ca.trusted_pems[-1]
-
-
-def _check_upgraded(snapshot: Snapshot, skipped_ids: tuple[str, ...]) -> None:
-    skipped = frozenset(skipped_ids)
-    outdated = [
-        node
-        for node in snapshot.nodes()
-        if ROOT_ROTATION not in node.description.features and not node.status.has_left and node.id not in skipped
-    ]
-    if outdated:
-        raise NotUpgradedYet(
-            f"the root CA cannot be changed until all nodes are upgraded; not upgraded: {_names(outdated)}",
-            remedy="Upgrade or remove these nodes (`pyswarm node ls` shows versions), then try again.",
-        )
 
 
 def _down_workers(snapshot: Snapshot) -> tuple[str, ...]:

@@ -6,6 +6,7 @@ discards them. A job has no container to keep, so either runs it again; only an 
 
 from msgspec.structs import replace
 
+from pyswarm.common import previous_release
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
 
@@ -39,4 +40,5 @@ def _with_counters(spec: ServiceSpec, **counters: int) -> ServiceSpec:
 
 def _is_restart_step(service: Service, requested: TaskSpec) -> bool:
     """Whether an update is a restart as the previous release's clients send it."""
-    return service.keeps.files and requested.force_update == service.spec.task_template.force_update + 1_000_000
+    step = requested.force_update - service.spec.task_template.force_update
+    return service.keeps.files and step == previous_release.RESTART_STEP

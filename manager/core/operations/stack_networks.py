@@ -48,7 +48,7 @@ def apply_networks(
 
 
 def check_no_implicit_detach(snapshot: Snapshot, stack: str, requested: Sequence[ServiceSpec]) -> None:
-    """Raise FailedPrecondition for a service that would lose its networks because an older client sends none."""
+    """Raise FailedPrecondition for a service that would lose its networks without `leaves_networks`."""
     deployed = (snapshot.service_by_name(request.name) for request in requested if not request.task_template.networks)
     if detached := [
         s.spec.name for s in deployed if s and s.stack == stack and as_requested(s.spec).task_template.networks
@@ -56,7 +56,7 @@ def check_no_implicit_detach(snapshot: Snapshot, stack: str, requested: Sequence
         raise FailedPrecondition(
             f"this deploy would take {describe_names('service', detached)} off all networks, and the client did not "
             "request that explicitly",
-            remedy="Upgrade the CLI: a version without network support cannot deploy a stack that has networks.",
+            remedy="Give the services their networks, or set `leaves_networks` in the request.",
         )
 
 

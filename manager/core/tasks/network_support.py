@@ -10,7 +10,7 @@ from typing import Final
 from pyswarm.proto.model.networks import BRIDGE, BUILT_IN, NetworkReference
 from pyswarm.proto.model.objects import Node
 
-TOO_OLD: Final = "runs a version without overlay networks"
+NOT_REPORTED: Final = "has not reported its network support yet"
 NO_OVERLAY: Final = "no overlay networks"
 ENGINE_NO_OVERLAY: Final = f"{NO_OVERLAY} (it uses Docker Engine: use only the external network bridge)"
 NO_ENCRYPTION: Final = "cannot encrypt (no WireGuard)"
@@ -24,7 +24,7 @@ class NetworkRequirement(IntEnum):
 
     NOTHING = 0
     VERSION = 1
-    """An agent version that supports networks. Needed for `host` and `none`: an older agent would use its bridge."""
+    """The node has described its networking. That is all that `host` and `none` need."""
     OVERLAY = 2
     ENCRYPTION = 3
 
@@ -54,7 +54,7 @@ def why_unsupported(node: Node, need: NetworkRequirement) -> str:
     if node.description.runtime:
         return "" if need is NetworkRequirement.VERSION else ENGINE_NO_OVERLAY
     if path is None:
-        return TOO_OLD
+        return NOT_REPORTED
     if need is NetworkRequirement.VERSION:
         return ""
     if not path.has_overlay:

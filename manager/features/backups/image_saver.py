@@ -1,7 +1,7 @@
 """Copy cluster images from the nodes that hold them into a backup target, on the leader.
 
 Layers are streamed from a node into restic, so neither the leader's memory nor its disk holds one, and no node gets the
-repository's password. The leader reads as any peer does, so holders of earlier releases serve it too.
+repository's password. The leader reads as any peer does.
 """
 
 import asyncio

@@ -70,7 +70,7 @@ def refusal(snapshot: Snapshot, node: Node, health: ClusterHealth, *, now: float
     if REBOOTS not in node.description.features or not node.description.instance_id:
         return Obstacle(
             "it does not accept reboot requests",
-            "Upgrade its pyswarmd, or allow reboots in its config.toml. Otherwise drain it and reboot it by hand.",
+            "Allow reboots in its config.toml. Otherwise drain it and reboot it by hand.",
         )
     if node.id in health.voter_ids:
         voters = len(health.voter_ids)

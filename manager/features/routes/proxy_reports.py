@@ -32,7 +32,7 @@ _CONCURRENT_QUERIES_MAX: Final = 16
 """Well below the relay's limit on one user's streams."""
 
 _UNPLANNED: Final = "none"
-"""No task has this generation. Clients take an empty one for the response of an older manager."""
+"""No task has this generation."""
 
 QueryPort = Callable[[Task, int, bytes], Awaitable[bytes]]
 """Sends a request to a TCP port inside a task, and returns the response."""

@@ -60,8 +60,8 @@ def node_refusal(snapshot: Snapshot, volume: ManagedVolume) -> FailedPreconditio
             remedy="Copy the data with Docker's tools, to a node that has pyswarm's own runtime.",
         )
     return FailedPrecondition(
-        f"{subject} runs a version that cannot back up, restore or move volumes",
-        remedy="Upgrade pyswarm on that node (`pyswarm node ls` shows versions), then try again.",
+        f"{subject} has not reported its features yet",
+        remedy="Try again when `pyswarm node ls` shows it as ready.",
     )
 
 

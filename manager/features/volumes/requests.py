@@ -159,7 +159,7 @@ def move(snapshot: Snapshot, volume: ManagedVolume, *, to_node: str, now: float,
 def _images_to_prefetch(
     snapshot: Snapshot, names: list[str], *, source_id: str, destination_id: str
 ) -> tuple[str, ...]:
-    """Return the images of the services that a move of `local` volumes interrupts. Older versions cannot pull first."""
+    """Return the images of the services that a move of `local` volumes interrupts."""
     if not can_prefetch(one_node(snapshot, destination_id)):
         return ()
     services = filter(None, (snapshot.service(task.service_id) for task in tasks_using(snapshot, names, source_id)))

@@ -229,7 +229,7 @@ class _Destinations:
         if node.status.state is not NodeState.READY:
             return f"{subject} is {node.status.state.name.lower()}"
         if VOLUME_JOBS not in node.description.features:
-            return f"{subject} cannot receive volumes: its agent needs an upgrade, or runs on Docker Engine"
+            return f"{subject} cannot receive volumes: it uses Docker Engine"
         if node_id == self._source_node_id:
             return ""
 

@@ -260,7 +260,7 @@ def _node_problem(snapshot: Snapshot, node_id: str) -> tuple[str, str]:
         return f"{subject} is down", "Try again when `pyswarm node ls` shows it as ready."
     if has_hung_disk(snapshot, node_id):
         return f"the disk of {subject} does not respond", "Check `dmesg` on that node, then try again."
-    return f"{subject} cannot run volume jobs", "Upgrade pyswarm on that node."
+    return f"{subject} cannot run volume jobs", "Use a node that has pyswarm's own runtime."
 
 
 def _finish_stopping(snapshot: Snapshot, operation: VolumeOperation, leading_since: float, now: float) -> Plan:

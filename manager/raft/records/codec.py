@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import msgspec
 from msgspec import Struct
 
+from pyswarm.common import previous_release
 from pyswarm.manager.raft.port import Member
 from pyswarm.proto.errors import InvalidArgument
 
@@ -40,7 +41,7 @@ class BadMessage(InvalidArgument):
 class ClockSample(Struct, frozen=True, array_like=True, tag="clock"):
     """The sender's system clock, and its cluster time once that is established (manager/core/clock/).
 
-    Not part of Raft. Sent only to members whose Hello included one, because older versions would close the stream.
+    Not part of Raft.
     """
 
     system_time: float
@@ -60,9 +61,7 @@ class Hello(Struct, frozen=True, array_like=True, tag="hello"):
     sender: Member
     receiver_raft_id: str
     clock: ClockSample | None = None
-    """Older members ignore this field and the following ones."""
-    takes_addresses: bool = False
-    """Whether the sender can decode PeerAddresses."""
+    takes_addresses: bool = previous_release.PEERS_NEED_CAPABILITY_FLAGS
     is_introduction: bool = False
     """The stream only announces the sender's address, and carries no messages."""
 

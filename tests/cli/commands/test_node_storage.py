@@ -1,7 +1,6 @@
 """Storage of all nodes: what a caller may see of a node's answer, and how the client queries many nodes."""
 
 import asyncio
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,7 +15,6 @@ from pyswarm.common.specs.storage.image_mounts import SEED_DIGEST_LABEL
 from pyswarm.manager.api.access.rights import UNRESTRICTED, Rights
 from pyswarm.manager.api.access.scope import Scope
 from pyswarm.manager.features.volumes.api import node_storage
-from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, NoLeader, PermissionDenied, SwarmError, Unavailable
 from pyswarm.proto.model.objects import STACK_LABEL
 from pyswarm.proto.model.users import UserRole
@@ -112,20 +110,3 @@ async def test_nodes_are_queried_a_few_at_a_time_and_a_failed_one_has_no_report(
 async def test_an_error_of_the_managers_ends_the_whole_query(error: SwarmError, text: str):
     with pytest.raises(SwarmError, match=text):
         await query_nodes(Channel({"b": error}), ["a", "b"])
-
-
-async def test_a_node_that_is_too_old_to_be_pruned_is_named_and_the_attempt_is_recorded():
-    records = []
-
-    async def record(*fields: str) -> None:
-        records.append(fields)
-
-    async def answer_as_an_older_agent(_node_id: str, query: bytes) -> bytes:
-        assert not pb.GetNodeStorageRequest.FromString(query).ListFields()
-        return pb.NodeStorageReport(volumes=[pb.NodeVolume()]).SerializeToString()
-
-    store: Any = SimpleNamespace(view=Snapshot.of(a_node("n1")))
-    servicer = node_storage.NodeStorageServicer(store, answer_as_an_older_agent, SimpleNamespace(record=record))
-    with pytest.raises(FailedPrecondition, match="cannot be pruned through a manager"):
-        await servicer.PruneNode(pb.PruneNodeRequest(node_id="n1"), None)
-    assert [action for action, _ in records] == ["node.prune"]

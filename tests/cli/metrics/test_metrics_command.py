@@ -118,8 +118,8 @@ def test_an_older_manager_gives_its_raft_status_and_the_advice_to_upgrade(pyswar
         result = pyswarm.run("metrics")
         assert (result.status, values(result.out, "up"), values(result.out, "manager_up")) == (1, [0], [1])
         assert values(result.out, "nodes") == values(result.out, "manager_memory_bytes") == []
-        assert "Upgrade all managers" in result.err
-        assert "runs an older version" in pyswarm.fails("metrics", "--listen=0")
+        assert "upgrade them first" in result.err
+        assert "run an older version" in pyswarm.fails("metrics", "--listen=0")
 
 
 def test_managers_without_backups_or_routes_still_give_complete_metrics(pyswarm: Any, monkeypatch: Any):

@@ -234,12 +234,6 @@ def test_the_volumes_of_a_removed_node_are_forgotten_with_a_warning(pyswarm: Any
     assert (set(shop.volumes), shop.expected_volumes) == (ALL, {"shop_archive"})
 
 
-def test_an_agent_that_ignores_the_removal_is_reported(pyswarm: Any, shop: Shop, monkeypatch) -> None:
-    monkeypatch.setattr(shop._servicer, "_query_node", AsyncMock(return_value=b""))
-    assert "too old to remove volumes" in pyswarm.fails("down", "--name", "shop", "--volumes")
-    assert shop.expected_volumes == ALL
-
-
 def test_a_volume_goes_once_its_last_task_container_has_gone(pyswarm: Any, shop: Shop, monkeypatch) -> None:
     answers = [pb.NodeStorageAnswer(has_task_containers=True), pb.NodeStorageAnswer(is_removed=True)]
     query_node = AsyncMock(side_effect=[answer.SerializeToString() for answer in answers])
@@ -294,17 +288,6 @@ def test_a_released_client_is_told_of_the_copy_in_a_note(pyswarm: Any, gallery: 
     request = pb.RemoveStackVolumeRequest(stack="shop", name=UPLOADS, node_id="n1")
     note = gallery.live.do(gallery._servicer.RemoveStackVolume(request, None)).note
     assert f"`pyswarm volume restore -y {UPLOADS} {min(gallery.copies)}`" in note
-
-
-def test_a_folder_stays_on_a_node_that_is_too_old_to_retain_it(pyswarm: Any, gallery: Shop, monkeypatch) -> None:
-    async def old_agent(_node_id: str, query: bytes) -> bytes:
-        removed = gallery.volumes.pop(pb.NodeStorageQuery.FromString(query).remove_volume, None)
-        answer = pb.NodeStorageAnswer(is_removed=True) if removed else pb.NodeStorageReport(volumes=[{}])
-        return answer.SerializeToString()
-
-    monkeypatch.setattr(gallery._servicer, "_query_node", old_agent)
-    assert "node n1 is too old to retain a copy" in pyswarm.fails("down", "--name", "shop", "-v")
-    assert set(gallery.volumes) == gallery.expected_volumes == {UPLOADS, "shop_archive"}
 
 
 @pytest.mark.parametrize("has_run", [False, True])

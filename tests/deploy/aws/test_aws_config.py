@@ -30,10 +30,6 @@ def test_the_generated_parameters_match_those_of_the_template() -> None:
 @pytest.mark.parametrize(
     ("name", "image", "size", "user"),
     [
-        ("pyswarm_1-py3.11_amd64.deb", "debian/release/12/latest/amd64", "t3.medium", "admin"),
-        ("pyswarm-1-py3.13-aarch64.tar.gz", "debian/release/13/latest/arm64", "t4g.medium", "admin"),
-        ("pyswarm-1-py3.12-x86_64.tar.gz", "24.04/stable/current/amd64", "t3.medium", "ubuntu"),
-        ("pyswarm_1-py3.14_arm64.deb", "server/26.04/stable/current/arm64/hvm/ebs-gp3/", "t4g.medium", "ubuntu"),
         ("pyswarm_1_arm64.deb", "debian/release/12/latest/arm64", "t4g.medium", "admin"),
         ("renamed.deb", "debian/release/12/latest/amd64", "t3.medium", "admin"),
     ],

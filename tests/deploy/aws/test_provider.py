@@ -108,8 +108,6 @@ def test_a_cluster_is_made_scaled_changed_and_deleted_with_nothing_left(aws: Aws
 
     with pytest.raises(DeployError, match=r"the package is for .*/arm64, and the machines have .*/amd64"):
         provider.check(deployment.desired_state(name="pyswarm_1_arm64.deb"))
-    with pytest.raises(DeployError, match=r"needs Python 3\.13, which debian-12 does not have"):
-        provider.check(deployment.desired_state(name="pyswarm_1-py3.13_amd64.deb"))
 
     aws.client("ssm").put_parameter(Name=f"/pyswarm/{deployment.stack}/older/board/managers", Value="x", Type="String")
     assert len(provider.leftovers()) > 10
@@ -275,8 +273,8 @@ def test_a_package_in_s3_is_accepted(aws: AwsMock, deployment: Deployment) -> No
 
 
 def test_an_upgrade_keeps_the_image_that_a_released_package_chose(deployment: Deployment) -> None:
+    deployment.provider(system="debian-13").apply(deployment.desired_state(name="pyswarm_0.5.0-py3.13_amd64.deb"))
     provider = deployment.provider()
-    provider.apply(deployment.desired_state(name="pyswarm_0.5.0-py3.13_amd64.deb"))
     machines = provider.machines()
     assert provider.check(deployment.desired_state()) == []
     provider.apply(deployment.desired_state())

@@ -246,15 +246,6 @@ def test_invalid_input_is_rejected_before_anything_is_created(
     assert changes(azure) == []
 
 
-@pytest.mark.long
-def test_a_package_of_an_earlier_release_needs_an_image_with_its_python(admin: Administrator) -> None:
-    desired = replace(DESIRED, artefact=replace(DESIRED.artefact, name="pyswarm-1-py3.13-x86_64.tar.gz"))
-    with pytest.raises(DeployError, match=r"needs Python 3\.13, which debian-12 does not have"):
-        admin.provider().check(desired)
-    for image in ("Debian:debian-13:13-gen2:latest", "our:own:image:1"):
-        assert admin.provider(image=image).check(desired) == []
-
-
 @pytest.mark.parametrize("url", ["https://p.test/p.deb?sig=hidden", "https://me:hidden@p.test/p.deb", "s3://b/p.deb"])
 def test_a_url_with_a_secret_or_of_another_cloud_is_refused(admin: Administrator, url: str) -> None:
     with pytest.raises(DeployError, match=r"may hold a secret|cannot fetch from s3") as refused:

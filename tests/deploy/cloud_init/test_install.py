@@ -133,14 +133,12 @@ def test_a_wrong_package_is_not_installed_and_fails_the_stack(
     ("program", "no_mail_server", "library"),
     [("apt-get", "--no-install-recommends", "libnftables1"), ("dnf", "--setopt=install_weak_deps=False", "nftables")],
 )
-@pytest.mark.parametrize("bundles_restic", [True, False])
 def test_a_machine_that_cannot_get_the_volume_tools_is_still_installed(
     server: Server,
     monkeypatch: pytest.MonkeyPatch,
     program: str,
     no_mail_server: str,
     library: str,
-    bundles_restic: bool,
 ) -> None:
     commands = []
 
@@ -151,14 +149,12 @@ def test_a_machine_that_cannot_get_the_volume_tools_is_still_installed(
         return ""
 
     monkeypatch.setattr(install, "run", run)
-    monkeypatch.setattr(install, "RESTIC", Path(__file__ if bundles_restic else "/nonexistent"))
     monkeypatch.setattr(install.shutil, "which", {program: program}.get)
     install.install(AWS, server.url, SHA256)
     for package in ("btrfs-progs", "drbd-utils"):
         assert any({program, no_mail_server, package} <= set(command) for command in commands)
     assert any(command[0] == program and library in command for command in commands)
     assert any(command[0].endswith("/pyswarm/install") for command in commands)
-    assert any("restic" in command for command in commands) != bundles_restic
 
 
 @pytest.mark.long

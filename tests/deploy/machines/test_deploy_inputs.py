@@ -246,12 +246,3 @@ def test_unready_machines_are_removed_first_then_those_of_the_fullest_zones(kind
         if each.is_ready:
             assert all(other.is_ready for other in left)
             assert zones[each.machine.zone] + 1 >= max(zones.values(), default=0)
-
-
-def test_only_a_package_of_an_earlier_release_needs_python():
-    bare = MachineInfo(processor="aarch64", glibc="2.34")
-    check_package_fits("m", bare, Artefact("pyswarm-1-linux-aarch64.tar.gz", SUM))
-    released = Artefact("pyswarm-0.5.0-py3.13-aarch64.tar.gz", SUM)
-    check_package_fits("m", replace(bare, pythons=("/usr/bin/python3.13",)), released)
-    with pytest.raises(DeployError, match=r"needs Python 3\.13, which m does not have"):
-        check_package_fits("m", replace(bare, pythons=("/usr/bin/python3.11",)), released)

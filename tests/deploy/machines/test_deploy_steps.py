@@ -1,6 +1,5 @@
 """The provider-independent behaviour of `pyswarm deploy`, run from the command line against in-memory machines."""
 
-import gzip
 import json
 import sys
 from collections.abc import Callable
@@ -13,7 +12,6 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 from lib.fakes.deployment import BROKEN, FakeDeployment, FakeMachine, a_package
-from lib.fakes.packages import deb_bytes, tar_bytes
 
 from pyswarm.cli.main import cli
 from pyswarm.deploy.machines import providers, records
@@ -223,8 +221,17 @@ def test_an_upgrade_installs_on_followers_then_the_leader_then_workers_once_each
     assert world.there["w3"].version == "2"
 
 
-def test_an_upgrade_that_skips_a_release_is_refused_before_anything_is_installed(user: User):
-    user.run("up fake --package @0.6.0 --managers 3 --workers 1 --yes")
+def test_a_package_from_before_the_previous_release_is_refused_before_anything_is_made(user: User) -> None:
+    assert "is too old for this version" in user.run("up fake --package @0.6.0 --yes", status=1)
+    assert (user.world.done, records.deployments_directory().exists()) == ([], False)
+
+
+def test_an_upgrade_that_skips_a_release_is_refused_before_anything_is_installed(
+    user: User, monkeypatch: pytest.MonkeyPatch
+):
+    with monkeypatch.context() as old_client:
+        old_client.setattr("pyswarm.deploy.machines.steps.converge.is_too_old", lambda _: False)
+        user.run("up fake --package @0.6.0 --managers 3 --workers 1 --yes")
     user.world.done.clear()
     for flag in ("--dry-run", "--yes"):
         output = user.run(f"upgrade --package @0.8.0 {flag}", status=1)
@@ -361,21 +368,6 @@ def test_a_change_of_registries_reaches_running_machines(make_user: Callable[...
     assert [each.registries for each in world.there.values()] == [("a.test", "b.test")] * 3
     user.run("up fake --registry= --yes")
     assert [each.registries for each in world.there.values()] == [()] * 3
-
-
-@pytest.mark.parametrize("name", ["p.deb", "p.tar.gz"])
-def test_a_package_without_registry_support_is_refused_before_anything_is_made(user: User, name: str) -> None:
-    def package_with(*modules: str) -> Path:
-        files = [f"pyswarm/lib/python3.11/site-packages/pyswarm/deploy/boot/{module}.py" for module in modules]
-        tarball = gzip.compress(tar_bytes(dict.fromkeys(files, b"")))
-        (user.folder / name).write_bytes(deb_bytes(files=files) if name.endswith(".deb") else tarball)
-        return user.folder / name
-
-    output = user.run(f"up fake --package {package_with('settings')} --registry a.test --yes", status=1)
-    assert f"the package {name} is too old for --registry" in output
-    assert (user.world.done, records.deployments_directory().exists()) == ([], False)
-    user.run(f"up fake --package {package_with('settings')} --dry-run")
-    user.run(f"up fake --package {package_with('settings', 'registries')} --registry a.test --dry-run")
 
 
 def test_options_that_an_earlier_version_did_not_store_cause_no_prompt(user: User) -> None:

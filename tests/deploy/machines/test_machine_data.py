@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from lib.fakes.deployment import OUTDATED, FakeDeployment, a_package
+from lib.fakes.deployment import FakeDeployment, a_package
 
 from pyswarm.deploy.machines import providers, records
 from pyswarm.deploy.machines.artefacts import artefact_of
@@ -121,11 +121,10 @@ def test_a_service_that_would_stay_down_is_named_before_the_question(user: User)
     assert user.question.count("service db stays down: no suitable node") == 1
 
 
-@pytest.mark.parametrize(("status", "is_reported"), [(125, False), (1, True)], ids=["earlier release", "error"])
-def test_machines_are_removed_without_a_prediction(user: User, status: int, is_reported: bool) -> None:
-    user.cloud.prediction_failure = CommandResult(status, "", "Error: it failed")
+def test_machines_are_removed_without_a_prediction(user: User) -> None:
+    user.cloud.prediction_failure = CommandResult(1, "", "Error: it failed")
     user.up(workers=1)
-    assert ("the effect on services is unknown" in user.question, len(user.cloud.there)) == (is_reported, 4)
+    assert ("the effect on services is unknown" in user.question, len(user.cloud.there)) == (True, 4)
 
 
 def test_a_running_machine_whose_node_was_removed_is_asked_for_its_volumes(user: User) -> None:
@@ -236,11 +235,8 @@ def test_machines_are_removed_in_the_order_of_what_is_lost() -> None:
         assert surplus(members, DesiredCluster("x", 1, len(members) - count, None), volumes) == members[:count]
 
 
-def test_the_time_limit_reaches_running_machines_or_the_command_fails(user: User) -> None:
+def test_the_time_limit_reaches_running_machines(user: User) -> None:
     user.up(stop_after="4h")
     assert sorted(m.options for m in user.cloud.there.values()) == [*[("14400", "false")] * 4, ("14400", "false", "0")]
-    user.cloud.there["w1"].version = OUTDATED
-    with pytest.raises(DeployError, match="w1 is too old for --stop-after"):
-        user.up(stop_after="4h")
     user.up(stop_after="never")
     assert user.cloud.there["w2"].options == ("0", "false")

@@ -28,7 +28,7 @@ class MachineShell:
         return CommandResult(result.status, result.output, result.errors)
 
 
-def test_sets_and_clears_the_registries_and_explains_an_old_package(tmp_path: Path) -> None:
+def test_sets_and_clears_the_registries(tmp_path: Path) -> None:
     with bare_machine(None, at=tmp_path, shown=ROOT) as machine:
 
         def install(python_command: str) -> None:
@@ -43,10 +43,6 @@ def test_sets_and_clears_the_registries_and_explains_an_old_package(tmp_path: Pa
 
         text = json.dumps({**SETTINGS, "cloud": {"client_id": "c1"}})
         machine.shell(f"mkdir /etc/pyswarm; echo '{text}' > {settings.FILE}")
-        install(f"{sys.executable} -S")  # without site-packages, the module is missing
-        assert "too old for --registry" in set_registries(HOST).errors
-        assert set_registries().status == 0
-
         install(sys.executable)
         assert set_registries(HOST) == CommandResult(0, "", "")
         assert identities() == {HOST: {"clientId": "c1"}}

@@ -27,11 +27,11 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_all_problems_with_the_machines_are_reported_at_once_and_nothing_is_touched(
     machines: SshMachines, tmp_path: Path
 ):
-    other = tmp_path / "pyswarm-1-py3.99-any.tar.gz"
+    other = tmp_path / "pyswarm-1-linux-aarch64.tar.gz"
     other.write_bytes(gzip.compress(tar_bytes({"pyswarm/lib/python3.99/site-packages/a.py": b""})))
     before = files_of_ours(machines["a"])
     wrong = {
-        "a": "the package needs Python 3.99, which a does not have",
+        "a": "the package is for arm64, and a is x86_64",
         "guest1@b": "cannot become root on guest1@b",
         "nobody1@b": "must work without a password",
         f"ssh://{machines.address('b')}:23": "Connection refused\n  Check the address",

@@ -17,7 +17,7 @@ from pyswarm.deploy.aws.spec import SPEC
 from pyswarm.deploy.machines.interface import Artefact, DesiredCluster, Options, ProviderContext
 
 PUBLIC_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEB"
-PACKAGE = "pyswarm_0.2.0+g1_amd64.deb"
+PACKAGE = "pyswarm_0.8.0+g1_amd64.deb"
 
 
 def options_of(**given: str | list[str]) -> Options:

@@ -17,7 +17,6 @@ from pyswarm.proto.errors import Unreachable
 TOKEN = "SWMTKN-1-made-up-"
 BROKEN = "broken"
 """The version of a package whose daemons never come up."""
-OUTDATED = "outdated"
 """The version of a package that predates --stop-after."""
 _AWAY_SECONDS = 3.0
 
@@ -96,7 +95,6 @@ class FakeMachine:
             self.registries = tuple(arguments)
         elif name == "options":
             self.options = tuple(arguments)
-            return "outdated" * (self.version == OUTDATED)
         elif name == "inspect":
             node = {"cluster_id": "c1", "role": "manager" if self.listing.id in self.world.managers else "worker"}
             node["node_id"] = self.listing.id

@@ -78,6 +78,4 @@ def _(size: int) -> Work:
 
 @shape(cluster_images.check_all_nodes_support, "many nodes")
 def _(size: int) -> Work:
-    return partial(
-        cluster_images.check_all_nodes_support, snapshot_of(nodes(size)), "amd64", {f"gone{n}" for n in range(size)}
-    )
+    return partial(cluster_images.check_all_nodes_support, snapshot_of(nodes(size)), "amd64")

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from pyswarm.proto.errors import InvalidArgument, NotFound, Unavailable
 from pyswarm.proto.model.spec import ConfigReference, ContainerSpec, FileTarget, SecretReference
-from pyswarm.worker.commands import run_command
 from pyswarm.worker.secrets import payloads
 from pyswarm.worker.secrets.files import SecretFiles
 from pyswarm.worker.secrets.payloads import Template
@@ -163,12 +162,3 @@ async def test_templates_are_not_rendered_on_the_event_loop(files: SecretFiles, 
     files.take({"s1": b"K", "c1": Template(b"{{.Task.Slot}}")})
     _, mount = await files.write("t1", SPEC, {})
     assert int(Path(mount.source).read_text()) != get_ident()
-
-
-async def test_files_become_executable_on_the_tmpfs_of_an_earlier_release(files: SecretFiles, tmp_path: Path):
-    (tmp_path / "secrets").mkdir()
-    await run_command("mount", "-t", "tmpfs", "-o", "nosuid,nodev,noexec", "old", str(tmp_path / "secrets"))
-    files.take({"s1": b"", "c1": b""})
-    await files.write("t1", SPEC, {})
-    restrictions = os.statvfs(tmp_path / "secrets").f_flag & (os.ST_NOEXEC | os.ST_NOSUID | os.ST_NODEV)
-    assert restrictions == os.ST_NOSUID | os.ST_NODEV

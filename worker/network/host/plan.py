@@ -18,8 +18,6 @@ ENCRYPTED_MESH = "pswmeshwg"
 SYNC_TUNNEL = "pswsync"
 HOST_LINK_PREFIX = "psw"
 
-LEGACY_GATEWAYS_LINK = "pswlocal"
-"""Earlier releases kept the gateways of local networks on it."""
 
 LOCAL_BRIDGES_TABLE = Table("inet", "pyswarm_bridges")
 LOCAL_BRIDGE_GROUP = 0x70737701

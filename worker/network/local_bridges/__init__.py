@@ -5,7 +5,6 @@
     device.py           one bridge, with its port to the DNS server
     veths.py            containers' ports
     rules.py            the nftables table that isolates, protects and masquerades all of them
-    migration.py        removes what earlier releases, which routed these networks, left in the kernel
 
 The default bridge `pyswarm0` is in `../host`, and published ports are in `../standalone`.
 """

@@ -120,7 +120,7 @@ class BridgeDevice:
                     ]
                 )
                 restored.append(f"veth {network.dns_port}")
-            # During a migration the overlay still has the gateway's address, and must not answer ARP for it.
+            # The overlay namespace must not answer ARP on the bridge for its other addresses.
             restored += ns.run(lambda: sysctls.set_for_link("ipv4", network.dns_link, arp_ignore=8))
             restored += restore_link(overlay, network.dns_link, layout.dns_link_state(network))
             if restored:

@@ -15,7 +15,7 @@ from pyswarm.worker.kernel.rtnetlink import RetiredLinks, RtnetlinkSocket
 from pyswarm.worker.network.firewall.firewall import Firewall
 from pyswarm.worker.network.host.forwarding import LocalBridgeFirewalls
 from pyswarm.worker.network.host.plan import FAMILIES, IPV4, LOCAL_BRIDGE_GROUP
-from pyswarm.worker.network.local_bridges import layout, migration, rules
+from pyswarm.worker.network.local_bridges import layout, rules
 from pyswarm.worker.network.local_bridges.device import BridgeDevice
 from pyswarm.worker.network.local_bridges.layout import PORT_GROUP, BridgePort, LocalNetwork
 from pyswarm.worker.network.local_bridges.rules import TABLE, Element
@@ -58,7 +58,7 @@ class LocalBridges:
         self._port_counts: Counter[str] = Counter()
 
     def start(self, sandboxes: Collection[Sandbox]) -> None:
-        """Take over what a previous worker of any release left for these containers, and remove the rest."""
+        """Take over what a previous worker left for these containers, and remove the rest."""
         ports = [port for sandbox in sandboxes for port in self._ports_of(sandbox).values()]
         links = self._rtnl.links()
         names = {link.alias: link.name for link in links if link.group == LOCAL_BRIDGE_GROUP}
@@ -71,7 +71,6 @@ class LocalBridges:
         own_links = (link.name for link in links if link.group in (LOCAL_BRIDGE_GROUP, PORT_GROUP))
         self._retired.delete_together([name for name in own_links if name not in desired])
         self._update_table()
-        migration.delete_routed_links(self._rtnl, ports, self._overlay_namespace)
         for bridge in self._bridges.values():
             _log_failure(bridge.converge, network=bridge.network.settings.name)
         complete = {(link.name, link.alias) for link in links}
@@ -79,9 +78,6 @@ class LocalBridges:
             self._veths.adopt(port)
             if (port.name, port.container_id) not in complete:
                 _log_failure(partial(self._veths.create, port), container=port.container_id)
-        for sandbox in sandboxes:
-            for port in self._ports.get(sandbox.id, {}).values() if sandbox.gateway else ():
-                _log_failure(partial(migration.delete_gateway_route, port, via=sandbox.gateway), container=sandbox.id)
         self._update_firewalls()
 
     def put(self, sandbox: Sandbox, *, adds_links: bool) -> None:

@@ -100,8 +100,6 @@ def _host_chains() -> dict[str, list[str]]:
         "chain to_host": [
             "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept",
             f"ip daddr {EMBEDDED_DNS_ADDRESS} drop",
-            # A migrated container's older connections to the gateway come from its address on the default bridge.
-            f'fib saddr . iif oif missing ct state established fib saddr oifname "{BRIDGE}" accept',
             # DHCP clients have no address yet.
             "ip saddr 0.0.0.0 iifname != @internal accept",
             "fib saddr . iif oif missing drop",

@@ -154,7 +154,7 @@ def _reply_rules(family: Family, local_node: LocalNode, source: str) -> tuple[st
 def _mss_chains(family: Family, path_mtu: int) -> str:
     """Return the chains that keep TCP within a path MTU below the device's. Longer datagrams cross in fragments.
 
-    They clamp both directions of the handshake, because the node at the other end may have an older agent.
+    They clamp both directions of the handshake.
     """
     if path_mtu >= DEVICE_MTU_MIN:
         return ""

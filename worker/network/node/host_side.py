@@ -30,7 +30,6 @@ from pyswarm.worker.network.host.plan import (
     ACCESS_TABLES,
     IPV4,
     IPV6,
-    LEGACY_GATEWAYS_LINK,
     LOCAL_BRIDGE_GROUP,
     LOCAL_BRIDGES_TABLE,
     PROXIES,
@@ -369,5 +368,5 @@ def _has_local_network_state() -> bool:
     """Whether a previous worker left links or rules of local networks in the kernel."""
     with RtnetlinkSocket() as rtnl:
         links = rtnl.links()
-    has_links = any(link.group == LOCAL_BRIDGE_GROUP or link.name == LEGACY_GATEWAYS_LINK for link in links)
+    has_links = any(link.group == LOCAL_BRIDGE_GROUP for link in links)
     return has_links or LOCAL_BRIDGES_TABLE in dumps.tables()

@@ -128,11 +128,9 @@ def with_attachments(sandbox: Sandbox, attachments: tuple[SandboxAttachment, ...
 def _needs_gateway_link(sandbox: Sandbox, attachments: Sequence[SandboxAttachment]) -> bool:
     """Whether a container that is not on `bridge` still uses the default bridge for outbound traffic."""
     has_link = bool(sandbox.attach_options.link)
-    if not all(link.is_node_local for link in attachments):
-        return has_link or not any(link.is_node_local and not link.network.is_internal for link in attachments)
-    # An earlier release gave every container this link, and its connections depend on it.
-    was_migrated = has_link and not sandbox.is_on_bridge and all(link.is_node_local for link in sandbox.attachments)
-    return was_migrated and bool(attachments)
+    if all(link.is_node_local for link in attachments):
+        return False
+    return has_link or not any(link.is_node_local and not link.network.is_internal for link in attachments)
 
 
 def default_route_of(sandbox: Sandbox, family: Family) -> SandboxAttachment | None:

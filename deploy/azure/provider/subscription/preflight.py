@@ -3,14 +3,12 @@
 from collections.abc import Mapping
 from typing import Any
 
-from pyswarm.deploy.azure.images import system_of
 from pyswarm.deploy.azure.provider import customizations, eviction, load_balancer, registries, scale_sets, stop_role
 from pyswarm.deploy.azure.provider.config import AzureConfig
 from pyswarm.deploy.azure.provider.errors import at
 from pyswarm.deploy.azure.provider.group import ResourceGroup
 from pyswarm.deploy.azure.provider.subscription import capacity, facts, restrictions
 from pyswarm.deploy.azure.provider.subscription.restrictions import Subscription
-from pyswarm.deploy.machines.cloud_options import check_system
 from pyswarm.deploy.machines.interface import DataLossWarning, DeployError, DesiredCluster, Role
 from pyswarm.deploy.machines.refusals import collecting, raise_all
 
@@ -28,9 +26,6 @@ def check(group: ResourceGroup, config: AzureConfig, desired: DesiredCluster) ->
     with collecting(refusals):
         if group.check(config.region) is None:
             warnings += facts.check_permissions(group)
-    if system := system_of(config.image):
-        with collecting(refusals):
-            check_system(desired.artefact, system)
     if config.stop_after_seconds:
         with collecting(refusals):
             warnings += stop_role.check_permission(group)

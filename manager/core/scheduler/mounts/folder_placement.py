@@ -117,7 +117,7 @@ class FolderGroup:
 
     @cached_property
     def checking_node_ids(self) -> frozenset[str]:
-        """An older agent would start the task without looking at the folder."""
+        """A node that uses Docker Engine would start the task without looking at the folder."""
         nodes = self._locations.snapshot.nodes()
         return frozenset(node.id for node in nodes if HOST_FOLDERS in node.description.features)
 

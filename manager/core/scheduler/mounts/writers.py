@@ -12,7 +12,6 @@ from itertools import chain, filterfalse
 from pyswarm.common.rules.storage.host_data import is_reachable_from_other_nodes
 from pyswarm.common.rules.storage.host_folders import data_folders
 from pyswarm.common.rules.storage.mount_claims import (
-    EXCLUSIVE_MOUNTS,
     Claim,
     Scope,
     Writer,
@@ -35,8 +34,6 @@ from pyswarm.proto.model.objects import Node, Revision, Service, Task
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import mounts_of
 from pyswarm.proto.model.states import TaskState
-
-AGENT_TOO_OLD = "agent too old for exclusive mounts"
 
 _TASK_PLACEHOLDERS = (".Task.ID", ".Task.Name")
 
@@ -348,11 +345,7 @@ class ExclusiveFilter:
         self._values = _service_values(revision, slot=0)
 
     def refusal(self, info: NodeInfo) -> str:
-        node = info.node
-        if EXCLUSIVE_MOUNTS not in node.description.features and any(claim.is_exclusive for claim in self._claims):
-            return AGENT_TOO_OLD
-
-        conflict = self.conflict(node)
+        conflict = self.conflict(info.node)
         if conflict is None:
             return ""
         claim, holder = conflict
@@ -372,10 +365,8 @@ class ExclusiveFilter:
         return None
 
 
-def exclusive_mount_remedy(refusal: str, node_name: str, revision: Revision) -> str:
+def exclusive_mount_remedy(refusal: str, revision: Revision) -> str:
     """Return the remedy for a refusal by `ExclusiveFilter`."""
-    if refusal == AGENT_TOO_OLD:
-        return f"Upgrade node {node_name}: it takes tasks with exclusive mounts once its pyswarmd has been restarted."
     remedy = f"Only one task at a time may write there ({refusal}). Stop the other task, or mount it read-only."
     if depends_on_hostname(revision.task_template):
         remedy += (

@@ -105,7 +105,7 @@ def parse_generation(response: bytes) -> str:
 
 
 def parse_resync_flags(response: bytes) -> int | None:
-    """Return the flags in the response to `show peers`, or None if an older manager's files define no peers."""
+    """Return the flags in the response to `show peers`, or None if the loaded files define no peers."""
     match = re.search(rb" id=reloads .*?flags=(0x[0-9a-f]+)", response)
     return int(match[1], 16) if match else None
 

@@ -17,7 +17,7 @@ from pyswarm.manager.core.dispatcher.assignments import service_volumes_on
 from pyswarm.manager.core.dispatcher.required_volumes import required_volumes_on
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.manager.store.store import Store
-from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied, SwarmError
+from pyswarm.proto.errors import NotFound, PermissionDenied, SwarmError
 from pyswarm.proto.model.users import UserRole
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import node_storage_pb2_grpc
@@ -65,11 +65,6 @@ class NodeStorageServicer(node_storage_pb2_grpc.NodeStorageServicer):
         await self._recorder.record("node.prune", node_name(node))
         query = pb.NodeStorageQuery(prune=True).SerializeToString()
         answer = pb.NodeStorageAnswer.FromString(await self._query_node(node.id, query))
-        if not answer.HasField("pruned"):
-            raise FailedPrecondition(
-                f"it runs pyswarm {node.description.engine_version}, which cannot be pruned through a manager",
-                remedy=f"Upgrade {node_name(node)}, or run `pyswarm image prune` and `pyswarm builder prune` there.",
-            )
         return answer.pruned
 
 

@@ -109,11 +109,6 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
         name = request.name
         query = pb.NodeStorageQuery(retire_volume=name, required_stack=request.stack)
         answer = await self._ask(node.id, query)
-        if not answer.ListFields():
-            raise FailedPrecondition(
-                f"it holds a folder of the project, and node {node_name(node)} is too old to retain a copy",
-                remedy="Upgrade the node. Until then, the data stays, and `pyswarm up` uses it again.",
-            )
         snapshot = await self._read()
         if not answer.HasField("volume_created_at"):
             return answer, unconfirmed_copy(snapshot, name, node.id)
@@ -131,13 +126,7 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
 
     async def _remove_on(self, node: Node, request: pb.RemoveStackVolumeRequest) -> pb.NodeStorageAnswer:
         name, required_stack = request.name, "" if request.is_declared else request.stack
-        answer = await self._ask(node.id, pb.NodeStorageQuery(remove_volume=name, required_stack=required_stack))
-        if not (answer.is_removed or answer.has_task_containers or answer.is_spared):
-            raise FailedPrecondition(
-                f"the agent of node {node_name(node)} is too old to remove volumes for the managers",
-                remedy=f"Upgrade the node, or run `pyswarm volume rm {name}` there.",
-            )
-        return answer
+        return await self._ask(node.id, pb.NodeStorageQuery(remove_volume=name, required_stack=required_stack))
 
     async def QueryFolder(self, request: pb.QueryFolderRequest, context: Any) -> runtime_pb2.FolderStatus:
         query, rights = request.query, caller_rights()
@@ -158,8 +147,6 @@ class StackVolumesServicer(StoreServicer, node_storage_pb2_grpc.StackVolumesServ
         if is_write:
             await self._recorder.record("volume.merge", shorten(f"{volume.node_name}/{volume.name}"))
         answer = await self._ask(volume.node_id, pb.NodeStorageQuery(folder=query))
-        if not answer.HasField("folder"):
-            raise FailedPrecondition(f"the agent of node {volume.node_name} is too old", remedy="Upgrade the node.")
         return answer.folder
 
     async def GetImageVolumes(self, request: pb.GetImageVolumesRequest, context: Any) -> pb.GetImageVolumesResponse:

@@ -270,7 +270,7 @@ def _check_node(snapshot: Snapshot, volume: ManagedVolume, node_id: str) -> None
     if reason := refusal_of_destination(snapshot, (), node_id, node_id):
         raise FailedPrecondition(
             f"volume {volume.name} cannot be restored on that node: {reason}",
-            remedy="Upgrade the node and bring it online, or restore a backup on another node with --to.",
+            remedy="Bring the node online, or restore a backup on another node with --to.",
         )
 
 

@@ -64,14 +64,12 @@ async def test_a_moved_volume_is_sealed_across_a_restart_and_never_starts_empty(
     assert await host.shell("cat /data/file", **mounting("moved")) == (0, ["row", "row"])
 
 
-async def test_the_merge_state_follows_its_data_and_is_not_sent_to_an_older_node(host: RuntimeHost) -> None:
+async def test_the_merge_state_follows_its_data(host: RuntimeHost) -> None:
     await host.shell("echo row > /data/file", **mounting("merged"))
     state = host.paths.volumes / "merged/merge-state"
     state.write_text("moved")
     await run(host, Job.SEAL, "merged")
-    with pytest.raises(FailedPrecondition, match="destination node is too old"):
-        await transfer(host, "merged", "received")
-    await transfer(host, "merged", "received", accepts_merge_state=True)
+    await transfer(host, "merged", "received")
     state.write_text("retained")
     await run(host, Job.ACTIVATE, "merged", copy_id="received", replaced_copy_id="replaced")
     assert state.read_text() == "moved"

@@ -74,18 +74,3 @@ def test_a_deploy_fails_when_a_service_can_never_start(pyswarm: Any, upgraded: L
     error = pyswarm.fails("stack", "deploy", "--resolve-image", "never", "-c", file, "shop")
     assert "shop_db has 0 replicas" in error
     assert "`pyswarm service scale shop_db=1`" in error
-
-
-def test_dependencies_are_ignored_while_an_older_manager_remains(pyswarm: Any, manager: LiveManager, file: str) -> None:
-    # On no network: one that came with the second deploy would replace the tasks.
-    apart = SHOP.replace("{image:", "{network_mode: bridge, image:")
-    Path(file).write_text(apart.replace("  web:\n", "  web:\n    network_mode: bridge\n"))
-    manager.stuck.add("r/db:1")
-    pyswarm.ok("stack", "deploy", "--resolve-image", "never", "-d", "-c", file, "shop")
-    manager.until(lambda: len(manager.running("shop_web")) == 2)
-    jobs = [t for t in manager.snapshot.tasks() if t.desired_state is TaskState.COMPLETE]
-    assert manager.snapshot.cluster is not None
-    manager.write(Update(replace(manager.snapshot.cluster, format=FORMAT)))
-    pyswarm.ok("stack", "deploy", "--resolve-image", "never", "-d", "-c", file, "shop")
-    assert len(manager.running("shop_web")) == 2
-    assert [t.id for t in manager.snapshot.tasks() if t.desired_state is TaskState.COMPLETE] == [t.id for t in jobs]

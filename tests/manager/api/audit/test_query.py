@@ -13,7 +13,7 @@ from pyswarm.common.audit_record import parse_line, to_lines
 from pyswarm.manager.api.audit import query
 from pyswarm.manager.api.audit.merge import select_spans
 from pyswarm.manager.api.audit.query import AuditQuery, LogSource
-from pyswarm.proto.errors import PermissionDenied, Reason, Unreachable
+from pyswarm.proto.errors import Unreachable
 from pyswarm.proto.v1 import audit_pb2 as pb
 
 
@@ -95,7 +95,6 @@ async def test_a_cursor_resumes_on_another_manager(monkeypatch: pytest.MonkeyPat
     ("error", "why"),
     [
         (Unreachable("connection refused"), "connection refused"),
-        (PermissionDenied("closed", reason=Reason.UNKNOWN_METHOD), "it runs an older version"),
         (None, "no answer within 0.01 s"),
     ],
 )

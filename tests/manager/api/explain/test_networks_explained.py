@@ -56,7 +56,7 @@ def test_nodes_that_do_not_support_a_network_are_reported_with_remedies():
     explanation = why(world, "web")
     assert [(g.nodes, v.filter, v.refusal) for g in explanation.groups for v in g.verdicts if v.refusal] == [
         (("n1",), "networks", "cannot encrypt (no WireGuard)"),
-        (("old",), "networks", "runs a version without overlay networks"),
+        (("old",), "networks", "has not reported its network support yet"),
     ]
     assert [remedy[:16] for remedy in explanation.remedies] == ["Give node n1 a k", "Upgrade node old"]
 

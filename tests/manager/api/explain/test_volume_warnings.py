@@ -93,13 +93,6 @@ def test_the_advice_to_start_without_the_data_also_suits_a_compose_file():
     assert "set `deploy.failover: always` in its Compose or stack file" in warning
 
 
-def test_making_a_mount_exclusive_on_an_older_agent_is_warned_of():
-    world = VolumeWorld(old_agents=("n1",))
-    world.run(mounting(LOCAL))
-    (warning,) = world.warnings(mounting(exclusive(LOCAL)))
-    assert "the agent of node n1 is too old" in warning
-
-
 def test_only_interchangeable_replicas_get_a_warning_about_anonymous_volumes():
     mounts = [replace(LOCAL, source="", target=path) for path in ("/data", "/log")]
     world = VolumeWorld()

@@ -64,7 +64,7 @@ def test_the_architecture_is_the_requested_one_or_stays_the_same() -> None:
         (described(a_node(state=NodeState.DOWN)), {}, "down"),
         (described(a_node(availability=Availability.PAUSE)), {}, "paused or drained"),
         (described(a_node(), runtime="docker"), {}, "uses Docker Engine"),
-        (a_node(), {}, "runs an older version"),
+        (a_node(), {}, "has not reported its features"),
         (WORKER, {"architecture": "arm64"}, "is not arm64"),
         (WORKER, {"not_serving": {"w1"}}, "does not serve images"),
     ],

@@ -23,7 +23,7 @@ from lib.util.timeouts import eventually
 from pyswarm.common.rpc.client import open_channel, open_unix_channel
 from pyswarm.common.rpc.relay import CHUNK_BYTES, STREAM_ID_KEY
 from pyswarm.common.rpc.tls import channel_credentials
-from pyswarm.manager.api.relay import relay, servicer, streams
+from pyswarm.manager.api.relay import relay, streams
 from pyswarm.proto.errors import (
     FailedPrecondition,
     InvalidArgument,
@@ -405,32 +405,16 @@ async def test_malformed_streams_are_refused(root: Channel) -> None:
             await call.outcome()
 
 
-async def test_a_stopped_agent_breaks_the_stream_and_an_old_one_must_be_upgraded(
-    worker: RelayWorker, root: Channel
-) -> None:
+async def test_a_stopped_agent_breaks_the_stream(worker: RelayWorker, root: Channel) -> None:
     broker = worker.cluster.leader._broker
     async with opened(root, "shop_db", attach=runtime_pb2.AttachConfig()) as call:
         await worker.stop_relay()
         try:
             with pytest.raises(Unavailable, match="the stream from node w1 broke"):
                 await call.outcome()
-            worker.start_relay(is_supported=False)
-            await eventually(lambda: broker.is_listening(worker.node_id) and not broker.can_relay(worker.node_id))
-            with pytest.raises(FailedPrecondition, match="Upgrade pyswarm on w1"):
-                await run(root, "shop_db", "true")
         finally:
-            await worker.stop_relay()
             worker.start_relay()
             await eventually(lambda: broker.can_relay(worker.node_id))
-
-
-async def test_an_older_leader_must_be_upgraded(root: Channel, monkeypatch: pytest.MonkeyPatch) -> None:
-    # The follower then calls a method that the leader does not have.
-    monkeypatch.setattr(servicer, "_AUTHORIZE", "/pyswarm.v1.Relay/AuthorizeInALaterRelease")
-    with pytest.raises(FailedPrecondition, match=r"the leader runs an older version.*\nUpgrade all managers"):
-        await run(root, "shop_db", "true")
-    with pytest.raises(FailedPrecondition, match="the leader runs an older version"):
-        await relay_pb2_grpc.RelayStub(root).ListProcesses(pb.TopTaskRequest(target="shop_db"))
 
 
 async def test_a_change_of_leader_leaves_open_streams_alone(worker: RelayWorker) -> None:

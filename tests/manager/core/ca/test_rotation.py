@@ -4,7 +4,6 @@ import msgspec
 import pytest
 from lib.pki.imported_cas import make_ca
 from lib.pki.rotation import an_upgraded_cluster, an_upgraded_node, having_reported
-from lib.specs.builders import a_node
 from msgspec.structs import replace
 
 from pyswarm.common.pki.join_token import parse_join_token, root_digest
@@ -13,7 +12,6 @@ from pyswarm.manager.core.ca import rotation
 from pyswarm.manager.core.ca.root import key_from_pem
 from pyswarm.manager.core.ca.tokens import role_of_token, rotate_join_token
 from pyswarm.manager.store.changes import Update
-from pyswarm.manager.store.formats import NotUpgradedYet
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, JoinTokenInvalid
 from pyswarm.proto.model.objects import Cluster, ExternalCA, RootCA
@@ -146,15 +144,13 @@ def test_membership_changes_decide_who_is_waited_for(phase: RotationPhase) -> No
     world = in_phase(phase)
     world.report()
     world.nodes["w3"] = an_upgraded_node("w3", state=NodeState.UNKNOWN)
-    world.nodes["old"] = a_node("old")
     world.nodes["w1"] = replace(world.nodes["w1"], role=Role.MANAGER)
-    assert world.waits == {"w3": Wait.CONNECTION, "old": Wait.OLD_VERSION, "w1": Wait.MANAGER}
+    assert world.waits == {"w3": Wait.CONNECTION, "w1": Wait.MANAGER}
     # A demoted manager counts until it has left the Raft group.
     world.nodes["w1"] = replace(world.nodes["w1"], role=Role.WORKER, manager_status=world.nodes["m1"].manager_status)
     assert "w1" in world.waits
     world.nodes["w1"] = replace(world.nodes["w1"], manager_status=None)
     world.nodes["w3"] = replace(world.nodes["w3"], status=replace(world.nodes["w3"].status, has_left=True))
-    del world.nodes["old"]
     assert world.advance()
 
 
@@ -181,15 +177,6 @@ def test_a_skipped_worker_is_waited_for_again_when_it_returns() -> None:
     assert "w1" not in world.waits
     world.set_state("w1", NodeState.READY)
     assert "w1" in world.waits
-
-
-def test_nothing_starts_until_all_nodes_are_upgraded() -> None:
-    world = World()
-    world.nodes["old"] = a_node("old", state=NodeState.DOWN)
-    for new_ca in (world.new, RootCA(world.old.certificate_pem, external_cas=SERVERS)):
-        with pytest.raises(NotUpgradedYet, match=r"not upgraded: old\n"):
-            world.start(new_ca)
-    world.start(force=True)
 
 
 def test_a_certificate_for_the_current_key_is_refused() -> None:

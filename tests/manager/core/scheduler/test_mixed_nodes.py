@@ -183,7 +183,7 @@ def test_engine_nodes_take_built_in_networks_only() -> None:
 @pytest.mark.parametrize("mode", [{"replicas": 4}, {"is_global": True}], ids=str)
 def test_a_cluster_image_is_neither_run_nor_stored_on_an_engine_node(mode: dict[str, Any]) -> None:
     world = world_of("x86", "engine")
-    check_all_nodes_support(world.snapshot, "amd64", older={"engine"})
+    check_all_nodes_support(world.snapshot, "amd64")
     push = push_image(
         world.snapshot, "r.test/own:1", DIGEST, size_bytes=1, node_id="x86", now=1, serving=NODES, architecture="amd64"
     )

@@ -59,7 +59,7 @@ def test_a_task_whose_networks_no_node_supports_reports_what_each_lacks():
     task, *_ = decided((OLD, LACKING, PLAIN), a_service(networks=("secret",)))
     assert task.status.err == (
         "no suitable node (cannot encrypt (no WireGuard) on 1 node; no overlay networks (the kernel has no vxlan) on 1 "
-        "node; runs a version without overlay networks on 1 node)"
+        "node; has not reported its network support yet on 1 node)"
     )
 
 

@@ -75,7 +75,7 @@ def test_services_that_differ_only_in_their_privileges_do_not_share_their_nodes(
 def test_a_task_that_no_node_allows_reports_that():
     task, *_ = decided((OLD, DEFAULT), a_service(container=PRIVILEGED))
     assert task.status.err == (
-        "no suitable node (privileged not allowed on 1 node; pyswarm too old for these settings on 1 node)"
+        "no suitable node (privileged not allowed on 1 node; has not reported its policy yet on 1 node)"
     )
 
 
@@ -103,7 +103,6 @@ def test_a_service_that_needs_more_than_some_nodes_allow_gets_a_warning_where_it
     pytest.param((DEFAULT,), None, ("privileged",), id="what no node allows"),
     pytest.param((DEFAULT, OPEN), None, (), id="nothing that one allows"),
     pytest.param((DEFAULT, node("o", "privileged = true", state=NodeState.DOWN)), None, (), id="even if it is away"),
-    pytest.param((OLD, OPEN), None, ("privileged", "shm_size"), id="all while an old agent takes tasks"),
     pytest.param((DEFAULT,), PRIVILEGED, (), id="never what the service has"),
 ])  # fmt: skip
 def test_a_stack_drops_formerly_ignored_keys_that_nodes_deny(nodes, deployed, keys):

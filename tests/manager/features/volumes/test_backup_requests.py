@@ -59,13 +59,6 @@ def test_a_manual_backup_lets_nothing_expire(world: PoolWorld) -> None:
     assert "daily" not in str(job)
 
 
-def test_a_scheduled_backup_has_its_policy_only_in_the_field_that_older_agents_ignore(world: PoolWorld) -> None:
-    world.clock.advance(86_400)
-    world.until(lambda: backup_jobs(world))
-    (job,) = backup_jobs(world)
-    assert [(each.retention, each.keep) for each in job.volumes] == [("daily=2", "")] * 2
-
-
 def test_a_backup_to_another_target_covers_the_whole_set(world: PoolWorld) -> None:
     operation = world.perform(requests.back_up, target="second", is_live=False)
     assert [each.name for each in operation.volumes] == ["pg", "wal"]

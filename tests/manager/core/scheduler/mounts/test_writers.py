@@ -15,7 +15,6 @@ from lib.worlds.volume_world import BIND, LOCAL, NFS, PLUGIN, START_FIRST, Volum
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.mount_claims import EXCLUSIVE_MOUNTS
-from pyswarm.manager.api.explain.explanation import explain_service
 from pyswarm.manager.core.scheduler.schedule import schedule
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.model.conditions import DAEMON_UNRESPONSIVE
@@ -242,15 +241,6 @@ def test_overlapping_cron_runs_take_turns_on_an_exclusive_mount(mount: Mount, mo
     world.rounds(60)
     assert len(world.completed_on("db")) >= 2
     assert not world.has_overlapped
-
-
-def test_an_exclusive_mount_avoids_older_agents_and_why_reports_that():
-    world = VolumeWorld(2, old_agents=("n1",))
-    world.run(mounting(exclusive(LOCAL), replicas=2))
-    assert world.nodes_of("db") == ["n2"]
-    assert "agent too old for exclusive mounts on 1 node" in world.wait_reason("db")
-    remedies = explain_service(world.snapshot, world.service("db"), ()).remedies
-    assert [remedy.partition(":")[0] for remedy in remedies if "Upgrade" in remedy] == ["Upgrade node n1"]
 
 
 ACTIONS = st.tuples(
