@@ -93,15 +93,14 @@ class RelayWorker:
         )
         return [asyncio.create_task(agent.run()), asyncio.create_task(sessions.run())]
 
-    def start_relay(self, *, is_supported: bool = True) -> None:
-        """Without support, the node listens like an agent of an earlier release."""
+    def start_relay(self) -> None:
         dialer = RelayDialer(lambda: self.certificates, runtime=self.runtime.channel, allows_privileged=False)
         logs = LogPublisher(
             pool=self.pool,
             runtime=self.runtime,
             tasks=self.agent,
             has_contact=self._contact.connected,
-            relay=dialer if is_supported else None,
+            relay=dialer,
         )
         self._streams = [asyncio.create_task(dialer.run()), asyncio.create_task(logs.run())]
 

@@ -11,12 +11,12 @@ from lib.specs.elevated import container
 from lib.specs.workload_spec import PASSWORD, WORKLOAD
 from msgspec.structs import replace
 
-from pyswarm.cli.dashboard.pages.spec import _without_secret_values
 from pyswarm.cli.flags.service_spec import changed_spec
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.logs import LogStyle, origin_of
 from pyswarm.cli.view.services.service_pretty import service_pretty
 from pyswarm.common.rpc.log_order import in_timestamp_order
+from pyswarm.common.specs.masking import masked_spec
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.spec import SecretReference, images_of
 from pyswarm.proto.model.states import StableSlots
@@ -115,7 +115,7 @@ def test_inspect_shows_every_container_and_the_dashboard_hides_their_values() ->
         "ready tasks as ready each task as db-{{.Task.Ordinal}} maps 80->8080",
     ):
         assert part in text
-    assert "hunter2" not in service_pretty(_without_secret_values(SERVICE), now=0)
+    assert "hunter2" not in service_pretty(replace(SERVICE, spec=masked_spec(SERVICE.spec)), now=0)
 
 
 async def test_log_lines_are_ordered_across_containers_and_keep_their_name() -> None:

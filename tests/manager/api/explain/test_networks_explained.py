@@ -58,7 +58,7 @@ def test_nodes_that_do_not_support_a_network_are_reported_with_remedies():
         (("n1",), "networks", "cannot encrypt (no WireGuard)"),
         (("old",), "networks", "has not reported its network support yet"),
     ]
-    assert [remedy[:16] for remedy in explanation.remedies] == ["Give node n1 a k", "Upgrade node old"]
+    assert [remedy[:16] for remedy in explanation.remedies] == ["Give node n1 a k", "Start pyswarmd o"]
 
 
 def test_a_nodes_network_problems_are_reported_for_it_and_for_what_they_affect():

@@ -58,8 +58,8 @@ def test_what_is_refused_for_its_networks_does_not_keep_others_from_a_node():
 def test_a_task_whose_networks_no_node_supports_reports_what_each_lacks():
     task, *_ = decided((OLD, LACKING, PLAIN), a_service(networks=("secret",)))
     assert task.status.err == (
-        "no suitable node (cannot encrypt (no WireGuard) on 1 node; no overlay networks (the kernel has no vxlan) on 1 "
-        "node; has not reported its network support yet on 1 node)"
+        "no suitable node (cannot encrypt (no WireGuard) on 1 node; has not reported its network support yet on 1 "
+        "node; no overlay networks (the kernel has no vxlan) on 1 node)"
     )
 
 

@@ -75,7 +75,7 @@ def test_services_that_differ_only_in_their_privileges_do_not_share_their_nodes(
 def test_a_task_that_no_node_allows_reports_that():
     task, *_ = decided((OLD, DEFAULT), a_service(container=PRIVILEGED))
     assert task.status.err == (
-        "no suitable node (privileged not allowed on 1 node; has not reported its policy yet on 1 node)"
+        "no suitable node (has not reported its policy yet on 1 node; privileged not allowed on 1 node)"
     )
 
 
