@@ -43,7 +43,7 @@ class UpOptions(Struct, frozen=True, kw_only=True):
     renew_anon_volumes: bool = False
     remove_orphans: bool = False
     take_over: bool = False
-    preview: bool = False
+    no_backups: bool = False
     accepts_moves: bool = False
     upload_data: bool | None = None
     discard_writes: bool = False

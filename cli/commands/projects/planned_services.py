@@ -55,7 +55,7 @@ async def select_services(client: ControlClient, inputs: PlanInputs) -> ServiceS
     named = named_services(inputs.project.name, defined, options.services, owners=running_services(translated_project))
     selected = named if options.no_deps else with_dependencies(defined, named)
     specs = [with_project_label(spec, inputs.project.default_name) for spec in defined if spec.name in selected]
-    if options.preview:
+    if options.no_backups:
         specs = list(map(without_default_backups, specs))
     if options.no_deps and not options.one_off:
         specs = without_absent_dependencies(specs, deployed)

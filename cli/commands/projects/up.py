@@ -112,7 +112,7 @@ class Questions(Struct, frozen=True):
     is_flag=True,
     help="Replace tasks, and give them new anonymous volumes; the old volumes stay on their nodes",
 )
-@click.option("--preview", is_flag=True, help="This is a disposable copy, whose volumes need no backups")
+@click.option("--no-backups", is_flag=True, help="Leave the volumes out of the default backups, as for a preview")
 @click.option("--take-over", is_flag=True, help="Replace another project's services even if that detaches their data")
 @option_group("Running tests")
 @foreground_options

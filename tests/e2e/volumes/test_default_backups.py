@@ -28,7 +28,7 @@ def test_later_volumes_are_backed_up_except_previews_and_those_that_opt_out(tmp_
         run("volume", "target", "create", f"--key-file={directory}/backup.key", "offsite", f"{directory}/target")
         developer = Developer(cluster, tmp_path / "home", "shop")
         developer.write({"compose.yaml": PROJECT})
-        developer.ok("up", "-d", "--name", "shop-pr1", "--preview")
+        developer.ok("up", "-d", "--name", "shop-pr1", "--no-backups")
 
         # The managers cannot know that this volume is no directory.
         run("volume", "create", "-o", "type=tmpfs", "-o", "device=tmpfs", "mounted")
