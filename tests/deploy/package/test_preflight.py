@@ -56,7 +56,7 @@ def test_an_old_kernel_with_backports_has_no_findings():
         (replace(MACHINE, libraries=frozenset({"libseccomp.so.2"})), PASSED, "warning", "`dnf install nftables`"),
         (MACHINE, PASSED._replace(network=MissingSupport("x", "x", "x")), "warning", "overlay networks"),
         (MACHINE, PASSED._replace(network=MissingSupport("", "x", "")), "warning", "only its own tasks"),
-        (MACHINE, PASSED._replace(network=MissingSupport("", "", "x")), "note", "encrypted networks"),
+        (MACHINE, PASSED._replace(network=MissingSupport("", "", "x")), "note", "cannot encrypt"),
         (MACHINE, PASSED._replace(user_namespace_obstacle="x"), "note", "user namespaces"),
     ],
 )

@@ -16,7 +16,7 @@ from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.pki.csr import make_csr
 from pyswarm.common.pki.identity import NodeIdentity, identity_of, issued_at_of
 from pyswarm.common.rpc.expired import renew_expired
-from pyswarm.common.rpc.identity import Caller
+from pyswarm.common.rpc.identity import Caller, set_caller
 from pyswarm.common.rpc.tls import Certificates, read_certificates
 from pyswarm.manager.api.identity.ca import BootstrapServicer, LocalCAServicer
 from pyswarm.manager.core.ca.issue import sign_locally
@@ -190,6 +190,9 @@ def parts_of(cluster: Cluster) -> dict[str, object]:
     }
 
 
+NEWCOMER = Caller(peer="ipv4:10.0.0.9:4711")
+
+
 def join_request(token: str, runtime: str = "") -> ca_pb2.IssueNodeCertificateRequest:
     fields = {"csr_pem": make_csr()[1], "client_time": SYSTEM_CLOCK.now(), "description": {"runtime": runtime}}
     return ca_pb2.IssueNodeCertificateRequest(token=token, **fields)
@@ -199,6 +202,7 @@ def join_request(token: str, runtime: str = "") -> ca_pb2.IssueNodeCertificateRe
 async def test_a_node_on_docker_engine_joins_only_as_a_worker(cluster: Cluster, role: str, runtime: str):
     stored = cluster.manager.store.view.cluster
     await cluster.write(Update(replace(stored, format=FORMAT)))
+    set_caller(NEWCOMER)
     request = join_request(getattr(stored.root_ca.join_tokens, role), runtime)
     with (
         pytest.raises(FailedPrecondition, match="only be a worker") if runtime and role == "manager" else nullcontext()
@@ -217,6 +221,7 @@ async def test_a_node_whose_root_is_replaced_while_it_joins_is_not_admitted(clus
 
     monkeypatch.setattr(BootstrapServicer, "_certify_node", certify_then_rotate)
     monkeypatch.setattr(servicer, "_role", lambda *_: Role.WORKER)
+    set_caller(NEWCOMER)
     with pytest.raises(Unavailable, match="was rotated"):
         await servicer.IssueNodeCertificate(join_request("token"), None)
 

@@ -78,7 +78,7 @@ ContainerStatus: container_id
 CronSchedule: expression time_zone
 CronStatus: message
 DataLocation: node_id node_name disk_id
-DataPath: address routed public_key lacks local_address
+DataPath: address routed public_key lacks local_address rotated_key next_key
 DataUse: service_name service_id task_id
 Dependency: service
 Destination: url minimum_severity error remedy
