@@ -14,7 +14,7 @@ from pyswarm.proto.model.states import NodeState
 
 
 def silent(node: Node) -> Node:
-    return replace(node, status=replace(node.status, state=NodeState.UNKNOWN, message=str(ReasonCode.SILENT.of())))
+    return replace(node, status=replace(node.status, state=NodeState.UNKNOWN, reason=ReasonCode.SILENT.of()))
 
 
 def test_node_ls_warns_once_of_all_silent_nodes_and_not_of_joining_ones() -> None:

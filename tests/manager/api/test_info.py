@@ -26,7 +26,7 @@ async def test_info_warns_of_silent_nodes_also_without_a_quorum() -> None:
     assert not (await control.GetInfo(pb.GetInfoRequest(), None)).warnings
 
     node = a_node("n2", state=NodeState.UNKNOWN, version=0)
-    await writer.write([Create(replace(node, status=replace(node.status, message=str(ReasonCode.SILENT.of()))))])
+    await writer.write([Create(replace(node, status=replace(node.status, reason=ReasonCode.SILENT.of())))])
     consensus.lose_quorum()
     (warning,) = (await control.GetInfo(pb.GetInfoRequest(), None)).warnings
     assert warning.startswith("no heartbeat from 1 node; evictions are held")

@@ -272,7 +272,7 @@ def test_info_puts_the_warnings_of_the_cluster_before_those_of_the_node(
 ) -> None:
     pyswarm.paths.config_file.parent.mkdir(parents=True, exist_ok=True)
     pyswarm.paths.config_file.write_text("label = 1\n")
-    control.nodes["n2"] = Node(id="n2", status=NodeStatus(state=NodeState.UNKNOWN, message=str(ReasonCode.SILENT.of())))
+    control.nodes["n2"] = Node(id="n2", status=NodeStatus(state=NodeState.UNKNOWN, reason=ReasonCode.SILENT.of()))
     first, second, *_ = pyswarm.ok("info").partition("Warnings:\n")[2].splitlines()
     assert "no heartbeat from 1 node; evictions are held" in first
     assert "unknown setting label" in second
