@@ -12,9 +12,11 @@ from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.states import NodeState
 
+SILENT = ReasonCode.SILENT.of()
+
 
 def silent(node: Node) -> Node:
-    return replace(node, status=replace(node.status, state=NodeState.UNKNOWN, reason=ReasonCode.SILENT.of()))
+    return replace(node, status=replace(node.status, state=NodeState.UNKNOWN, message=str(SILENT), reason=SILENT))
 
 
 def test_node_ls_warns_once_of_all_silent_nodes_and_not_of_joining_ones() -> None:
