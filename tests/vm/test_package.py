@@ -1,6 +1,7 @@
 """The Debian package and the tarball under systemd, in one boot. Each test goes on with the machine as the one before
-left it: it begins as a node of the first release, installed by that release's README."""
+left it: it begins as a node of 0.3.0, installed by that release's README."""
 
+import runpy
 import shutil
 import subprocess
 import sys
@@ -33,7 +34,7 @@ from lib.vm.vm_node import TREE, until
 
 pytestmark = pytest.mark.vm
 
-RELEASE = "7de8cba"
+RELEASE = "f4c4e27c"
 CONFIG, SETTINGS = "/etc/pyswarm/config.toml", 'labels = ["disk=ssd"]\n'
 
 
@@ -52,9 +53,6 @@ def clone(tmp_path_factory: pytest.TempPathFactory) -> Path:
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", clone / ".venv"], check=True)
     (site,) = clone.glob(".venv/lib/*/site-packages")
     (site / "release.pth").write_text(f"{importable}\n{sysconfig.get_path('purelib')}\n")
-    # The release asks for its package's version, and would find that of this environment's.
-    (site / "pyswarm_cluster-0.1.0.dist-info").mkdir()
-    (site / "pyswarm_cluster-0.1.0.dist-info/METADATA").write_text("Name: pyswarm-cluster\nVersion: 0.1.0\n")
     for name, entry in tomllib.loads((clone / "pyproject.toml").read_text())["project"]["scripts"].items():
         command = clone / ".venv/bin" / name
         command.write_text(f"#!{clone}/.venv/bin/python\nfrom {entry.partition(':')[0]} import main\nmain()\n")
@@ -101,7 +99,7 @@ def test_the_package_takes_over_a_released_node_while_its_containers_run(
         ln -s {clone}/.venv/bin/pyswarm* /usr/local/bin/
         install -m 644 {clone}/deploy/systemd/*.service /etc/systemd/system/ && systemctl --quiet enable pyswarmd""")
     task = a_cluster_with_a_task(node, packages)
-    until_ready(node, "0.1.0")
+    until_ready(node, runpy.run_path(str(clone / "proto/_version.py"))["BUILT"])
     install_deb(node, packages)
     until_ready(node, packages.version)
     assert processes(node, "100000") == task

@@ -20,7 +20,6 @@ pytestmark = pytest.mark.long
         ("volume create -d cluster --group g a", "--group is not supported"),
         ("volume create -d cluster -o failover=auto a", "failover: auto is not supported"),
         ("volume create -d cluster -o limit-bytes=1G --limit-bytes 2G a", "given twice"),
-        ("volume create -d cluster a", "Upgrade all managers"),
         ("volume update -o standby a", "has no value"),
         ("volume update -o standby=1m --backup-live a", "only for local volumes"),
         ("volume move --to= a", "--to is empty"),

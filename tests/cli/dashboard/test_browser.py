@@ -199,7 +199,7 @@ def test_a_shell_starts_only_from_the_dashboards_own_buttons(server: Dashboard, 
         for name in ("Open shell", "New shell"):
             page.get_by_role("button", name=name).click()
             wait_for_connection(page, "ended")
-            expect(page.locator("#message")).to_contain_text("older version")
+            expect(page.locator("#message")).to_contain_text("does not serve the method")
         assert len(sockets) == 2
 
 

@@ -282,14 +282,6 @@ def test_a_terminal_is_asked_and_the_default_keeps_folders(pyswarm, gallery: Sho
     assert "shop_report is kept" in result.out
 
 
-def test_a_released_client_is_told_of_the_copy_in_a_note(pyswarm: Any, gallery: Shop) -> None:
-    pyswarm.ok("down")
-    gallery.live.until(lambda: not stack_volume_rules.has_stopping_tasks(gallery.live.snapshot, UPLOADS, "n1"))
-    request = pb.RemoveStackVolumeRequest(stack="shop", name=UPLOADS, node_id="n1")
-    note = gallery.live.do(gallery._servicer.RemoveStackVolume(request, None)).note
-    assert f"`pyswarm volume restore -y {UPLOADS} {min(gallery.copies)}`" in note
-
-
 @pytest.mark.parametrize("has_run", [False, True])
 def test_repeating_an_interrupted_removal_names_its_one_copy(pyswarm, gallery: Shop, monkeypatch, has_run) -> None:
     async def interrupted(job: VolumeJob) -> None:

@@ -11,10 +11,10 @@ from lib.util.cache import cached
 
 from pyswarm.deploy.package.bundle.targets import host_architecture
 
-SYSTEM_PYTHON_RELEASES = ("7e450e6c", "f4c4e27c", "6106a13d", "1ea9e419")
+SYSTEM_PYTHON_RELEASES = ("f4c4e27c", "6106a13d", "1ea9e419")
 """These run on the system's Python, and are built for Debian 12's. Later ones contain their own."""
-RELEASES = (*SYSTEM_PYTHON_RELEASES, "5497112b")
-"""The release before these had no packages."""
+RELEASES = (*SYSTEM_PYTHON_RELEASES, "5497112b", release.LAST_RELEASE)
+"""The containers of earlier releases do not outlast an upgrade."""
 PYTHON = Path("/usr/bin/python3.11")
 
 

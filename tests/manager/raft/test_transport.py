@@ -23,14 +23,11 @@ from pyswarm.manager.raft.peer_timeouts import EXTENSION_SECONDS_MAX
 from pyswarm.manager.raft.port import Member
 from pyswarm.manager.raft.records.codec import (
     FRAME_BYTES_MAX,
-    LENGTH_BYTES,
-    ClockSample,
     Heartbeat,
     Hello,
     Removed,
     TermNotice,
     VoteRequest,
-    decode,
     encode_frame,
 )
 from pyswarm.manager.raft.tls import raft_ssl_contexts
@@ -409,17 +406,6 @@ async def test_only_a_member_may_introduce_itself_to_any_raft_id_and_no_message_
     assert await hung_up_on(member, context, introduction, DISTURBANCE)
     assert reason in caplog.text
     await assert_undisturbed(lab)
-
-
-def test_older_members_can_read_a_handshake_with_a_clock_sample() -> None:
-    class OlderHello(msgspec.Struct, array_like=True, tag="hello"):
-        protocol: int
-        sender: Member
-        receiver_raft_id: str
-
-    frame = encode_frame(Hello(PROTOCOL, STRANGER, "raft-1", ClockSample(1.0)))[LENGTH_BYTES:]
-    assert msgspec.msgpack.decode(frame, type=OlderHello | Removed) == OlderHello(PROTOCOL, STRANGER, "raft-1")
-    assert decode(msgspec.msgpack.encode(OlderHello(PROTOCOL, STRANGER, "r"))) == Hello(PROTOCOL, STRANGER, "r")
 
 
 async def test_a_peer_that_reads_nothing_still_acknowledges_data_and_a_closed_one_does_not(tmp_path: Path) -> None:

@@ -1,18 +1,16 @@
 """`--with-registry-auth` and `login --cluster`, in front of a whole manager in memory."""
 
 import json
-import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from lib.fakes.control import FakeControl, serving
+from lib.fakes.control import serving
 from lib.fakes.live_manager import LiveManager, live_manager
 from lib.specs.builders import a_node, with_overlay
 
 from pyswarm.common.clients.stored_logins import StoredLogins
-from pyswarm.common.rpc.access import CLOSED
 from pyswarm.common.rpc.client import open_unix_channel
 from pyswarm.common.values.logins import password_login
 from pyswarm.manager.store.changes import Create
@@ -140,23 +138,3 @@ async def test_the_leader_asks_no_registry_about_an_image_that_only_the_cluster_
                 await lookup
         else:
             assert (await lookup).digest == DIGEST
-
-
-def check_refused_during_an_upgrade(pyswarm: Any) -> None:
-    error = pyswarm.fails("login", "--cluster", "-u", "me", "-p", "hunter2", "r.test")
-    assert re.search(r"until all managers are upgraded\nUpgrade (the remaining|all) managers", error)
-    log_in(pyswarm)
-    result = pyswarm.run(*CREATE, "--with-registry-auth", "r.test/web:1")
-    assert result.status == 0, "releases accepted the flag"
-    assert "the registry login was not stored, because not all managers are upgraded" in result.err
-
-
-@pytest.fixture
-def release(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make the fake manager answer the login methods in a release's words."""
-
-    async def unknown(*_: object) -> None:
-        raise PermissionDenied(f"the method is not for the local administrator: it is open to {CLOSED}")
-
-    for method in ("SetRegistryLogin", "ListRegistryLogins"):
-        monkeypatch.setattr(FakeControl, method, unknown)

@@ -263,7 +263,7 @@ def test_a_scheduled_job_is_judged_by_its_last_run() -> None:
     assert verdict(world) == ("completed", "scheduled", 0, 0)
 
 
-def test_a_client_of_older_managers_comes_to_the_same_result_from_listed_tasks() -> None:
+def test_a_client_comes_to_the_same_result_from_listed_tasks() -> None:
     world = World()
     world.crash_after[IMAGE] = 10
     service = world.create(a_service_spec(replicas=2))
