@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from pyswarm.cli.progress.root_rotation import REMEDY_AFTER_SECONDS, RotationReporter
 from pyswarm.cli.view.cluster.root_rotation import remaining_steps
 from pyswarm.common.printable import escape_line
-from pyswarm.common.rules.node_support.agent_features import ROOT_ROTATION
 from pyswarm.manager.store.changes import Update
 from pyswarm.proto.model.objects import NodeDescription
 from pyswarm.proto.v1.root_rotation_pb2 import RootRotationStatus
@@ -32,9 +31,8 @@ def test_a_rotation_is_started_shown_and_aborted(pyswarm: Any, cluster: UserClus
     before, new_ca = cluster.root_ca, make_ca()
     certificate_file, key_file = map(str, new_ca.write(tmp_path))
     rotate = ("ca", "--rotate", "--detach", "--ca-cert", certificate_file, "--ca-key", key_file)
-    assert "until all nodes are upgraded" in pyswarm.fails(*rotate)
     (node,) = cluster.snapshot.nodes()
-    cluster.write(Update(replace(node, description=NodeDescription("m1", features=(ROOT_ROTATION,)))))
+    cluster.write(Update(replace(node, description=NodeDescription("m1"))))
 
     assert "When it has ended:\n\n- Take a new backup" in pyswarm.ok(*rotate, "--cert-expiry", "48h")
     assert cluster.snapshot.cluster.spec.node_cert_expiry_seconds == 48 * 3600

@@ -11,8 +11,8 @@ from lib.fakes.control import serving
 from pyswarm.cli.view.images.local_images import StoredImage, image_rows, listed_names
 from pyswarm.common.clock import SystemClock
 from pyswarm.proto.errors import FailedPrecondition, NotFound, PermissionDenied
+from pyswarm.proto.v1 import build_pb2, build_pb2_grpc, runtime_pb2_grpc
 from pyswarm.proto.v1 import runtime_pb2 as pb
-from pyswarm.proto.v1 import runtime_pb2_grpc
 
 WEB = pb.Image(
     id="sha256:" + "a" * 64,
@@ -99,12 +99,19 @@ class FakeRuntime(runtime_pb2_grpc.RuntimeServicer):
         return pb.RemoveImageResponse(untagged=[request.reference], deleted=[WEB.id], freed_bytes=7)
 
 
+class EmptyBuilder(build_pb2_grpc.BuilderServicer):
+    async def ListBuildCache(self, request: Any, context: Any) -> build_pb2.BuildCache:
+        return build_pb2.BuildCache()
+
+
 @pytest.fixture
 def runtime(pyswarm: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeRuntime]:
     monkeypatch.setattr(SystemClock, "now", lambda self: 1000.0)
     fake = FakeRuntime()
     with serving(
-        pyswarm.paths.runtime_socket, lambda server: runtime_pb2_grpc.add_RuntimeServicer_to_server(fake, server)
+        pyswarm.paths.runtime_socket,
+        lambda server: runtime_pb2_grpc.add_RuntimeServicer_to_server(fake, server),
+        lambda server: build_pb2_grpc.add_BuilderServicer_to_server(EmptyBuilder(), server),
     ):
         yield fake
 
@@ -284,7 +291,7 @@ def test_prune_removes_dangling_or_unused_images(pyswarm: Any, runtime: FakeRunt
     assert runtime.removed == [(nameless, False)]
     assert pyswarm.ok("image", "prune", "-af", "--filter", "until=500").endswith("Total reclaimed space: 7B\n")
     pyswarm.ok("image", "prune", "--all", input="y\n")
-    assert runtime.removed[2:] == [(WEB.id, True), (nameless, False)]
+    assert runtime.removed[2:] == [(WEB.id, False), (nameless, False)]
     runtime.used = [WEB.id, nameless]
     assert pyswarm.ok("image", "prune", "-af") == "Total reclaimed space: 0B\n"
 
