@@ -83,7 +83,7 @@ KINDS: Mapping[str, Kind] = {
         "`deploy.autoscale`",
         fields=OBJECT,
     ),
-    "NetworkPolicy": Kind(_NETWORKING, "refused if it limits a workload's peers or ports", fields=OBJECT),
+    "NetworkPolicy": Kind(_NETWORKING, "refused if it limits peers, egress or a declared port", fields=OBJECT),
     "RoleBinding": Kind(_RBAC, _BINDING_EFFECT, fields=_BINDING),
     "ClusterRoleBinding": Kind(_RBAC, _BINDING_EFFECT, is_namespaced=False, fields=_BINDING),
     "Role": Kind(_RBAC, "", "without effect", fields=_ROLE),

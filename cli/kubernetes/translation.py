@@ -82,7 +82,6 @@ class _Stack:
 
     def tree(self, location: FilePosition) -> Table:
         check_api_access(self._manifests, self._workloads.values())
-        check_network_policies(self._manifests, self._index)
         warn_of_other_namespaces(self._manifests)
         self._claims.warn_of_unused_volumes()
         self._warn_about_plain_passwords()
@@ -136,6 +135,7 @@ class _Stack:
 
     def _services(self, networks: Sequence[str]) -> dict[str, Value]:
         services = read_services(self._manifests, self._index, self._workloads, self._pods)
+        check_network_policies(self._manifests, self._index, self._workloads, self._pods, services)
         attached = attachments(services, self._workloads, self._pods, self._manifests.namespace)
         ports = self._ports(services)
         dependencies = hook_dependencies(self._workloads)

@@ -185,6 +185,32 @@ def test_network_policies_that_limit_peers_or_ports_are_refused(spec: Object) ->
     assert "--skip NetworkPolicy" in refusal_of(WEB, an_object("NetworkPolicy", spec=spec))
 
 
+def a_policy(*ports: Object) -> Object:
+    return an_object("NetworkPolicy", spec={"ingress": [{"ports": list(ports)}]})
+
+
+@pytest.mark.parametrize(
+    "port", [{"port": 8080}, {"port": "http"}, {"port": 8000, "endPort": 8080}, {"protocol": "TCP"}]
+)
+def test_a_network_policy_that_admits_everyone_to_all_declared_ports_is_accepted(port: Object) -> None:
+    assert "ports that the pods do not declare" in warnings_of(WEB, a_service("web", HTTP), a_policy({"port": 1}, port))
+
+
+@pytest.mark.parametrize(
+    "port", [{"port": 80}, {"port": "other"}, {"port": 8000, "endPort": 8079}, {"port": 8080, "protocol": "UDP"}]
+)
+def test_a_network_policy_that_closes_a_declared_port_is_refused(port: Object) -> None:
+    assert "closes port 8080/tcp of Deployment/web" in refusal_of(WEB, a_policy(port))
+
+
+def test_a_network_policy_that_closes_the_target_of_a_service_is_refused() -> None:
+    assert "closes port 9000/tcp" in refusal_of(WEB, a_service("web", {"port": 9000}), a_policy({"port": 8080}))
+
+
+def test_a_network_policy_for_the_ports_of_a_pod_that_declares_none_is_refused() -> None:
+    assert "undeclared ports of Deployment/web" in refusal_of(a_workload(), a_policy({"port": 8080}))
+
+
 def test_a_network_policy_that_allows_everything_needs_no_warning() -> None:
     assert not warnings_of(WEB, an_object("NetworkPolicy", spec={"ingress": [{"from": PEERS}, {}]}))
 
