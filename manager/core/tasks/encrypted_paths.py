@@ -12,5 +12,5 @@ def encrypts_paths(snapshot: Snapshot) -> bool:
 
 
 def was_plain(node: Node, cluster: Cluster) -> bool:
-    """Whether a node had joined before its cluster began to encrypt."""
-    return 0 < node.created_at <= cluster.plain_until
+    """Whether a node had joined before its cluster began to encrypt. One that 0.6.0 has restored has the time 0."""
+    return bool(cluster.plain_until) and node.created_at <= cluster.plain_until

@@ -60,6 +60,13 @@ def test_nodes_encrypt_after_the_migration_and_only_those_from_before_it_may_sta
     assert [(role.encrypts, role.plain_until) for role in roles if role] == [(False, 0), (True, 5), (True, 0)]
 
 
+def test_the_path_to_a_manager_that_an_earlier_release_has_restored_may_stay_plain() -> None:
+    restored = node(1, joined_at=0.0)  # up to 0.6.0, `restore` gave it no creation time
+    role = data_path_role_of(restored, migrated(Snapshot.of(replace(a_cluster(), format=7), restored, node(2))))
+    assert role is not None
+    assert role.plain_until == 5
+
+
 def test_only_turning_the_setting_on_starts_a_changeover() -> None:
     assert with_encryption(UPGRADED, is_on=True, now=9.0) == UPGRADED
     turned_off = with_encryption(UPGRADED, is_on=False, now=8.0)
