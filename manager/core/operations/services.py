@@ -23,6 +23,7 @@ from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.core.allocator.virtual_ips import allocate_virtual_ips, with_retained_virtual_ips
 from pyswarm.manager.core.hooks import Hooks, checked, resource_steps
 from pyswarm.manager.core.operations.defaults import with_defaults
+from pyswarm.manager.core.operations.renewals import with_counters_of
 from pyswarm.manager.core.operations.rollback_target import with_rollback_target
 from pyswarm.manager.core.operations.secrets import with_preconditions
 from pyswarm.manager.core.operations.shared_volumes import with_shared_volumes
@@ -185,11 +186,18 @@ def _is_run_request(service: Service, spec: ServiceSpec) -> bool:
 
 
 def _is_deploy(service: Service, spec: ServiceSpec, as_sent: AsSent | None) -> bool:
-    """Whether an update brings the deferred defaults. Scaling does not, and a project gets them only from `up`."""
+    """Whether an update brings the deferred defaults. Scaling and restarting do not.
+
+    A project gets them only from `up`. A recreation counts only outside a stack, where there is no file to deploy.
+    """
     if PROJECT_LABEL in spec.labels:
         return False
+
+    stored = service.spec.task_template
     is_resent = as_sent is not None and spec == service.spec and not spec.mode.is_job
-    return is_resent or spec.task_template != service.spec.task_template
+    is_edited = with_counters_of(spec, service.spec).task_template != stored
+    is_recreated = spec.task_template.force_update != stored.force_update
+    return is_resent or is_edited or (is_recreated and not service.stack)
 
 
 def with_proxy_network_kept(service: Service, spec: ServiceSpec) -> ServiceSpec:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from pyswarm.common.specs.metadata_access import METADATA_LABEL
 from pyswarm.manager.core.dispatcher.assignments import assignments_of, difference
 from pyswarm.manager.core.dispatcher.resume import digests_of
+from pyswarm.manager.core.operations.renewals import recreated
 from pyswarm.manager.features.alerts.predicates.deferred_defaults import deferred_default_alerts
 from pyswarm.manager.store.changes import Create, Update
 from pyswarm.manager.store.formats import PREVIOUS_FORMAT
@@ -89,6 +90,14 @@ async def test_an_existing_service_keeps_its_access_until_a_deploy_whose_plan_sa
     assert "cannot reach a cloud's metadata service" in plan.services[0].new_defaults[0]
     await api.deploy("shop", web())
     assert (access(api.store.view), remedies(api)) == (MetadataAccess.DENIED, [])
+
+
+async def test_restarting_or_recreating_the_service_of_a_stack_is_no_deploy() -> None:
+    api = await upgraded()
+    await api.update(web(), restart=True)
+    await api.update(recreated(web()))
+    assert api.service("shop_web").spec_version == 3
+    assert access(api.store.view) is MetadataAccess.KEPT
 
 
 async def test_the_alerts_command_closes_it() -> None:
