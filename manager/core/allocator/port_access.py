@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from pyswarm.common import previous_release
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.node_support.agent_features import PRIVATE_PORTS
 from pyswarm.common.specs.port_access import (
@@ -19,7 +20,7 @@ from pyswarm.common.specs.port_access import (
     target_of,
     with_public_targets,
 )
-from pyswarm.manager.store.formats import can_store
+from pyswarm.manager.store.formats import NotUpgradedYet, can_store, has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Service
@@ -34,6 +35,7 @@ def with_access(
 
     Raises FailedPrecondition if a port is to become private, and would stay open somewhere.
     """
+    _check_loopback_label(snapshot, spec)
     rules = PortRules(spec)
     applied = tuple(map(rules.applied, ports))
     already_private = {target_of(port) for port in service.ports if port.is_private} if service else set()
@@ -55,6 +57,16 @@ def with_access(
             f"{Access.PUBLIC.label}={targets}.",
         )
     return applied
+
+
+def _check_loopback_label(snapshot: Snapshot, spec: ServiceSpec) -> None:
+    """Format 7 can store such a port, but an older manager that became the leader would open it at the next update."""
+    is_ignored = previous_release.managers_ignore_port_labels(spec.labels) and has_older_managers(snapshot)
+    if is_ignored and (targets := labelled_targets(spec, Access.LOOPBACK)):
+        raise NotUpgradedYet(
+            f"service {spec.name}: port {format_targets(targets)} cannot be kept on loopback by a label until all "
+            "managers are upgraded"
+        )
 
 
 def spec_to_return_to(service: Service, spec: ServiceSpec) -> ServiceSpec:

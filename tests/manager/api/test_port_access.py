@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from lib.managers.access_api import OPERATOR, AccessApi, in_stack, stack_request
 from lib.managers.features import start_rollback
-from lib.specs.builders import a_node, a_task, with_overlay
+from lib.specs.builders import a_cluster, a_node, a_task, with_overlay
 from msgspec.structs import replace
 
 from pyswarm.common.rules.node_support.agent_features import PRIVATE_PORTS, TASK_FEATURES, required_features
@@ -14,8 +14,11 @@ from pyswarm.common.rules.node_support.engine_features import engine_features
 from pyswarm.common.specs.port_access import PRIVATE_BY_DEFAULT, access_of
 from pyswarm.common.validation.specs import PORTS_MAX
 from pyswarm.common.values.ports import parse_short_port
+from pyswarm.manager.core.allocator.ports import allocate_ports
 from pyswarm.manager.features.alerts.predicates.deferred_defaults import deferred_default_alerts
 from pyswarm.manager.store.changes import Create, Update
+from pyswarm.manager.store.formats import PREVIOUS_FORMAT
+from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.codec.messages import from_message, to_message
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument
 from pyswarm.proto.model.objects import DOCKER_RUNTIME
@@ -190,6 +193,12 @@ async def test_a_node_that_cannot_enforce_it_keeps_its_task(description: dict[st
     assert cause in remedies(api)[0]
     with pytest.raises(FailedPrecondition, match=f"5432/tcp cannot be kept private: .* which {cause}"):
         await api.deploy("shop", db(private="5432"))
+
+
+def test_the_loopback_label_is_refused_while_a_manager_remains_that_would_ignore_it() -> None:
+    snapshot = Snapshot.of(replace(a_cluster(), format=PREVIOUS_FORMAT))
+    with pytest.raises(FailedPrecondition, match="80/tcp cannot be kept on loopback by a label"):
+        allocate_ports(snapshot, db("8080:80", loopback="80"), None)
 
 
 @pytest.mark.long
