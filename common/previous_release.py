@@ -41,6 +41,9 @@ AGENTS_BIND_ENCRYPTED_TUNNEL: Final = True
 AGENTS_LACK_PATH_ENCRYPTION: Final = True
 """They use WireGuard only for encrypted networks, send probes without a note, and cannot follow a key rotation."""
 
+AGENTS_NAME_NO_VOLUMES: Final = True
+"""They ignore `Task.keeps_volumes`, so a named mount in place of an anonymous volume would start empty."""
+
 CLOUD_TABLE_NAME: Final = "pyswarm_cloud"
 """The nftables table with which its cloud machines block the metadata service for all containers, until they reboot."""
 

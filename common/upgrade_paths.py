@@ -20,6 +20,11 @@ def release_of(version: str) -> tuple[int, int] | None:
     return None if match is None else (int(match[1]), int(match[2]))
 
 
+def is_earlier_release(version: str) -> bool:
+    release = release_of(version)
+    return release is not None and release <= PREVIOUS_RELEASE
+
+
 def is_too_old(version: str) -> bool:
     return (release_of(version) or PREVIOUS_RELEASE) < PREVIOUS_RELEASE
 

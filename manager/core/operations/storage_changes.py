@@ -7,15 +7,18 @@ import posixpath
 
 from msgspec.structs import replace
 
+from pyswarm.common import previous_release
 from pyswarm.common.rules.storage.folder_volumes import is_folder_volume
 from pyswarm.common.rules.storage.mount_claims import writes_data
 from pyswarm.common.rules.storage.persistence import IMAGE_VOLUMES_LABEL, keeps_anonymous_volumes, requested_persistence
-from pyswarm.common.specs.storage.replica_volumes import first_generation
+from pyswarm.common.specs.storage.replica_volumes import can_name, first_generation, replica_volumes_of
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount, is_named_volume
+from pyswarm.common.upgrade_paths import is_earlier_release
 from pyswarm.manager.core.tasks.task_data import name_in_slot
 from pyswarm.manager.core.volumes.cluster_state import find_cluster_volume
 from pyswarm.manager.core.volumes.kept_options import NEW_NAME_REMEDY, has_options, without_options
 from pyswarm.manager.core.volumes.locations import locations_of_service, locations_of_volume, name_list
+from pyswarm.manager.store.formats import NotUpgradedYet, has_older_managers
 from pyswarm.manager.store.snapshot import Snapshot
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.data_locations import DataLocation, StorageKind
@@ -30,6 +33,7 @@ def check_storage_changes(snapshot: Snapshot, service: Service | None, spec: Ser
     if service is not None:
         _check_keeps_project_folders(service, spec)
         _check_end_of_opt_out(snapshot, service, spec)
+        _check_volumes_can_be_named(snapshot, service, spec)
         _check_keeps_anonymous_data(snapshot, service, spec)
     if STACK_LABEL in spec.labels:
         _check_earlier_options(snapshot, service, spec)
@@ -79,6 +83,31 @@ def _check_end_of_opt_out(snapshot: Snapshot, service: Service, spec: ServiceSpe
             f"service {spec.name} would get new tasks before the VOLUMEs of its present ones are kept",
             remedy="First deploy the removal of `x-keep-image-volumes: false` alone, which restarts nothing.",
         )
+
+
+def _check_volumes_can_be_named(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> None:
+    """`up` sends a named mount for each `VOLUME`, which is empty unless the node has named the anonymous volume."""
+    if not (previous_release.AGENTS_NAME_NO_VOLUMES and keeps_anonymous_volumes(service.spec)):
+        return
+
+    added = (volume for volume in replica_volumes_of(spec) if can_name(service.spec.task_template, volume))
+    # `up --renew-anon-volumes` asks for an empty one on purpose.
+    targets = [volume.target for volume in added if volume.source == first_generation(volume.source)]
+    if targets and _has_run_under_previous_release(snapshot, service):
+        raise NotUpgradedYet(
+            f"service {spec.name} would start empty at {targets[0]}: an anonymous volume there is kept only once all "
+            "managers and its node are upgraded",
+            remedy="Upgrade the remaining nodes (`pyswarm node ls` shows versions), then deploy again.",
+        )
+
+
+def _has_run_under_previous_release(snapshot: Snapshot, service: Service) -> bool:
+    """Whether a task has run whose managers or node still have that release."""
+    node_ids = {task.node_id for task in snapshot.tasks_of_service(service.id) if task.status.running_at}
+    nodes = list(filter(None, map(snapshot.node, node_ids)))
+    if has_older_managers(snapshot):
+        return bool(nodes)
+    return any(is_earlier_release(node.description.engine_version) for node in nodes)
 
 
 def _check_keeps_anonymous_data(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> None:

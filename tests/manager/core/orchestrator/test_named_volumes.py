@@ -5,7 +5,7 @@ from lib.worlds.volume_world import LOCAL, START_FIRST, VolumeWorld, mounting
 from msgspec.structs import replace
 
 from pyswarm.common.rules.storage.persistence import IMAGE_VOLUMES_LABEL, PERSISTENT_LABEL
-from pyswarm.common.specs.storage.replica_volumes import with_replica_volume, without_added_volumes
+from pyswarm.common.specs.storage.replica_volumes import replica_volume_name, with_replica_volume, without_added_volumes
 from pyswarm.engine.docker_json.docker_form import docker_spec
 from pyswarm.manager.core.dispatcher.reports import Report, fold
 from pyswarm.manager.core.operations.services import stop_or_start_service, update_service
@@ -260,6 +260,23 @@ def test_a_project_keeps_the_volume_of_an_image_that_up_has_not_seen(world: Volu
     assert world.running("db") == tasks
     world.run(mounting(image="db:2", labels=PROJECT, replicas=2))
     assert data_of(world) == data
+
+
+@pytest.mark.parametrize("is_leader_old", [True, False])
+def test_up_cannot_replace_an_anonymous_volume_that_the_upgrade_has_yet_to_name(
+    world: VolumeWorld, is_leader_old: bool
+) -> None:
+    world.apply([Update(replace(world.snapshot.cluster, format=7))])
+    world.run(mounting(labels=PROJECT))
+    if not is_leader_old:
+        node = world.snapshot.node(world.nodes_of("db")[0])
+        world.apply([Update(replace(node, description=replace(node.description, engine_version="0.7.0")))])
+        world.migrate()
+
+    volume = ReplicaVolume("main", DATA, replica_volume_name("db", "", DATA, is_per_node=False))
+    with pytest.raises(FailedPrecondition, match=f"would start empty at {DATA}"):
+        world.update(with_replica_volume(mounting(labels=PROJECT), volume))
+    world.update(mounting(labels=PROJECT, replicas=2))
 
 
 def test_a_project_that_stops_opting_out_keeps_what_its_task_has(world: VolumeWorld) -> None:
