@@ -17,6 +17,9 @@ MANAGERS_NEED_CLIENT_FLAGS: Final = True
 which does not know those features. This release's managers ignore the flags.
 """
 
+MANAGERS_NEED_NODE_FEATURES: Final = True
+"""They take a node without `exclusive-mounts`, `root-rotation`, `served-ports` or `lost-volumes` for an older one."""
+
 PEERS_NEED_CAPABILITY_FLAGS: Final = True
 """Its managers share Raft addresses, and its nodes a folder's merge state, only with a peer that asks for them."""
 

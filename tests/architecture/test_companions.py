@@ -37,7 +37,8 @@ ALLOWED = {
     "the volumes that a step shares with the main container": "cli/projects/volumes/image_volumes.py",
     "the stack's label, which the main container always has": """
         cli/commands/stacks/remove.py common/specs/storage/replica_volumes.py""",
-    "the user namespace, which all containers of a task share": "common/rules/node_support/rootless.py",
+    "the user namespace, which all containers of a task share": """
+        common/rules/node_support/rootless.py manager/core/dispatcher/serving/messages.py""",
     "Engine nodes, which run no companions": "common/rules/node_support/engine_features.py",
     "keys that earlier releases ignored in the main container": """
         cli/commands/stacks/request.py manager/api/needs.py manager/api/explain/privileges.py""",

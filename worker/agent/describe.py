@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from pyswarm.common import previous_release
 from pyswarm.common.node.probes.capacity import allocatable, cap_to_enclosing_cgroup, machine_capacity
 from pyswarm.common.node.probes.device_files import offered_devices
 from pyswarm.common.node.probes.drbd_support import sync_volume_refusal
@@ -82,6 +83,8 @@ def describe_node(
         optional.append(CLUSTER_VOLUMES)
         refusal = sync_volume_refusal() if data_path is not None and data_path.public_key else "it cannot use WireGuard"
         optional += [NO_SYNC_VOLUMES + refusal] if refusal else [SYNC_VOLUMES, RETAINED_STANDBYS]
+    if previous_release.MANAGERS_NEED_NODE_FEATURES:
+        optional += [EXCLUSIVE_MOUNTS, ROOT_ROTATION, SERVED_PORTS, LOST_VOLUMES]
     if publishes_ipv6:
         optional.append(IPV6_PORTS)
     if lacks_azure():
@@ -96,14 +99,10 @@ def describe_node(
         data_path=data_path,
         allowance=declared.allowance,
         features=(
-            EXCLUSIVE_MOUNTS,
             REMOTE_BUILDS,
-            ROOT_ROTATION,
             USAGE_SAMPLES,
             VOLUME_JOBS,
             HOST_FOLDERS,
-            LOST_VOLUMES,
-            SERVED_PORTS,
             KEPT_FILES,
             IMAGE_PREFETCH,
             PATH_CHECKS,

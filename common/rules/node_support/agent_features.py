@@ -73,7 +73,7 @@ TASK_FEATURES: Final = tuple(sorted({*_FEATURE_OF.values(), *_VALUE_FEATURES} - 
 """Native agents announce these: every feature that a task can need, except WINDOWS_FEATURES and CLUSTER_VOLUMES."""
 
 ROOT_ROTATION: Final = "root-rotation"
-"""The agent follows a rotation of the root CA. No task needs this; a rotation requires it on every node."""
+"""The agent follows a rotation of the root CA. Only the previous release asks."""
 
 USAGE_SAMPLES: Final = "usage-samples"
 """The agent sends usage samples. No task needs this; statistics use it to explain missing figures."""
@@ -85,10 +85,10 @@ IPV6_PORTS: Final = "ipv6-ports"
 """The node serves all its tasks' TCP and UDP ports on IPv6. No task needs this; the routing mesh uses it."""
 
 SERVED_PORTS: Final = "served-ports"
-"""The agent reports the ports on which its tasks listen. No task needs this; an update warns without it."""
+"""The agent reports the ports on which its tasks listen. Only the previous release asks."""
 
 LOST_VOLUMES: Final = "lost-volumes"
-"""The node does not create a vanished `local` volume again. No task needs this; `doctor` warns without it."""
+"""The node does not create a vanished `local` volume again. Only the previous release asks."""
 
 HOST_FOLDERS: Final = "host-folders"
 """The agent creates and checks the host folders of Compose projects. No task needs this."""
