@@ -11,7 +11,7 @@ import posixpath
 from collections.abc import Callable, Mapping
 from functools import cache
 from operator import add
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from msgspec.structs import replace
 
@@ -280,10 +280,6 @@ class ContainerSpec(Struct, frozen=True, omit_defaults=True, gc=False):
 
 SWITCHES: Final = {name: field.switch for name, field in declarations(ContainerSpec).items() if field.switch}
 """The headings of a container's switches, by field name."""
-
-
-def switches_of(container: ContainerSpec) -> dict[str, Any]:
-    return {name: getattr(container, name) for name in SWITCHES}
 
 
 def payload_id(reference: SecretReference | ConfigReference) -> str:

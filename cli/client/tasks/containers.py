@@ -15,10 +15,6 @@ from pyswarm.common.clients.container_lookup import lookup_container, resolve_be
 from pyswarm.common.docker_api import container_list
 from pyswarm.common.docker_api.container_state import ContainerView, join_records
 from pyswarm.common.docker_api.filters import Filters
-from pyswarm.common.rules.names.reference_resolution import (
-    named_candidate,
-    resolve,
-)
 from pyswarm.common.values.container_name import is_standalone_config
 from pyswarm.proto.errors import NotFound, Unavailable
 from pyswarm.proto.v1 import local_pb2, types_pb2
@@ -258,14 +254,6 @@ async def connect_containers(settings: Settings) -> AsyncIterator[ContainersClie
     """Yield a client of this node's containers. Raises Unavailable when its runtime is not up."""
     async with runtime_channel(settings) as channel:
         yield ContainersClient(channel, settings)
-
-
-def resolve_container_id(name: str, names: Mapping[str, str]) -> str:
-    """Resolve `name` to a container id, given `names` by id. Raises NotFound, InvalidArgument."""
-    match = resolve(name, [named_candidate(id, full_name) for id, full_name in names.items()])
-    if match is None:
-        raise NoSuchContainer(name)
-    return match.id
 
 
 class NoSuchContainer(NotFound):
