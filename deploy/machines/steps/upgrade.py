@@ -7,7 +7,7 @@ package therefore takes down one node, but never the quorum.
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from pyswarm.common.upgrade_paths import PREVIOUS_RELEASE, is_too_old, release_of, unsupported_upgrade
+from pyswarm.common.upgrade_paths import is_earlier_release, is_too_old, unsupported_upgrade
 from pyswarm.deploy.machines import artefacts, records
 from pyswarm.deploy.machines.interface import Artefact, DataLossWarning, DeployError, Machine, MachineState
 from pyswarm.deploy.machines.shells import run_script
@@ -90,8 +90,7 @@ def upgrade(
 
 def _check_rolling_upgrade(infos: Mapping[Member, MachineInfo], artefact: Artefact) -> None:
     """A single machine has no peer, and a package of an earlier release has its own rules."""
-    release = release_of(artefact.version)
-    if len(infos) == 1 or (release is not None and release <= PREVIOUS_RELEASE):
+    if len(infos) == 1 or is_earlier_release(artefact.version):
         return
 
     for member, info in infos.items():
