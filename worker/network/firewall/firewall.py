@@ -35,7 +35,10 @@ DEFAULT_FIREWALL = FirewallSettings()
 _PREVIOUS_CLOUD_TABLE = scripts.Table("ip", previous_release.CLOUD_TABLE_NAME)
 
 CLOUD_MACHINE_FILE = "cloud-rules.nft"
-"""deploy/boot/service.py creates it in the run directory of a machine whose role can read the join tokens."""
+"""deploy/boot/service.py creates it in the run directory of a machine whose role can read the join tokens.
+
+It is empty. The name is the one that machines have which were upgraded without a reboot.
+"""
 
 
 class Firewall:

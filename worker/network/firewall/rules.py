@@ -55,7 +55,7 @@ class Policy(NamedTuple):
 
 
 class Members(NamedTuple):
-    """The contents of the sets: the ports from `interface_bound`, and the private ones."""
+    """The contents of the sets: the ports from `interface_bound`, the private ones, and who may ask for metadata."""
 
     bound_ports: frozenset[BoundPort] = frozenset()
     private: PrivateAccess = PrivateAccess()
