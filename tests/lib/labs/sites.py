@@ -15,9 +15,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
-from pathlib import Path
 
-from lib.labs import release
 from lib.labs.machine_room import Site
 from lib.labs.site_router import PUBLIC_RANGE, Instance, SiteRouter
 from lib.labs.startup import new_lab
@@ -36,17 +34,10 @@ def sites_lab(
     equal_addresses: bool = True,
     overloaded: Collection[str] = (),
     hostname: str = "",
-    version: Path | None = None,
 ) -> Iterator["Sites"]:
-    """Yield booted hosts and no cluster. Each item of `layout` names the hosts of a site; see `Sites` for the rest.
-
-    `version` is one of release.py, by default this checkout.
-    """
+    """Yield booted hosts and no cluster. Each item of `layout` names the hosts of a site; see `Sites` for the rest."""
     with new_lab(managers=1, workers=0) as lab:
         lab.set_hosts([name for site in layout for name in site])
-        if version is not None:
-            for host in lab.hosts.values():
-                release.install(version, host)
         sites = Sites(lab, layout, equal_addresses=equal_addresses, overloaded=overloaded, hostname=hostname)
         with sites.network(hairpin=hairpin):
             sites.boot()
