@@ -98,9 +98,8 @@ class WorkerDaemon:
             return True
         if number is signal.SIGUSR1:
             await self._leave(standalone)
-            response = await notify_supervisor(self._paths.supervisor_socket, {"op": "left"})
-            # A pyswarmd of release 7de8cba does not know this operation, and waits for the worker to exit.
-            return response is not None and response["ok"]
+            # A pyswarmd that has missed the message waits for the worker to exit.
+            return await notify_supervisor(self._paths.supervisor_socket, {"op": "left"}) is not None
         if number is signal.SIGUSR2:
             async with asyncio.TaskGroup() as group:
                 group.create_task(standalone.end_containers(), name="end-standalone")

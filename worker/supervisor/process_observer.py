@@ -65,9 +65,7 @@ class ProcessObserver:
             return SocketState.READY
         if self._socket_id is not None or (not self.must_listen and _has_listener(self.socket_path)):
             return SocketState.LOST
-        # A worker of release 7de8cba has no socket, and no heartbeat.
-        is_required = self.must_listen and (self.has_heartbeat or self.probe is Probe.STARTING)
-        return SocketState.AWAITED if is_required else SocketState.READY
+        return SocketState.AWAITED if self.must_listen else SocketState.READY
 
 
 def file_id(path: Path) -> tuple[int, int] | None:

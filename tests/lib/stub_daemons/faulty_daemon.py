@@ -37,10 +37,9 @@ async def serve(paths: NodePaths, fault: str) -> None:
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGUSR1, deadlock)
     loop.add_signal_handler(signal.SIGUSR2, spin)
-    if fault != "old-release":
-        loop_heartbeat.INTERVAL_SECONDS = 0.005  # type: ignore[misc]
-        loop_heartbeat.start_heartbeat()
-    if fault not in ("no-socket", "old-release"):
+    loop_heartbeat.INTERVAL_SECONDS = 0.005  # type: ignore[misc]
+    loop_heartbeat.start_heartbeat()
+    if fault != "no-socket":
         paths.runtime_socket.unlink(missing_ok=True)
         await asyncio.start_unix_server(lambda _, writer: writer.close(), paths.runtime_socket)
     announce("serving")

@@ -162,15 +162,6 @@ async def test_a_worker_that_is_stopped_and_frozen_is_resumed_instead(freeze: Ca
     assert "frozen" not in Path(f"/proc/{process.pid}/cgroup").read_text()
 
 
-async def test_an_adopted_daemon_of_an_older_release_is_left_alone(node: Node):
-    process = await node.start("old-release")
-    await node.daemon.stop_supervising()
-    node.daemon.start()
-    await eventually(lambda: node.daemon.is_adopted)
-    await node.check_for(60)
-    assert (node.daemon.process, node.monitor.problem) == (process, "")
-
-
 async def test_a_daemon_that_cannot_start_is_reported_with_its_error_until_it_has_started(node: Node):
     (node.paths.root / "fault").write_text("crash")
     node.daemon.start()
