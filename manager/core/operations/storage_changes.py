@@ -24,7 +24,7 @@ from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.data_locations import DataLocation, StorageKind
 from pyswarm.proto.model.keeps import ReplicaVolume
 from pyswarm.proto.model.objects import PROJECT_LABEL, STACK_LABEL, Service
-from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, mounts_of, named_containers
+from pyswarm.proto.model.spec import ContainerSpec, Mount, ServiceSpec, containers_of, mounts_of, named_containers
 from pyswarm.proto.model.states import Persistence
 
 
@@ -77,12 +77,16 @@ def _check_end_of_opt_out(snapshot: Snapshot, service: Service, spec: ServiceSpe
     if IMAGE_VOLUMES_LABEL not in service.spec.labels or not keeps_anonymous_volumes(spec):
         return
 
-    old, new = (replace(each.task_template.container_spec, secrets=(), configs=()) for each in (service.spec, spec))
-    if old != new and any(task.is_live for task in snapshot.tasks_of_service(service.id)):
+    replaces_tasks = _containers_without_payloads(service.spec) != _containers_without_payloads(spec)
+    if replaces_tasks and any(task.is_live for task in snapshot.tasks_of_service(service.id)):
         raise FailedPrecondition(
             f"service {spec.name} would get new tasks before the VOLUMEs of its present ones are kept",
             remedy="First deploy the removal of `x-keep-image-volumes: false` alone, which restarts nothing.",
         )
+
+
+def _containers_without_payloads(spec: ServiceSpec) -> list[ContainerSpec]:
+    return [replace(container, secrets=(), configs=()) for container in containers_of(spec.task_template)]
 
 
 def _check_volumes_can_be_named(snapshot: Snapshot, service: Service, spec: ServiceSpec) -> None:
