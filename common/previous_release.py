@@ -35,8 +35,11 @@ def managers_ignore_port_labels(labels: Collection[str]) -> bool:
 
 # Its agents and runtimes, as this release's managers and clients meet them.
 
-AGENTS_REPORT_POWER_LOSS_AS: Final = "the machine went down "
-"""The start of the error with which they end such a task. They send no reason code with it."""
+
+def is_agents_report_of_power_loss(error: str) -> bool:
+    """They send no reason code with the error that ends such a task."""
+    return error.startswith("the machine went down ")
+
 
 AGENTS_BIND_ENCRYPTED_TUNNEL: Final = True
 """They leave behind a tunnel inside WireGuard that has a fixed source address, which a key rotation must change."""

@@ -146,7 +146,7 @@ def _storable_status(snapshot: Snapshot, task: Task, reported: TaskStatus) -> Ta
         status = replace(status, discarded_files=_bounded_files(status.discarded_files))
     if status.reason is not None:
         status = replace(status, reason=_bounded(status.reason))
-    elif status.err.startswith(previous_release.AGENTS_REPORT_POWER_LOSS_AS):
+    elif previous_release.is_agents_report_of_power_loss(status.err):
         status = replace(status, reason=ReasonCode.CONTAINER_ERROR.of(cause=status.err))
 
     # A report without folders keeps those of an earlier one.
