@@ -35,6 +35,7 @@ from pyswarm.cli.dashboard.records import (
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview
 from pyswarm.manager.migrations.format_7.reason_codes import with_task_codes
 from pyswarm.proto.model.objects import STACK_LABEL, TaskStatus
+from pyswarm.proto.model.reasons import ReasonCode
 from pyswarm.proto.model.spec import EndpointSpec
 from pyswarm.proto.model.states import TaskState
 from pyswarm.proto.model.users import UserRole
@@ -283,7 +284,9 @@ def test_a_failed_task_shows_its_exit_code_and_offers_no_shell() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("field", ["err", "message"])
 def test_a_command_in_the_status_of_a_task_is_shown_as_code(field: str) -> None:
-    status = TaskStatus(TaskState.STARTING, **{field: "starting: waiting; run `pyswarm why db`"})
+    text = "waiting; run `pyswarm why db`"
+    reason = ReasonCode.WAITING.of(what=text) if field == "message" else None
+    status = TaskStatus(TaskState.STARTING, reason=reason, **{field: f"starting: {text}"})
     task = replace(BROKEN.tasks[0], status=status)
     cluster = replace(BROKEN, tasks=(task, *BROKEN.tasks[1:]))
     for url in (f"/nodes/{task.node_id}", f"/tasks/{task.id}"):
