@@ -30,6 +30,7 @@ from msgspec.structs import replace
 
 from pyswarm.common.heartbeat_timing import BLIP_SECONDS
 from pyswarm.common.rules.tasks.slot_history import slot_key
+from pyswarm.manager.core.ca.root import key_to_pem, new_key
 from pyswarm.manager.core.dispatcher.serving.hub import Dispatcher
 from pyswarm.manager.core.leader.leadership import lead
 from pyswarm.manager.core.leader.runner import Loop
@@ -84,6 +85,8 @@ STORY_LINES = 80
 
 NETWORKS = (NetworkSpec("back", subnets=(Subnet("10.9.0.0/26"),)), NetworkSpec("front", ipv6=True))
 """The first is so small that addresses come round again."""
+
+_TICKET_KEY_PEM = key_to_pem(new_key())
 
 
 class Broken(Exception):
@@ -165,7 +168,8 @@ class Simulation:
         self._blipped: dict[str, float] = {}
 
     def _new_cluster(self) -> Cluster:
-        return a_cluster(version=0)
+        cluster = a_cluster(version=0)
+        return replace(cluster, root_ca=replace(cluster.root_ca, ticket_key_pem=_TICKET_KEY_PEM))
 
     def _new_agents(self) -> Sequence[SimAgent]:
         return [self._new_agent(number) for number in range(1, self.rng.randint(3, 6) + 1)]

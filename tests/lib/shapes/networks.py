@@ -19,8 +19,10 @@ from lib.specs.builders import (
 from msgspec.structs import replace
 
 from pyswarm.common.rules.network import site_ranges
+from pyswarm.common.rules.node_support.agent_features import PRIVATE_PORTS
 from pyswarm.manager.api.explain.explanation import explain_node, explain_service, explain_task
 from pyswarm.manager.core.allocator import hosts, subnets
+from pyswarm.manager.core.allocator.port_access import why_not_enforceable
 from pyswarm.manager.core.leader.pending_tasks import PendingTasks
 from pyswarm.manager.core.operations.attachments import (
     attachment_id,
@@ -248,6 +250,14 @@ def _(size: int) -> Work:
 @shape(PendingTasks, "many services of one task wait for an address")
 def _(size: int) -> Work:
     return freed_one_by_one(full(size // 4, [a_service(f"s{n:06}", networks=("net",)) for n in range(size // 4)]))
+
+
+@shape(why_not_enforceable, "a service has many tasks, all on nodes that keep ports private")
+def _(size: int) -> Work:
+    places = [replace(n, description=replace(n.description, features=(PRIVATE_PORTS,))) for n in nodes_for(size)]
+    snapshot = snapshot_of([a_cluster(), WEB], places, replicas(WEB, size, places))
+    assert not why_not_enforceable(snapshot, WEB)
+    return partial(why_not_enforceable, snapshot, WEB)
 
 
 @shape(explain_service, "its network is full")
