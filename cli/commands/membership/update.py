@@ -14,6 +14,7 @@ from pyswarm.cli.flags.ca import external_ca_option
 from pyswarm.cli.flags.types import DURATION
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.cluster.membership import how_to_unlock
+from pyswarm.cli.view.cluster.nodes import plain_label
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.network.floating_address import parse_floating_address
 from pyswarm.common.rules.node_names import node_name
@@ -22,6 +23,7 @@ from pyswarm.common.values.object_name import NAME_CHARACTERS_MAX, NAME_REMEDY, 
 from pyswarm.proto.errors import InvalidArgument
 from pyswarm.proto.model.confinement import AUTO, OF_THE_NODE
 from pyswarm.proto.model.notifications import CLUSTER_NAME_LABEL
+from pyswarm.proto.model.objects import Node
 from pyswarm.proto.model.resources import WINDOWS
 from pyswarm.proto.model.spec import spec_fields
 
@@ -162,6 +164,7 @@ async def _update_encryption(settings: Settings, *, is_on: bool | None, rotates_
     async with connect(settings) as client:
         cluster = await client.cluster(with_tokens=False)
         await client.update_cluster(cluster, cluster.spec, encrypts_data_path=is_on, rotate_data_path_keys=rotates_keys)
+        nodes = await client.nodes() if is_on is not False else ()
     if is_on:
         click.echo(
             "Each path between two nodes is encrypted once a probe has passed. `pyswarm node ls` shows problems."
@@ -170,6 +173,18 @@ async def _update_encryption(settings: Settings, *, is_on: bool | None, rotates_
         click.echo("Traffic between nodes is no longer encrypted, except on networks with `--opt encrypted`.")
     if rotates_keys:
         click.echo("The nodes replace their keys one after the other. `pyswarm node inspect --pretty` shows each key.")
+    _warn_of_plain_nodes(nodes)
+
+
+def _warn_of_plain_nodes(nodes: Sequence[Node]) -> None:
+    if plain := [f"{node_name(node)} ({label})" for node in nodes if (label := plain_label(node))]:
+        echo_warnings(
+            [f"traffic to and from these nodes stays unencrypted: {_first_names(plain)}. Run `pyswarm doctor` there."]
+        )
+
+
+def _first_names(names: Sequence[str]) -> str:
+    return ", ".join(names[:10]) + ", …" * (len(names) > 10)
 
 
 async def _update_default_userns(settings: Settings, value: str) -> None:
@@ -179,8 +194,9 @@ async def _update_default_userns(settings: Settings, value: str) -> None:
     feature = spec_fields()["ContainerSpec.user_namespace"].agent
     linux_nodes = (node for node in nodes if node.description.platform.os != WINDOWS)
     if names := [node_name(node) for node in linux_nodes if feature not in node.description.features]:
-        listed = ", ".join(names[:10]) + ", …" * (len(names) > 10)
-        echo_warnings([f"services with a user namespace stay off the nodes that cannot provide one: {listed}"])
+        echo_warnings(
+            [f"services with a user namespace stay off the nodes that cannot provide one: {_first_names(names)}"]
+        )
     condition = "unless they opt out or have a conflicting setting, such as privileged" if value else "only if they ask"
     click.echo(
         f"New services get a user namespace {condition}. Nothing was "

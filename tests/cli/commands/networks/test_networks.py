@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from lib.fakes.control import FakeControl, serving
+from lib.network.expected_views import a_peer_node
 from lib.source_checks.source import ROOT
 from lib.specs.builders import a_node, a_service, a_task
 from msgspec.structs import replace
@@ -230,6 +231,19 @@ def test_network_problems_of_ready_nodes_are_printed_as_warnings(pyswarm: Any, c
     )
     assert "udp 4789. Open the port." in pyswarm.ok("node", "inspect", "--pretty", "n2")
     assert json.loads(pyswarm.ok("node", "inspect", "n1"))[0]["Status"]["NetworkProblems"][0]["Remedy"]
+
+
+@pytest.mark.parametrize("flag", ["--data-path-encryption", "--rotate-data-path-keys", "--data-path-encryption=false"])
+def test_a_change_of_the_encryption_names_the_nodes_that_cannot_encrypt(
+    pyswarm: Any, control: FakeControl, flag: str
+) -> None:
+    without_wireguard = a_peer_node(1)
+    control.add(without_wireguard)
+
+    result = pyswarm.run("update", flag)
+
+    warning = f"stays unencrypted: {without_wireguard.description.hostname} (no WireGuard)"
+    assert (result.status, warning in result.err) == (0, not flag.endswith("=false"))
 
 
 def test_mesh_nodes_are_named_by_constraints_and_an_empty_one_means_all(pyswarm: Any, control: FakeControl) -> None:
