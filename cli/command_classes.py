@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from pyswarm.cli.examples import example_of
-from pyswarm.cli.lazy_group import ListedGroup
+from pyswarm.cli.lazy_group import LazyGroup
 
 COMMON_OPTIONS = "Common options"
 OTHER_OPTIONS = "Other options"
@@ -40,7 +40,7 @@ class Command(click.Command):
                 formatter.write(f"{'':>{formatter.current_indent}}{example}\n")
 
 
-class CommandGroup(ListedGroup):
+class CommandGroup(LazyGroup):
     """A group of `Command`s, for example `service`. `list` and `remove` are aliases of `ls` and `rm`."""
 
     command_class = Command

@@ -28,11 +28,15 @@ _HEADINGS = (
     Heading("Change services", "create update scale rollback rebalance rm"),
     Heading("Work with a running task", "exec cp port-forward top attach"),
 )
+_ALTERNATIVES = {
+    "restart": "Use `pyswarm service update --force SERVICE`, or `pyswarm compose restart` in a project's folder."
+}
 
 
 service = CommandGroup(
     "service",
     lazy=_LAZY,
     headings=_HEADINGS,
+    alternatives=_ALTERNATIVES,
     help="Manage services: containers, called tasks, that the cluster keeps running.",
 )
