@@ -8,7 +8,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from pyswarm.common.restic.repository import Repository
+from pyswarm.common.restic.repository import VOLUMES_DIRECTORY, Repository
 from pyswarm.proto.errors import (
     FailedPrecondition,
     NotFound,
@@ -161,10 +161,10 @@ def explain_failure(repository: Repository, command: str, status: int | None, li
         return PermissionDenied(f"restic {command} was denied access with {location}: {detail}", remedy=remedy)
     lacks_config = any(_NO_CONFIG.search(line) and _ABSENT.search(line) for line in lines)
     if (lacks_config or status == _MISSING_STATUS or first_match(_NO_BUCKET)) and not first_match(_UNREACHABLE):
-        return RepositoryMissing(
-            f"there is no repository at {location}",
-            remedy="Check the target's URL. A directory must be mounted at the same path on every node.",
-        )
+        remedy = "Check the target's URL. A directory must be mounted at the same path on every node."
+        if repository.path.startswith(f"{VOLUMES_DIRECTORY}/"):
+            remedy = f"The volume may never have been backed up: see `pyswarm volume history`. {remedy}"
+        return RepositoryMissing(f"there is no repository at {location}", remedy=remedy)
     if command == "backup" and (detail := first_match(_NO_SNAPSHOT)):
         return ParentMissing(
             f"a snapshot was removed from {location} during the backup: {detail}",

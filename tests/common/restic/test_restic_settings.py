@@ -155,6 +155,14 @@ def test_a_missing_bucket_is_a_missing_repository_although_restic_retries() -> N
     assert isinstance(explain_failure(S3, "snapshots", None, [line]), RepositoryMissing)
 
 
+@pytest.mark.parametrize(("path", "is_volume"), [("volumes/data-1", True), ("cluster", False)])
+def test_a_volume_without_a_repository_may_never_have_been_backed_up(path: str, is_volume: bool) -> None:
+    lines = ["Fatal: unable to open config file: stat config: no such file or directory"]
+    error = explain_failure(replace(S3, path=path), "snapshots", 1, lines)
+    assert isinstance(error, RepositoryMissing)
+    assert ("never have been backed up" in error.remedy) == is_volume
+
+
 @pytest.mark.parametrize("text", ["", "daily", "daily=-1", "daily=0", "daily=1,daily=2", "--prune=1"])
 def test_invalid_retention_policies_are_refused(text: str) -> None:
     with pytest.raises(InvalidArgument):
