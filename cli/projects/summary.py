@@ -11,6 +11,7 @@ from pyswarm.cli.projects.selection import build_name_of
 from pyswarm.cli.projects.volumes.external_volumes import may_name
 from pyswarm.common.rules.tasks.member_groups import member_groups, shared_node_storage
 from pyswarm.common.specs.inferred_settings import ORDER_LABEL, RESTART_LABEL
+from pyswarm.common.specs.masking import masked_spec
 from pyswarm.common.specs.storage.volume_options import is_cluster_mount
 from pyswarm.proto.model.spec import ServiceSpec, container_images_of, images_of, mounts_of
 from pyswarm.proto.model.states import MountType
@@ -46,6 +47,13 @@ class ServiceSummary(Struct, frozen=True):
     new_defaults: tuple[str, ...] = ()
     ports: tuple[str, ...] = ()
     """Who can reach its published ports, if the service is new or that changes."""
+
+    def masked(self) -> "ServiceSummary":
+        return replace(self, spec=self.spec and masked_spec(self.spec))
+
+    def __repr__(self) -> str:
+        """A program that prints its plan must not write passwords into a log."""
+        return Struct.__repr__(self.masked())
 
 
 class BuildSummary(Struct, frozen=True):

@@ -5,12 +5,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
-from msgspec.structs import replace
 
 from pyswarm.cli.projects.mounts import MountKind
 from pyswarm.cli.projects.summary import MemberGroupSummary, MountSummary, ServiceSummary, Summary
 from pyswarm.common.printable import escape_line
-from pyswarm.common.specs.masking import masked_spec
 
 _VERBS: Final = {"created": "create", "updated": "update", "removed": "remove", "converted": "convert", "kept": "keep"}
 _ITEMS_SHOWN_MAX: Final = 5
@@ -37,7 +35,7 @@ def summary_text(summary: Summary) -> str:
 
 
 def summary_json(summary: Summary) -> dict[str, Any]:
-    services = [replace(service, spec=service.spec and masked_spec(service.spec)) for service in summary.services]
+    services = [service.masked() for service in summary.services]
     return {
         "stack": summary.stack,
         "services": msgspec.to_builtins(services),
