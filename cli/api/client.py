@@ -34,7 +34,6 @@ from pyswarm.cli.commands.stacks.deploy import submit_stack
 from pyswarm.cli.commands.stacks.inputs import Inputs
 from pyswarm.cli.commands.stacks.request import read_request
 from pyswarm.cli.flags.service_spec import new_spec
-from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.projects.building.builds import ImageBuild
 from pyswarm.cli.projects.images import build_images, find_images
@@ -46,6 +45,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.timeouts import wait_shielded
 from pyswarm.common.entropy import SYSTEM_ENTROPY
 from pyswarm.common.printable import escape_text
+from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.rules.tasks.log_deduplication import split_into_lines
 from pyswarm.common.values.image_reference import parse_reference
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, NotFound, OutcomeUnknown, SwarmError, Unavailable

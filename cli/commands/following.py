@@ -14,10 +14,10 @@ from pyswarm.cli.commands.deployed_routes import echo_acme_terms, echo_routes
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.failure import EXIT_FAILURE
 from pyswarm.cli.flags.waiting import wait_timeout_seconds
-from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.common.concurrency.timeouts import time_limit_at
+from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.values.units import format_duration
 
 T = TypeVar("T")

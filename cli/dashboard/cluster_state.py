@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from pyswarm.cli.dashboard.records import Restarts, TaskCounts
 from pyswarm.cli.records import ServiceRow, row_with_status
-from pyswarm.cli.view.table import natural_key
+from pyswarm.common.values.human import natural_key
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.objects import Node, Service
 from pyswarm.proto.v1 import overview_pb2 as pb

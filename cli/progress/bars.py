@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from pyswarm.cli.progress.convergence_model import Convergence, ServiceProgress, Slot
+from pyswarm.common.rules.convergence.model import Convergence, ServiceProgress, Slot
 from pyswarm.proto.model.states import TaskState
 
 SLOTS_SHOWN_MAX = 20

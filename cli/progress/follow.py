@@ -1,4 +1,4 @@
-"""Watch services and display their progress until each has converged or failed, as decided by convergence.py.
+"""Watch services and display their progress until each has converged or failed, as decided by `evaluate`.
 
 Every commit that touches a followed service wakes the loop. Missed or duplicate events are harmless, because the loop
 reads the whole state each time. A lost connection is reopened, with backoff, until a deadline.
@@ -11,15 +11,15 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from pyswarm.cli.client.control import ControlClient
-from pyswarm.cli.progress.convergence import evaluate, exit_counts, is_unchanged
-from pyswarm.cli.progress.convergence_model import Convergence, Goal, Observation, ServiceProgress, Timers
-from pyswarm.cli.progress.deadline import Clocks, apply_deadline, is_active
 from pyswarm.cli.progress.reporter import Reporter
-from pyswarm.cli.progress.watch import Watch, is_listening
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.retry import RECONNECT, Retries
 from pyswarm.common.concurrency.timeouts import time_limit
+from pyswarm.common.rules.convergence.deadline import Clocks, apply_deadline, is_active
+from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, ServiceProgress, Timers
+from pyswarm.common.rules.convergence.verdict import evaluate, exit_counts, is_unchanged
+from pyswarm.common.rules.convergence.watch import Watch, is_listening
 from pyswarm.common.rules.node_names import node_references
 from pyswarm.proto.errors import FailedPrecondition, NotFound, SwarmError, Unavailable
 from pyswarm.proto.model.objects import DOCKER_RUNTIME, Task

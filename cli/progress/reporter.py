@@ -6,8 +6,8 @@ from typing import TextIO
 
 from pyswarm.cli.output import write_raw
 from pyswarm.cli.progress.bars import bars, change_lines
-from pyswarm.cli.progress.convergence_model import ServiceProgress
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.convergence.model import ServiceProgress
 
 
 class Reporter:

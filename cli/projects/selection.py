@@ -1,6 +1,6 @@
 """Decide which services a command on a project applies to (pure). steps.py decides in which order `up` deploys."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -9,6 +9,7 @@ from pyswarm.cli.compose.project.profiles import referenced_services
 from pyswarm.cli.compose.project.shared_namespaces import running_services
 from pyswarm.cli.compose.reader import did_you_mean
 from pyswarm.cli.compose.trees import services_of, with_services, without_keys
+from pyswarm.common.specs.start_dependencies import reachable, with_dependencies
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import NotFound
 from pyswarm.proto.model.objects import Service
@@ -31,11 +32,6 @@ def named_services(
             raise NotFound(f"no such service: {key}", remedy=guess or "Check its name, and its profile if it has one.")
         selected.add(name)
     return frozenset(selected) or names
-
-
-def with_dependencies(specs: Sequence[ServiceSpec], names: Collection[str]) -> frozenset[str]:
-    dependencies = {spec.name: [dependency.service for dependency in spec.depends_on] for spec in specs}
-    return reachable(names, lambda name: dependencies.get(name, ()))
 
 
 def with_referenced(project: Project, keys: Sequence[str]) -> frozenset[str]:
@@ -90,16 +86,6 @@ def with_restarted_dependents(project: Project, keys: Sequence[str]) -> list[str
 def build_name_of(image: str) -> str:
     """Return the name of the build that would have made this image, which may be pinned."""
     return image.partition("@")[0].removesuffix(":latest")
-
-
-def reachable(start: Iterable[str], neighbours: Callable[[str], Iterable[str]]) -> frozenset[str]:
-    """Return the transitive closure of `start`."""
-    visited, stack = set[str](), list(start)
-    while stack:
-        if (name := stack.pop()) not in visited:
-            visited.add(name)
-            stack += neighbours(name)
-    return frozenset(visited)
 
 
 def is_switched_on(project: Project, variable: str) -> bool:

@@ -10,20 +10,14 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from pyswarm.cli.projects.selection import reachable, with_dependencies
 from pyswarm.cli.records import StackDeploy, TaskList
 from pyswarm.common.rules.storage.mount_claims import data_mounts
 from pyswarm.common.rules.tasks.restart_tracker import earlier_of
 from pyswarm.common.rules.tasks.slot_history import without_history
+from pyswarm.common.specs.start_dependencies import awaited_steps, reachable, with_dependencies
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.spec import ServiceSpec, TaskSpec
-from pyswarm.proto.model.states import StartCondition, TaskState, UpdateState
-
-
-def awaited_steps(specs: Sequence[ServiceSpec]) -> frozenset[str]:
-    """Return the services that others wait for to complete."""
-    dependencies = (dependency for spec in specs for dependency in spec.depends_on)
-    return frozenset(item.service for item in dependencies if item.condition is StartCondition.COMPLETED)
+from pyswarm.proto.model.states import TaskState, UpdateState
 
 
 def exited_servers(completed: Collection[str], specs: Sequence[ServiceSpec]) -> list[str]:

@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 
 from pyswarm.cli.records import ServiceRow
-from pyswarm.cli.view.table import natural_key
 from pyswarm.common.docker_api.cluster.list_filters import check_filter_values, node_matches, service_matches
 from pyswarm.common.docker_api.filters import Filters
+from pyswarm.common.values.human import natural_key
 from pyswarm.proto.model.objects import Node
 
 

@@ -5,10 +5,11 @@ from datetime import UTC, datetime
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from pyswarm.cli.view.table import SHORT_ID, Column, Row, column, natural_key
+from pyswarm.cli.view.table import SHORT_ID, Column, Row, column
 from pyswarm.common.docker_api.cluster.network_json import driver_of, scope_of, with_prefix
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.networks import matching_networks
+from pyswarm.common.values.human import natural_key
 from pyswarm.proto.model.objects import Network
 
 Json = dict[str, Any]

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from pyswarm.cli.view.disk_usage import KIND_COLUMNS, totals_row
-from pyswarm.cli.view.table import Column, Row, column, natural_key
+from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.cli.view.volumes.cluster_volumes import cluster_volume_rows
 from pyswarm.cli.view.volumes.local_volumes import stored_volume, volume_row
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, backup_summary
@@ -14,7 +14,7 @@ from pyswarm.common.docker_api.volume_json import filter_volumes
 from pyswarm.common.rules.node_names import node_name
 from pyswarm.common.rules.storage.disk_totals import Totals
 from pyswarm.common.rules.storage.kept_files import TOTALS_KIND, describe_paths
-from pyswarm.common.values.human import ago, human_duration, iso_time, size
+from pyswarm.common.values.human import ago, human_duration, iso_time, natural_key, size
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.v1 import node_storage_pb2 as pb
 from pyswarm.proto.v1 import runtime_pb2

@@ -13,7 +13,6 @@ SHORT_ID = 12
 
 _GAP = 3
 _WIDTH_MIN = 10
-_NUMBER = re.compile(r"(\d+)")
 _LINE_BREAKS = re.compile(r"[\t\n\r]+")
 
 
@@ -27,11 +26,6 @@ class Column(NamedTuple):
 
 def column(header: str, key: str) -> Column:
     return Column(header, lambda row: str(row[key]), key)
-
-
-def natural_key(name: str) -> tuple[Any, ...]:
-    """Sort key that puts web.2 before web.10. Text is always at even indexes, so keys are comparable."""
-    return tuple(int(part) if index % 2 else part for index, part in enumerate(_NUMBER.split(name)))
 
 
 def render_list(

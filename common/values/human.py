@@ -1,6 +1,8 @@
 """Human-readable times, durations, sizes and counts. Durations and sizes are worded as in Docker."""
 
+import re
 from datetime import UTC, datetime
+from typing import Any
 
 _MINUTE, _HOUR = 60, 3600
 _DAY_HOURS, _WEEK_HOURS, _MONTH_HOURS, _YEAR_HOURS = 24, 7 * 24, 30 * 24, 365 * 24
@@ -63,3 +65,8 @@ def size(count: int, digits: int = 3) -> str:
 def plural(number: int, noun: str) -> str:
     """Return `1 node`, `2 nodes`, `1,000 nodes`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def natural_key(name: str) -> tuple[Any, ...]:
+    """Sort key that puts web.2 before web.10. Text is always at even indexes, so keys are comparable."""
+    return tuple(int(part) if index % 2 else part for index, part in enumerate(re.split(r"(\d+)", name)))

@@ -31,7 +31,7 @@ ALLOWED = {
         cli/commands/task_waits.py common/rules/node_support/agent_features.py
         manager/core/dispatcher/networks/task_names.py manager/api/access/dns_names.py common/rules/tasks/stop_order.py
         manager/core/orchestrator/updates/connection_draining.py manager/core/orchestrator/reconcile.py""",
-    "the check of the main program, which a sidecar's does not replace": "cli/progress/watch.py",
+    "the check of the main program, which a sidecar's does not replace": "common/rules/convergence/watch.py",
     "the program that a group's members share, whatever their sidecars": """
         common/rules/tasks/member_groups.py manager/core/operations/shared_volumes.py""",
     "the volumes that a step shares with the main container": "cli/projects/volumes/image_volumes.py",

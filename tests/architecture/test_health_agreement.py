@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from pyswarm.cli.dashboard.pages.status import service_status
 from pyswarm.cli.dashboard.records import TaskCounts
 from pyswarm.cli.metrics.exposition import render
-from pyswarm.cli.progress.convergence import evaluate
-from pyswarm.cli.progress.convergence_model import Convergence, Goal, Observation, Timers
 from pyswarm.cli.progress.follow import observations_of
-from pyswarm.cli.progress.watch import UNCHECKED_SECONDS
-from pyswarm.cli.projects.service_state import state_of
 from pyswarm.cli.records import ServiceRow, TaskList, row_with_status
 from pyswarm.cli.view.services.service_rows import problem_lines, service_row
+from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, Timers
+from pyswarm.common.rules.convergence.service_state import state_of
+from pyswarm.common.rules.convergence.verdict import evaluate
+from pyswarm.common.rules.convergence.watch import UNCHECKED_SECONDS
 from pyswarm.manager.api.access.rights import UNRESTRICTED
 from pyswarm.manager.api.control.explain import explain
 from pyswarm.manager.api.listing import ServiceListEncoder

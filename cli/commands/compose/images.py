@@ -20,10 +20,10 @@ from pyswarm.cli.compose.trees import nodes_at, services_of, text_at
 from pyswarm.cli.flags.unsupported import unsupported_option
 from pyswarm.cli.projects.building.builds import SERVICE, ImageBuild, with_builds
 from pyswarm.cli.projects.images import build_images, find_images
-from pyswarm.cli.projects.selection import reachable
 from pyswarm.cli.projects.volumes.takeover import check_own
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clients.image_offers import ResolvedImage
+from pyswarm.common.specs.start_dependencies import reachable
 from pyswarm.common.values.image_reference import is_pinned_from
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import NotFound, SwarmError

@@ -35,10 +35,11 @@ from pyswarm.cli.flags.waiting import wait_options, wait_timeout_option
 from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.running.members import check_not_paused, members_of
-from pyswarm.cli.projects.selection import in_dependency_order, with_dependencies, with_restarted_dependents
+from pyswarm.cli.projects.selection import in_dependency_order, with_restarted_dependents
 from pyswarm.cli.projects.volumes.image_volumes import Origins, replica_volumes
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.specs.quotas import default_warnings
+from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.proto.model.objects import Service
 
 _stop_options = all_of(timeout_option, yes_option, discard_writes_option)

@@ -34,11 +34,11 @@ from pyswarm.cli.input_files import read_text
 from pyswarm.cli.projects.loading import load_project
 from pyswarm.cli.projects.mounts import Upload
 from pyswarm.cli.projects.running.one_off import JobOptions, beside_services, guests_of, job_of, with_overrides
-from pyswarm.cli.projects.selection import with_dependencies
 from pyswarm.cli.projects.volumes.takeover import check_own
 from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.spec import OneOff

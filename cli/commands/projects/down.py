@@ -28,7 +28,7 @@ from pyswarm.cli.projects.mounts.paths import display_path
 from pyswarm.cli.projects.mounts.volume_contents import is_seed_image
 from pyswarm.cli.projects.mounts.volume_names import path_of_volume
 from pyswarm.cli.projects.running.members import members_of
-from pyswarm.cli.projects.selection import build_name_of, with_dependencies
+from pyswarm.cli.projects.selection import build_name_of
 from pyswarm.cli.projects.volumes.external_volumes import (
     cluster_volumes,
     declared_names,
@@ -43,6 +43,7 @@ from pyswarm.cli.view.table import SHORT_ID
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.storage.folder_volumes import COPY_DAYS, is_folder_volume, restore_command
 from pyswarm.common.rules.storage.kept_files import has_writable_folder
+from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidStackFile, NotFound
 from pyswarm.proto.model.spec import ServiceSpec, images_of

@@ -6,9 +6,9 @@ from typing import Final
 from pyswarm.cli.client.control import ControlClient
 from pyswarm.cli.commands.projects.plan import DeployedStack
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
-from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.common.concurrency.timeouts import time_limit
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.rules.tasks.log_deduplication import chunks_of
 from pyswarm.proto.errors import SwarmError
 from pyswarm.proto.model.objects import Task

@@ -28,7 +28,6 @@ from pyswarm.cli.commands.stacks.request import explaining_refusals
 from pyswarm.cli.compose.project.model import Project
 from pyswarm.cli.compose.project.shared_namespaces import container_name_of, running_services
 from pyswarm.cli.output import discard_output
-from pyswarm.cli.progress.convergence import BLOCKED_SECONDS_MAX, UNPLACED_SECONDS_MAX
 from pyswarm.cli.projects.running.exits import ContainerExit, exits_of, restarted_ids
 from pyswarm.cli.projects.running.foreground import (
     ForegroundOptions,
@@ -39,13 +38,15 @@ from pyswarm.cli.projects.running.foreground import (
     with_reruns,
 )
 from pyswarm.cli.projects.running.members import member_by_name
-from pyswarm.cli.projects.steps import awaited_steps, stages_of
+from pyswarm.cli.projects.steps import stages_of
 from pyswarm.cli.records import StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.dedicated_task import unwrapping_task_group
 from pyswarm.common.concurrency.retry import retry_while_unavailable
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.convergence.verdict import BLOCKED_SECONDS_MAX, UNPLACED_SECONDS_MAX
+from pyswarm.common.specs.start_dependencies import awaited_steps
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, OutOfSequence, SwarmError
 from pyswarm.proto.model.health import HealthState

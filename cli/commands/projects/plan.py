@@ -17,12 +17,10 @@ from pyswarm.cli.progress.follow import observations_of
 from pyswarm.cli.projects.images import ImageStatus
 from pyswarm.cli.projects.mounts import DeployedMounts, Upload
 from pyswarm.cli.projects.pipeline import Translation
-from pyswarm.cli.projects.service_state import ServiceState, state_of
-from pyswarm.cli.projects.steps import awaited_steps
-from pyswarm.cli.projects.summary import (
-    Summary,
-)
+from pyswarm.cli.projects.summary import Summary
 from pyswarm.cli.records import ServiceRow, StackDeploy, TaskList
+from pyswarm.common.rules.convergence.service_state import ServiceState, state_of
+from pyswarm.common.specs.start_dependencies import awaited_steps
 from pyswarm.proto.model.objects import Service
 from pyswarm.proto.model.spec import ServiceSpec
 

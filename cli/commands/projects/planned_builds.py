@@ -13,13 +13,11 @@ from pyswarm.cli.projects.deployed_merges import deployed_merges, undeployed_edi
 from pyswarm.cli.projects.images import ImageStatus, find_images
 from pyswarm.cli.projects.mounts import Upload
 from pyswarm.cli.projects.pipeline import Translation
-from pyswarm.cli.projects.selection import (
-    build_name_of,
-    reachable,
-)
+from pyswarm.cli.projects.selection import build_name_of
 from pyswarm.cli.projects.summary import (
     BuildSummary,
 )
+from pyswarm.common.specs.start_dependencies import reachable
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.spec import ServiceSpec, images_of, mounts_of
 

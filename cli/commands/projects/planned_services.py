@@ -11,16 +11,13 @@ from pyswarm.cli.projects.container_labels import ContainerLabels
 from pyswarm.cli.projects.host_folders import FolderPlan, find_folders, plan_folders
 from pyswarm.cli.projects.previews import container_labels
 from pyswarm.cli.projects.replicas import kept_specs
-from pyswarm.cli.projects.selection import (
-    named_services,
-    with_dependencies,
-    without_absent_dependencies,
-)
+from pyswarm.cli.projects.selection import named_services, without_absent_dependencies
 from pyswarm.cli.projects.volumes.takeover import (
     check_renamed,
     with_machine_constraint,
     with_project_label,
 )
+from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.common.specs.storage.backup_labels import without_default_backups
 from pyswarm.common.values.object_name import stack_service_name
 from pyswarm.proto.model.spec import ServiceSpec

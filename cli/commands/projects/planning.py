@@ -36,10 +36,7 @@ from pyswarm.cli.projects.images import with_images
 from pyswarm.cli.projects.mounts import MountKind, MountPlan, fetch_deployed
 from pyswarm.cli.projects.pipeline import translate_project
 from pyswarm.cli.projects.previews import check_own_data, with_free_ports, with_own_names
-from pyswarm.cli.projects.selection import (
-    is_switched_on,
-    without_other_payloads,
-)
+from pyswarm.cli.projects.selection import is_switched_on, without_other_payloads
 from pyswarm.cli.projects.steps import exited_servers, outdated_steps
 from pyswarm.cli.projects.summary import (
     MountSummary,

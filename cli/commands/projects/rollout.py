@@ -25,21 +25,27 @@ from pyswarm.cli.commands.projects.stale_folders import allow_earlier_files, res
 from pyswarm.cli.commands.shared import echo_stderr, echo_warnings
 from pyswarm.cli.commands.stacks.networks import without_implied_network_on_windows
 from pyswarm.cli.commands.stacks.request import explaining_refusals
-from pyswarm.cli.progress.convergence_model import Convergence, Goal, ServiceProgress
-from pyswarm.cli.progress.failures import rollback_advice
 from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.projects.images import build_images, with_images
-from pyswarm.cli.projects.selection import with_dependencies
-from pyswarm.cli.projects.service_state import THOROUGH, ServiceState, repair_round, should_undo, were_rolled_back
-from pyswarm.cli.projects.steps import awaited_steps, stages_of
+from pyswarm.cli.projects.steps import stages_of
 from pyswarm.cli.records import StackChange, StackDeploy
 from pyswarm.cli.settings import Settings
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.concurrency.dedicated_task import run_together
 from pyswarm.common.concurrency.timeouts import time_limit
+from pyswarm.common.rules.convergence.failures import rollback_advice
+from pyswarm.common.rules.convergence.model import Convergence, Goal, ServiceProgress
+from pyswarm.common.rules.convergence.service_state import (
+    THOROUGH,
+    ServiceState,
+    repair_round,
+    should_undo,
+    were_rolled_back,
+)
 from pyswarm.common.rules.storage.persistence import is_persistent
 from pyswarm.common.rules.tasks.renewal import stale_files_remedy
+from pyswarm.common.specs.start_dependencies import awaited_steps, with_dependencies
 from pyswarm.common.specs.storage.image_mounts import merges_of
 from pyswarm.proto.errors import FailedPrecondition, OutOfSequence, SwarmError
 from pyswarm.proto.model.health import HealthState

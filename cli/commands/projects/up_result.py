@@ -16,7 +16,6 @@ from pyswarm.cli.commands.projects.plan import DeployedStack, ProjectPlan, UpOpt
 from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.contexts.addresses import parse_address
 from pyswarm.cli.contexts.selection import selected_context
-from pyswarm.cli.progress.convergence import FAILING_STATES, failing_warning
 from pyswarm.cli.projects.summary import Summary
 from pyswarm.cli.projects.summary_output import summary_json
 from pyswarm.cli.records import TaskList
@@ -26,6 +25,7 @@ from pyswarm.cli.view.services.project_addresses import Endpoint, endpoints_of
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
 from pyswarm.cli.view.volumes.cluster_volumes import conversion_failure
 from pyswarm.common.printable import escape_line
+from pyswarm.common.rules.convergence.verdict import FAILING_STATES, failing_warning
 from pyswarm.common.specs.storage.cluster_volumes import has_cluster_mount
 from pyswarm.proto.errors import FailedPrecondition, SwarmError
 from pyswarm.proto.model.objects import Service

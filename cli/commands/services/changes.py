@@ -26,11 +26,11 @@ from pyswarm.cli.flags.service_spec import changed_spec, scaled
 from pyswarm.cli.flags.values import parse_preference, parse_scale
 from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.input_files import read_text
-from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.records import ServiceRow
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER, RELOADED
+from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.rules.node_support.platforms import has_same_images, with_platforms
 from pyswarm.common.specs.constraint import preference_warnings
 from pyswarm.common.specs.port_notices import default_access_notices

@@ -18,11 +18,11 @@ from pyswarm.cli.flags.privileges import inline_seccomp_profiles
 from pyswarm.cli.flags.service_spec import new_spec
 from pyswarm.cli.flags.values import parse_preference
 from pyswarm.cli.input_files import read_text
-from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.images.local_images import split_reference
 from pyswarm.common.clients.image_pinning import ALWAYS, NEVER
 from pyswarm.common.entropy import SYSTEM_ENTROPY
+from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.specs.constraint import preference_warnings
 from pyswarm.common.specs.port_notices import default_access_notices
 from pyswarm.common.validation.specs import validate_service_spec

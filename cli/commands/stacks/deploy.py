@@ -12,9 +12,7 @@ from pyswarm.cli.commands.following import follow_unless_detached, run_and_follo
 from pyswarm.cli.commands.lab_ports import check_lab_ports
 from pyswarm.cli.commands.services.image_pinning import pin_stack_images, resolve_image_option
 from pyswarm.cli.commands.services.registry_auth import logins_to_send
-from pyswarm.cli.commands.shared import (
-    echo_warnings,
-)
+from pyswarm.cli.commands.shared import echo_warnings
 from pyswarm.cli.commands.stacks.compose_files import (
     echo_changes,
     environment_with,
@@ -38,10 +36,10 @@ from pyswarm.cli.compose import merged_text, tree_text
 from pyswarm.cli.flags.service_options import registry_auth_option
 from pyswarm.cli.flags.waiting import wait_options
 from pyswarm.cli.output import echo_document
-from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.records import ServiceRow, StackChange
 from pyswarm.cli.settings import Settings, pass_settings
+from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.specs.port_access import usual_program
 from pyswarm.common.specs.port_notices import default_access_notices
 

@@ -30,10 +30,10 @@ from pyswarm.cli.commands.stacks.request import (
     secrets_option,
 )
 from pyswarm.cli.flags.waiting import wait_options
-from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.progress.follow import prepare_goal
 from pyswarm.cli.settings import Settings, pass_settings
 from pyswarm.cli.view.services.stack_plan import plan_text
+from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.proto.v1 import control_pb2 as pb
 
 

@@ -16,9 +16,9 @@ from pyswarm.cli.commands.shared import echo_stderr
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.settings import Settings
 from pyswarm.cli.view.logs import LogStyle, log_lines, task_name, write_chunks
-from pyswarm.cli.view.table import natural_key
 from pyswarm.common.printable import escape_line, escape_text
 from pyswarm.common.rules.names.container_choice import check_container_name
+from pyswarm.common.values.human import natural_key
 from pyswarm.proto.errors import FailedPrecondition, PermissionDenied, SwarmError
 from pyswarm.proto.model.objects import Task
 from pyswarm.proto.model.states import TaskState

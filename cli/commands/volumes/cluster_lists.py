@@ -23,7 +23,7 @@ from pyswarm.cli.view.node_storage import (
     node_volume_rows,
     with_managed_volumes,
 )
-from pyswarm.cli.view.table import natural_key, render_list
+from pyswarm.cli.view.table import render_list
 from pyswarm.cli.view.volumes.backup_problems import cluster_volume_problems
 from pyswarm.cli.view.volumes.cluster_volumes import (
     CLUSTER_VOLUME_COLUMNS,
@@ -38,6 +38,7 @@ from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.volume_json import FILTERS
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.values.human import natural_key
 from pyswarm.proto.errors import SwarmError, Unavailable
 from pyswarm.proto.model.objects import Node
 from pyswarm.proto.v1 import node_storage_pb2 as pb

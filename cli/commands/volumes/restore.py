@@ -29,12 +29,12 @@ from pyswarm.cli.failure import error_text
 from pyswarm.cli.progress.volume_operation import OperationFollower
 from pyswarm.cli.progress.waiting import POLL_SECONDS, RemainingWork, wait_until
 from pyswarm.cli.settings import Settings, pass_settings
-from pyswarm.cli.view.table import natural_key
 from pyswarm.cli.view.volumes.managed_volumes import RestorePlan
 from pyswarm.cli.view.volumes.operations import lost_volumes_notice, not_restored_warning, restore_notice
 from pyswarm.common.clock import SYSTEM_CLOCK
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.node_names import node_name
+from pyswarm.common.values.human import natural_key
 from pyswarm.proto.errors import FailedPrecondition, InvalidArgument, SwarmError
 from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.states import NodeState

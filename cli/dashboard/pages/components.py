@@ -11,7 +11,7 @@ from pyswarm.cli.dashboard.actions import Action
 from pyswarm.cli.dashboard.pages.status import Status
 from pyswarm.cli.dashboard.pages.urls import Request, service_url
 from pyswarm.cli.dashboard.records import PAGE_ROWS, ClusterView, Result
-from pyswarm.cli.view.table import natural_key
+from pyswarm.common.values.human import natural_key
 
 T = TypeVar("T")
 

@@ -10,11 +10,10 @@ from pyswarm.cli.dashboard.pages.figures import age
 from pyswarm.cli.dashboard.pages.status import Status, Tone
 from pyswarm.cli.dashboard.pages.urls import Request, node_url
 from pyswarm.cli.dashboard.records import PAGE_ROWS, BackupsQuery, ClusterView, NodeVolumes, NodeVolumesQuery, Query
-from pyswarm.cli.view.table import natural_key
 from pyswarm.cli.view.volumes.backup_problems import BackupOverview, cluster_volume_problems
 from pyswarm.cli.view.volumes.cluster_volumes import standby_summary, state_summary, usage_summary
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, last_backup_at
-from pyswarm.common.values.human import plural, size
+from pyswarm.common.values.human import natural_key, plural, size
 from pyswarm.proto.model.volumes import BackupTarget
 
 _TABS: Final = ("managed", "local")

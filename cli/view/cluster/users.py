@@ -5,10 +5,10 @@ from typing import Any, Final
 
 from pyswarm.cli.view.cluster.quotas import figures_json, quota_fields, quota_json
 from pyswarm.cli.view.pretty import render_fields
-from pyswarm.cli.view.table import SHORT_ID, Row, column, natural_key
+from pyswarm.cli.view.table import SHORT_ID, Row, column
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
-from pyswarm.common.values.human import ago, utc_time
+from pyswarm.common.values.human import ago, natural_key, utc_time
 from pyswarm.proto.model.users import Quota, User
 
 USER_COLUMNS: Final = (

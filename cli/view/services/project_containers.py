@@ -8,11 +8,11 @@ from typing import Final
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.view.logs import task_name
 from pyswarm.cli.view.services.ports import ports_text, routes_text
-from pyswarm.cli.view.table import SHORT_ID, Row, column, natural_key
+from pyswarm.cli.view.table import SHORT_ID, Row, column
 from pyswarm.common.docker_api.times import rfc3339_micros
 from pyswarm.common.rules.tasks.pausing import is_paused
 from pyswarm.common.rules.tasks.task_waits import task_error, wait_reason
-from pyswarm.common.values.human import ago
+from pyswarm.common.values.human import ago, natural_key
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.ports import with_host_ports
 from pyswarm.proto.model.objects import Task

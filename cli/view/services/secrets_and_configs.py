@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 
 from pyswarm.cli.view.pretty import Field, render_fields
-from pyswarm.cli.view.table import Row, column, natural_key
+from pyswarm.cli.view.table import Row, column
 from pyswarm.common.docker_api.cluster.list_filters import payload_matches
 from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.docker_api.times import rfc3339_micros
-from pyswarm.common.values.human import ago
+from pyswarm.common.values.human import ago, natural_key
 from pyswarm.proto.model.objects import Config, Secret
 
 Payload = Secret | Config

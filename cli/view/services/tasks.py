@@ -3,9 +3,9 @@
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.logs import task_name
 from pyswarm.cli.view.services.ports import ports_text
-from pyswarm.cli.view.table import SHORT_ID, Row, column, natural_key
+from pyswarm.cli.view.table import SHORT_ID, Row, column
 from pyswarm.common.rules.tasks.task_waits import is_retrying, task_error, update_wait_reason, wait_reason
-from pyswarm.common.values.human import ago
+from pyswarm.common.values.human import ago, natural_key
 from pyswarm.common.values.image_reference import without_digest
 from pyswarm.common.values.ports import with_host_ports
 from pyswarm.proto.model.objects import Task

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
-from pyswarm.cli.view.table import Column, Row, column, natural_key
+from pyswarm.cli.view.table import Column, Row, column
 from pyswarm.cli.view.volumes.local_volumes import StoredVolume, volume_row
 from pyswarm.cli.view.volumes.managed_volumes import VolumeReport, activity, backup_summary
 from pyswarm.common.docker_api.cluster_volume_json import UNUSABLE_STATES, ClusterVolumeInfo
@@ -13,7 +13,7 @@ from pyswarm.common.docker_api.filters import Filters
 from pyswarm.common.printable import escape_line
 from pyswarm.common.rules.storage.pool_space import PoolUsage
 from pyswarm.common.specs.storage.cluster_volumes import CLUSTER, SYNC
-from pyswarm.common.values.human import ago, size, utc_time
+from pyswarm.common.values.human import ago, natural_key, size, utc_time
 from pyswarm.common.values.units import format_bytes, format_duration
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.v1.volumes_pb2 import PoolStatus

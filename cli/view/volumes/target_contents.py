@@ -4,10 +4,10 @@ import stat
 from collections.abc import Sequence
 from typing import Final
 
-from pyswarm.cli.view.table import Row, column, natural_key
+from pyswarm.cli.view.table import Row, column
 from pyswarm.cli.view.volumes.managed_volumes import backup_details
 from pyswarm.common.docker_api.times import rfc3339_micros
-from pyswarm.common.values.human import ago, size
+from pyswarm.common.values.human import ago, natural_key, size
 from pyswarm.proto.codec.messages import from_message
 from pyswarm.proto.model.volumes import Backup
 from pyswarm.proto.v1 import backup_targets_pb2 as pb

@@ -14,11 +14,11 @@ from pyswarm.cli.client.networking.networks import NetworksClient
 from pyswarm.cli.client.tasks.containers import ContainersClient
 from pyswarm.cli.commands.services.image_pinning import pin_stack_images
 from pyswarm.cli.commands.shared import echo_warnings
-from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.progress.follow import follow, prepare_goal
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.records import StackDeploy
 from pyswarm.common.clients.image_pinning import ALWAYS
+from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.deploy.migrate.machines import Fleet
 from pyswarm.deploy.migrate.plan.checks import is_periodic, missing_stacks, service_names, services_in_group
 from pyswarm.deploy.migrate.plan.records import MARKER_PREFIX, Group

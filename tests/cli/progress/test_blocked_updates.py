@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from pyswarm.cli.api import connect
 from pyswarm.cli.progress import deadline
-from pyswarm.cli.progress.convergence_model import Goal
 from pyswarm.cli.progress.follow import follow
 from pyswarm.cli.progress.reporter import Reporter
+from pyswarm.common.rules.convergence.model import Goal
 from pyswarm.common.rules.tasks.task_waits import blocked_reason
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.objects import Hold, Service, UpdateStatus

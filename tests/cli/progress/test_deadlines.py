@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from pyswarm.cli.commands import task_waits
 from pyswarm.cli.progress.bars import bars, change_lines
-from pyswarm.cli.progress.convergence import evaluate
-from pyswarm.cli.progress.convergence_model import Convergence, Goal, Observation, ServiceProgress, Timers, Verdict
-from pyswarm.cli.progress.deadline import Clocks, apply_deadline
 from pyswarm.cli.records import TaskList
 from pyswarm.cli.view.services.tasks import task_rows
+from pyswarm.common.rules.convergence.deadline import Clocks, apply_deadline
+from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, ServiceProgress, Timers, Verdict
+from pyswarm.common.rules.convergence.verdict import evaluate
 from pyswarm.common.validation.specs import validate_service_spec
 from pyswarm.manager.migrations.format_7.reason_codes import with_task_codes
 from pyswarm.proto.model.objects import Hold, Prefetch, Service, Task, UpdateStatus

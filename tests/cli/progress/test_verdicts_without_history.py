@@ -5,15 +5,15 @@ from lib.specs.builders import a_service_spec
 from lib.worlds.world import World
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.convergence import evaluate
-from pyswarm.cli.progress.convergence_model import Convergence, Goal, Observation, ServiceProgress, Timers
-from pyswarm.cli.progress.watch import Watch
 from pyswarm.cli.projects.running.exits import exits_of, superseded_ids
 from pyswarm.cli.projects.running.members import Member
-from pyswarm.cli.projects.service_state import state_of
 from pyswarm.cli.records import ServiceRow, TaskList
 from pyswarm.cli.view.services.service_pretty import service_fields
 from pyswarm.cli.view.services.tasks import task_rows
+from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, ServiceProgress, Timers
+from pyswarm.common.rules.convergence.service_state import state_of
+from pyswarm.common.rules.convergence.verdict import evaluate
+from pyswarm.common.rules.convergence.watch import Watch
 from pyswarm.manager.core.health.counts import service_counts
 from pyswarm.manager.core.operations.services import stop_or_start_service
 from pyswarm.proto.model.states import Persistence

@@ -9,12 +9,12 @@ from lib.managers.migration import with_attempts
 from lib.specs.builders import a_node, a_service, a_task
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.convergence import evaluate
-from pyswarm.cli.progress.convergence_model import Convergence, Goal, Observation, ServiceProgress, Timers
 from pyswarm.cli.progress.follow import observations_of
-from pyswarm.cli.progress.watch import Watch
-from pyswarm.cli.projects.service_state import THOROUGH, state_of
 from pyswarm.cli.records import ServiceRow, TaskList
+from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, ServiceProgress, Timers
+from pyswarm.common.rules.convergence.service_state import THOROUGH, state_of
+from pyswarm.common.rules.convergence.verdict import evaluate
+from pyswarm.common.rules.convergence.watch import Watch
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.objects import DOCKER_RUNTIME, Listeners, Service, Task, UpdateStatus
 from pyswarm.proto.model.spec import (

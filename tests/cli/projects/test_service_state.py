@@ -3,8 +3,8 @@
 from lib.specs.builders import a_service, a_service_spec, a_task
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.convergence_model import Observation
-from pyswarm.cli.projects.service_state import ServiceState, state_of, were_rolled_back
+from pyswarm.common.rules.convergence.model import Observation
+from pyswarm.common.rules.convergence.service_state import ServiceState, state_of, were_rolled_back
 from pyswarm.proto.model.objects import UpdateStatus
 from pyswarm.proto.model.states import TaskState, UpdateState
 

@@ -14,9 +14,10 @@ from pyswarm.cli.compose.project.shared_namespaces import running_services
 from pyswarm.cli.projects.loading import ProjectOptions, load_project
 from pyswarm.cli.projects.mounts import DeployedMounts
 from pyswarm.cli.projects.pipeline import Translation, translate_project
-from pyswarm.cli.projects.selection import named_services, with_dependencies
+from pyswarm.cli.projects.selection import named_services
 from pyswarm.cli.view.services.routes import RouteOverview, RouteReport
 from pyswarm.common.clients.image_pinning import ALWAYS, CHANGED
+from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.proto.errors import FailedPrecondition
 from pyswarm.proto.model.routes import CertificateStatus, Route, RouteOptions
 from pyswarm.proto.model.spec import EndpointSpec, SecretSpec

@@ -11,15 +11,16 @@ from msgspec.structs import replace
 from pyswarm.cli.client.storage.stack_volumes import StackVolume
 from pyswarm.cli.commands.projects import conflicts, seeds
 from pyswarm.cli.commands.projects.seeds import filled_volumes, without_seeds_of
-from pyswarm.cli.progress.convergence_model import Observation
 from pyswarm.cli.projects.mounts import MountKind, MountRow
-from pyswarm.cli.projects.selection import named_services, with_dependencies
-from pyswarm.cli.projects.service_state import repair_round, should_undo, state_of
+from pyswarm.cli.projects.selection import named_services
 from pyswarm.cli.projects.summary import ServiceSummary, Summary, summarize_mounts, summarize_services
 from pyswarm.cli.projects.summary_output import summary_text
 from pyswarm.cli.projects.volumes.takeover import MACHINE_LABEL, check_takeover, with_machine_constraint
 from pyswarm.cli.records import StackDeploy, TaskList
 from pyswarm.cli.view.services.project_addresses import endpoints_of
+from pyswarm.common.rules.convergence.model import Observation
+from pyswarm.common.rules.convergence.service_state import repair_round, should_undo, state_of
+from pyswarm.common.specs.start_dependencies import with_dependencies
 from pyswarm.proto.errors import FailedPrecondition, NotFound
 from pyswarm.proto.model.objects import PROJECT_LABEL, TaskStatus, UpdateStatus
 from pyswarm.proto.model.spec import (

@@ -6,12 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyswarm.cli.progress.convergence_model import ServiceProgress, Slot
 from pyswarm.cli.progress.reporter import Reporter
 from pyswarm.cli.view.cluster.membership import restored
 from pyswarm.cli.view.images.local_images import split_reference
-from pyswarm.cli.view.table import column, natural_key, render_list, render_table
-from pyswarm.common.values.human import ago, human_duration, size
+from pyswarm.cli.view.table import column, render_list, render_table
+from pyswarm.common.rules.convergence.model import ServiceProgress, Slot
+from pyswarm.common.values.human import ago, human_duration, natural_key, size
 from pyswarm.proto.model.states import TaskState
 
 MINUTE, HOUR, DAY = 60, 3600, 86400

@@ -5,9 +5,9 @@ from lib.specs.builders import a_service_spec
 from lib.worlds.port_world import PortWorld, Program
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.convergence import evaluate
-from pyswarm.cli.progress.convergence_model import Convergence, Goal, Observation, ServiceProgress, Timers
-from pyswarm.cli.progress.deadline import apply_deadline
+from pyswarm.common.rules.convergence.deadline import apply_deadline
+from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, ServiceProgress, Timers
+from pyswarm.common.rules.convergence.verdict import evaluate
 from pyswarm.common.rules.tasks.served_ports import PORT_WAIT_SECONDS, port_problem
 from pyswarm.manager.api.explain.networks import networks_of_service
 from pyswarm.manager.core.dispatcher.assignments import assignments_of, difference

@@ -1,4 +1,4 @@
-"""What `convergence.py` needs to know about a request and its service, and what it returns (pure)."""
+"""What `verdict.py` needs to know about a request and its service, and what it returns (pure)."""
 
 from collections.abc import Mapping
 from enum import Enum
@@ -6,7 +6,7 @@ from enum import Enum
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.watch import Watch
+from pyswarm.common.rules.convergence.watch import Watch
 from pyswarm.common.rules.tasks.health import Assessment, assess
 from pyswarm.common.rules.tasks.slot_history import SlotKey
 from pyswarm.proto.model.health import ServiceHealth

@@ -1,12 +1,11 @@
-"""Find why a service will not converge, and the remedy (pure). `convergence.py` ends the wait with them."""
+"""Find why a service will not converge, and the remedy (pure). `verdict.py` ends the wait with them."""
 
 from collections.abc import Sequence
 from itertools import filterfalse
 from typing import NamedTuple
 
-from pyswarm.cli.progress.convergence_model import Goal, Observation, Slot
-from pyswarm.cli.progress.slots import is_stopping, slot_name
-from pyswarm.cli.view.table import natural_key
+from pyswarm.common.rules.convergence.model import Goal, Observation, Slot
+from pyswarm.common.rules.convergence.slots import is_stopping, slot_name
 from pyswarm.common.rules.storage.host_folders import awaited_folder
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.renewal import was_only_renewed
@@ -20,6 +19,7 @@ from pyswarm.common.rules.tasks.task_waits import (
     task_error,
     waits_for_volume_operation,
 )
+from pyswarm.common.values.human import natural_key
 from pyswarm.proto.model.attempts import TaskExit
 from pyswarm.proto.model.health import HealthReason
 from pyswarm.proto.model.objects import Service, Task

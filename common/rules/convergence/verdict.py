@@ -12,17 +12,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.convergence_model import (
-    Convergence,
-    ExitCounts,
-    Goal,
-    Observation,
-    ServiceProgress,
-    Slot,
-    Timers,
-    Verdict,
-)
-from pyswarm.cli.progress.failures import (
+from pyswarm.common.rules.convergence.failures import (
     earlier_pause_failure,
     logs_remedy,
     pause_warning,
@@ -32,8 +22,25 @@ from pyswarm.cli.progress.failures import (
     update_since_request,
     was_already_paused,
 )
-from pyswarm.cli.progress.slots import is_stopping, job_slots, service_slots
-from pyswarm.cli.progress.watch import Watch, crash_seconds, is_checked, is_listening, unchecked_warning, watched_until
+from pyswarm.common.rules.convergence.model import (
+    Convergence,
+    ExitCounts,
+    Goal,
+    Observation,
+    ServiceProgress,
+    Slot,
+    Timers,
+    Verdict,
+)
+from pyswarm.common.rules.convergence.slots import is_stopping, job_slots, service_slots
+from pyswarm.common.rules.convergence.watch import (
+    Watch,
+    crash_seconds,
+    is_checked,
+    is_listening,
+    unchecked_warning,
+    watched_until,
+)
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.restart_tracker import STABLE_SECONDS, tracker_of
 from pyswarm.common.rules.tasks.served_ports import PortProblem

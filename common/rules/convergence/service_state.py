@@ -6,16 +6,16 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.convergence import evaluate, exit_counts
-from pyswarm.cli.progress.convergence_model import Convergence, Goal, Observation, Timers
-from pyswarm.cli.progress.watch import Watch, crash_seconds, is_checked, is_listening, watched_until
-from pyswarm.cli.projects.selection import reachable
+from pyswarm.common.rules.convergence.model import Convergence, Goal, Observation, Timers
+from pyswarm.common.rules.convergence.verdict import evaluate, exit_counts
+from pyswarm.common.rules.convergence.watch import Watch, crash_seconds, is_checked, is_listening, watched_until
 from pyswarm.common.rules.tasks.member_groups import member_groups
 from pyswarm.common.rules.tasks.renewal import was_only_renewed
 from pyswarm.common.rules.tasks.restart_tracker import STABLE_SECONDS, earlier_of, is_periodic, tracker_of
 from pyswarm.common.rules.tasks.served_ports import runs_as_worker
 from pyswarm.common.rules.tasks.slot_health import is_ready, stable_at
 from pyswarm.common.rules.tasks.slot_history import without_history
+from pyswarm.common.specs.start_dependencies import reachable
 from pyswarm.proto.model.health import HealthReason, HealthState, ServiceHealth
 from pyswarm.proto.model.networks import HOST
 from pyswarm.proto.model.objects import Service, Task, UpdateStatus

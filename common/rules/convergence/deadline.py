@@ -1,6 +1,6 @@
 """Add wait reasons to a service's progress, and end the wait at the progress deadline (pure).
 
-`convergence.py` ends the wait when a service cannot succeed; this module ends it when the service has stalled. A slot
+`verdict.py` ends the wait when a service cannot succeed; this module ends it when the service has stalled. A slot
 makes progress when it reaches a new state or pulls more of its image, so retrying is not progress. A running
 task of a job always counts as progress. During a rolling update the managers apply the deadline to each task and then
 pause or roll back, so only a stall of the whole update is detected here. With the failure action `retry`, the managers
@@ -14,9 +14,9 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from pyswarm.cli.progress.convergence import UNPLACED_SECONDS_MAX
-from pyswarm.cli.progress.convergence_model import Convergence, Observation, ServiceProgress, Verdict
-from pyswarm.cli.progress.slots import is_stopping, slot_name
+from pyswarm.common.rules.convergence.model import Convergence, Observation, ServiceProgress, Verdict
+from pyswarm.common.rules.convergence.slots import is_stopping, slot_name
+from pyswarm.common.rules.convergence.verdict import UNPLACED_SECONDS_MAX
 from pyswarm.common.rules.tasks.restart_tracker import tracker_of
 from pyswarm.common.rules.tasks.served_ports import is_awaiting_ports
 from pyswarm.common.rules.tasks.task_waits import (

@@ -1,13 +1,13 @@
-"""Describe the state of each slot of a service or a job (pure). `convergence.py` judges the whole service."""
+"""Describe the state of each slot of a service or a job (pure). `verdict.py` judges the whole service."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from pyswarm.cli.progress.convergence_model import Goal, Observation, Slot
-from pyswarm.cli.view.table import natural_key
+from pyswarm.common.rules.convergence.model import Goal, Observation, Slot
 from pyswarm.common.rules.tasks.health import Assessment
 from pyswarm.common.rules.tasks.slot_health import is_ready
 from pyswarm.common.rules.tasks.task_waits import task_error, waits_for_volume_operation
+from pyswarm.common.values.human import natural_key
 from pyswarm.proto.model.health import HealthState
 from pyswarm.proto.model.objects import Service, Task
 from pyswarm.proto.model.states import TaskState

@@ -1,0 +1,27 @@
+"""Follow `depends_on` between the services of a stack (pure)."""
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+
+from pyswarm.proto.model.spec import ServiceSpec
+from pyswarm.proto.model.states import StartCondition
+
+
+def awaited_steps(specs: Sequence[ServiceSpec]) -> frozenset[str]:
+    """Return the services that others wait for to complete."""
+    dependencies = (dependency for spec in specs for dependency in spec.depends_on)
+    return frozenset(item.service for item in dependencies if item.condition is StartCondition.COMPLETED)
+
+
+def with_dependencies(specs: Sequence[ServiceSpec], names: Collection[str]) -> frozenset[str]:
+    dependencies = {spec.name: [dependency.service for dependency in spec.depends_on] for spec in specs}
+    return reachable(names, lambda name: dependencies.get(name, ()))
+
+
+def reachable(start: Iterable[str], neighbours: Callable[[str], Iterable[str]]) -> frozenset[str]:
+    """Return the transitive closure of `start`."""
+    visited, stack = set[str](), list(start)
+    while stack:
+        if (name := stack.pop()) not in visited:
+            visited.add(name)
+            stack += neighbours(name)
+    return frozenset(visited)
